@@ -13,7 +13,7 @@
 use crate::handle::Inner;
 use crate::leadership::hand_over_if_delayed;
 use crate::network::{TrafficClass, was_not_sent};
-use crate::proposal_queue::{Outcome, ProposalState, QUEUE, QueuedProposal};
+use crate::proposal_queue::{Dispatch, Outcome, ProposalState, QUEUE, QueuedProposal};
 use crate::proto::{self, proposal_reply};
 use crate::types::Proposal;
 use bytes::{Bytes, BytesMut};
@@ -58,14 +58,14 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 None => return,
             }
         }
-        linger(&mut waiting, &mut incoming, previous_batch).await;
+        let has_lingered = linger(&mut waiting, &mut incoming, previous_batch).await;
         previous_batch = Instant::now();
         while waiting.len() < QUEUE {
             let Ok(queued) = incoming.try_recv() else { break };
             waiting.push_back(queued);
         }
         leadership.borrow_and_update();
-        let mut batch = take_batch(&mut waiting);
+        let mut batch = take_batch(&mut waiting, has_lingered);
         if !inner.is_leader() {
             // Forwarding again could go round in circles: the node that forwarded the commands looks for the
             // leader again.
@@ -94,7 +94,8 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 let (only_here, others): (Vec<_>, Vec<_>) =
                     batch.into_iter().partition(QueuedProposal::is_only_here);
                 refuse_all(only_here, &why);
-                for queued in others.into_iter().rev() {
+                for mut queued in others.into_iter().rev() {
+                    queued.dispatch = Dispatch::AtOnce;
                     queued.state.change(ProposalState::TRYING, ProposalState::WAITING);
                     waiting.push_front(queued);
                 }
@@ -108,18 +109,21 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
     }
 }
 
-/// Collects further proposals until one of all is due, or a batch is full. Their order stays.
+/// Collects further proposals in order until one is due or a batch is full. Returns whether it has waited.
 async fn linger(
     waiting: &mut VecDeque<QueuedProposal>,
     incoming: &mut mpsc::Receiver<QueuedProposal>,
     previous_batch: Instant,
-) {
+) -> bool {
     let mut due = waiting.iter().map(|queued| queued.due(previous_batch)).min().unwrap_or(previous_batch);
+    let mut has_waited = false;
     while Instant::now() < due && waiting.len() < BATCH_COMMANDS as usize {
-        let Ok(Some(queued)) = tokio::time::timeout_at(due, incoming.recv()).await else { return };
+        has_waited = true;
+        let Ok(Some(queued)) = tokio::time::timeout_at(due, incoming.recv()).await else { break };
         due = due.min(queued.due(previous_batch));
         waiting.push_back(queued);
     }
+    has_waited
 }
 
 fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
@@ -128,8 +132,9 @@ fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
     }
 }
 
-/// Takes the next proposals within the limits, but at least one. Drops those that are no longer awaited.
-fn take_batch(waiting: &mut VecDeque<QueuedProposal>) -> Vec<QueuedProposal> {
+/// Takes the next proposals within the limits, but at least one. Drops those that are no longer awaited, unless
+/// the batch has lingered: a client may disconnect right after it has sent its last commit.
+fn take_batch(waiting: &mut VecDeque<QueuedProposal>, has_lingered: bool) -> Vec<QueuedProposal> {
     let now = Instant::now();
     let mut batch: Vec<QueuedProposal> = Vec::new();
     let (mut commands, mut bytes) = (0, 0);
@@ -139,7 +144,7 @@ fn take_batch(waiting: &mut VecDeque<QueuedProposal>) -> Vec<QueuedProposal> {
             break;
         }
         let next = waiting.pop_front().expect("just seen");
-        if next.deadline <= now || next.reply.is_closed() {
+        if next.deadline <= now || (next.reply.is_closed() && !has_lingered) {
             if next.state.cancel() {
                 let _ = next.reply.send(Outcome::NotProposed("the deadline passed".to_owned()));
             }

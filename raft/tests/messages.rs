@@ -89,6 +89,19 @@ fn lingering_proposals_share_an_entry_but_wait_neither_on_a_quiet_node_nor_befor
 }
 
 #[test]
+fn a_proposal_is_applied_even_if_its_caller_leaves_while_it_lingers() {
+    let cluster = Cluster::simulated(1, |_| {});
+    let node = cluster.handle(1);
+    run_for(HEARTBEAT);
+    assert_eq!(cluster.propose(1, commit()), Response::Done);
+    let index = node.image().index;
+    let proposal = node.propose_lingering(commit(), PATIENCE, MOMENT * 10);
+    assert!(block_on(async { tokio::time::timeout(MOMENT, proposal).await }).is_err());
+    run_for(MOMENT * 20);
+    assert_eq!(node.image().index, index + 1);
+}
+
+#[test]
 fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it() {
     let cluster = Cluster::simulated(3, |_| {});
     let (leader, follower) = (cluster.handle(cluster.leader()), cluster.handle(cluster.follower()));

@@ -25,7 +25,7 @@ const MAX_METADATA: usize = 4096;
 /// larger one with an error that clients retry.
 const MAX_TOTAL_METADATA: usize = 15 << 20;
 /// Longest wait of a commit for others, as a share of the time since its group's previous commit. A client
-/// that waits for each commit loses at most this share of its time.
+/// that waits for each commit loses at most this share of its time for each of its groups.
 const LINGER_PERCENT: u64 = 2;
 
 /// Refuses a commit that exceeds the limits.
