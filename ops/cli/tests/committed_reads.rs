@@ -253,10 +253,10 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
     let path = directory.path().join("backup").to_str().unwrap().to_owned();
     let backup = tokio::task::spawn_blocking({
         let (cli, path) = (cli.clone(), path.clone());
-        move || cli.json(&["--timeout", "3s", "cluster", "backup", &path])
+        move || cli.json(&["--timeout", "10s", "cluster", "backup", &path])
     });
-    // The wait outlasts `--timeout`.
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    // The wait outlasts `--timeout`, which also limits each request and so must outlast a stall of the node.
+    tokio::time::sleep(Duration::from_secs(12)).await;
     held.commit().await.unwrap();
     assert_eq!(backup.await.unwrap()["warnings"], json!([]));
 

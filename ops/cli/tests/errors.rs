@@ -447,13 +447,21 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let filler = Filler::new(&place.path().join("filler"), filler_bytes);
     let client = Client::builder().bootstrap(&single.cli.bootstrap).build().unwrap();
     single.cli.ok(&["topic", "create", "big", "--partitions", "1"]);
-    let producer = client.producer().delivery_timeout(Duration::from_secs(3)).build().unwrap();
-    let (mut acknowledged, mut attempts) = (Vec::new(), 0..512);
+    let timeout = Duration::from_secs(3);
+    let producer = client.producer().delivery_timeout(timeout).build().unwrap();
+    let (mut acknowledged, mut unanswered, mut attempts) = (0_u64, 0_u64, 0..512);
     let error = loop {
         // The node checks the free space again only after some megabytes.
         assert!(attempts.next().is_some(), "256 MiB were not refused by a disk that is full");
+        let sent = std::time::Instant::now();
         match producer.send_and_wait(Record::to("big").value(vec![b'x'; 512 << 10])).await {
-            Ok(delivery) => acknowledged.push(delivery.offset),
+            Ok(_) => acknowledged += 1,
+            // The node has stalled for all of the timeout, and may still write the record.
+            Err(error)
+                if error.last_broker_error() != Some(ErrorCode::StorageFull) && sent.elapsed() >= timeout =>
+            {
+                unanswered += u64::from(error.may_have_happened());
+            }
             // The timeout has passed while a retry was under way.
             Err(error) if error.may_have_happened() && error.last_broker_error().is_some() => {}
             Err(error) => break error,
@@ -485,10 +493,10 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     assert!(waiting.wait().unwrap().success());
     assert_eq!(single.cli.read("kept"), kept + "patient\n");
     let big = single.cli.json(&["topic", "describe", "big"]);
-    assert_eq!(
-        big["partitions"][0]["high_watermark"],
-        acknowledged.len(),
-        "every acknowledged record and no other"
+    let written = big["partitions"][0]["high_watermark"].as_u64().unwrap();
+    assert!(
+        (acknowledged..=acknowledged + unanswered).contains(&written),
+        "{written} records were written, {acknowledged} acknowledged and {unanswered} unanswered"
     );
 }
 

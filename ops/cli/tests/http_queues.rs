@@ -134,8 +134,8 @@ fn each_outcome_takes_effect_through_any_gateway() {
     assert_eq!(queue["partitions"][0]["startOffset"], 1);
     assert_eq!(other.get("/v1/queues?search=send").expect(200)["queues"][0]["status"]["lag"], 3);
     assert_eq!(other.get("/v1/queues?search=other").expect(200), json!({ "total": 0, "queues": [] }));
-    let readers = &worker.get("/v1/topics/mail/usage").expect(200)["groups"];
-    assert_eq!(readers, &json!([{ "group": "senders", "state": "Queue", "lag": 3 }]));
+    let readers = json!([{ "group": "senders", "state": "Queue", "lag": 3 }]);
+    wait_for("the queue in the usage", || worker.get("/v1/topics/mail/usage").json()["groups"] == readers);
 }
 
 #[test]

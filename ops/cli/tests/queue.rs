@@ -48,7 +48,9 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
         "strandline_queue_records{group=\"g\",topic=\"mail\",state=\"delayed\"} 1\n",
         "strandline_queue_events_total{group=\"g\",topic=\"mail\",partition=\"0\",event=\"accepted\"} 1\n",
     ];
-    assert_says(&http::get(&dev.http(1), "/metrics").body, &series);
+    for line in series {
+        wait_for(line, || http::get(&dev.http(1), "/metrics").body.contains(line));
+    }
 
     cli.ok(&words("queue reset g --topic mail --to earliest"));
     assert_eq!(receive(cli, "g", 3, "accept"), ":a\n:b\n:c\n");

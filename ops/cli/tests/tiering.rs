@@ -1,6 +1,6 @@
 //! Tiered topics on real nodes with a directory as their bucket: settings, backups and restores.
 
-use crate::common::{Cli, Dev, GUARD, NodeFlags, Single, assert_says, wait_for};
+use crate::common::{Cli, Dev, GUARD, NodeFlags, Single, assert_says, partitions, wait_for};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -68,6 +68,10 @@ impl Source {
         let record = Record::to("t").partition(0).key("k").value(value.to_owned()).header("h", "v");
         let producer = self.client.producer().build().unwrap();
         let offset = producer.send_and_wait(record.timestamp_ms(timestamp_ms)).await.unwrap().offset.unwrap();
+        // The object appears before the metadata has it, and callers go on to delete it or its topic.
+        wait_for("the upload to be committed", || {
+            partitions(&self.dev.cli(), "t")[0]["tier"]["remote_end_offset"] == offset + 1
+        });
         self.wait(|survey| survey.pieces.last().is_some_and(|last| last.end.get() == offset + 1)).await
     }
 
@@ -183,9 +187,7 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let (cli, admin) = (source.dev.cli(), source.client.admin());
     // Without idempotence, which would keep the batches on the disk.
     cli.produce_ok(&["t", "--partition", "0", "--acks", "leader"], "a\nb\n");
-    wait_for("local retention", || {
-        crate::common::partitions(&cli, "t")[0]["tier"]["local_start_offset"] == 2
-    });
+    wait_for("local retention", || partitions(&cli, "t")[0]["tier"]["local_start_offset"] == 2);
     let tail = source.upload("c", 1).await;
     admin.set_group_offsets("g", [(tp(), OffsetAndMetadata::new(3))].into()).await.unwrap();
     let [whole, rest] = ["whole", "rest"].map(|name| source.dev.dir.path().join(name).display().to_string());

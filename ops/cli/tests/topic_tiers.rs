@@ -1,6 +1,6 @@
 //! Tiered topics in `topic describe`, `topic alter`, the gateway, the metrics and `cluster recover`.
 
-use crate::common::{Cli, Dev, Node, NodeFlags, assert_says, http, partitions, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, assert_says, http, ids, partitions, wait_for};
 use serde_json::json;
 
 const FAST: &str = "--remote-log-upload-interval-ms 100 --log-retention-check-interval-ms 200";
@@ -19,15 +19,24 @@ fn commands_gateway_and_metrics_show_both_tiers_and_what_a_change_does() {
     assert_eq!(partitions(&cli, "t")[0].get("tier"), None);
     let enabled = cli.ok(&words("topic alter t --config remote.storage.enable=true"));
     assert_says(&enabled, &["now in effect: local.retention.ms=1"]);
-    let tier = || partitions(&cli, "t")[0]["tier"].clone();
-    wait_for("the records to leave the disk", || tier()["local_start_offset"] == 3);
-    assert_says(&cli.ok(&words("topic describe t")), &["local size", "remote size", "HELD BY"]);
+    // Commands and the gateway wait only a few seconds for the leader's figures.
+    let mut tier = json!(null);
+    wait_for("the records to leave the disk", || {
+        tier = partitions(&cli, "t")[0]["tier"].clone();
+        tier["local_start_offset"] == 3
+    });
+    wait_for("both tiers in the description", || {
+        let text = cli.ok(&words("topic describe t"));
+        ["local size", "remote size", "HELD BY"].iter().all(|part| text.contains(part))
+    });
 
-    let bytes = tier()["remote_bytes"].as_u64().filter(|bytes| *bytes > 0).unwrap();
-    let usage = http::get(&dev.http(1), "/v1/topics/t/usage").expect(200);
-    assert_eq!(usage["tier"], json!({ "remoteBytes": bytes, "backlogBytes": 0, "remoteOnlyRecords": 3 }));
+    let bytes = tier["remote_bytes"].as_u64().filter(|bytes| *bytes > 0).unwrap();
+    let usage = json!({ "remoteBytes": bytes, "backlogBytes": 0, "remoteOnlyRecords": 3 });
+    wait_for(&format!("the usage {usage}"), || {
+        http::get(&dev.http(1), "/v1/topics/t/usage").json()["tier"] == usage
+    });
     let series = format!("strandline_tier_topic_remote_bytes{{topic=\"t\"}} {bytes}\n");
-    assert_says(&http::get(&dev.http(1), "/metrics").body, &[&series]);
+    wait_for(&series, || http::get(&dev.http(1), "/metrics").body.contains(&series));
 
     let (disable, consent) =
         ("topic alter t --unset remote.storage.enable", "remote.log.delete.on.disable=true");
@@ -57,8 +66,11 @@ fn records_after_recovery(ignores_bucket: bool) -> String {
     let create = "topic create t --partitions 1 --replication 3 --if-not-exists --config min.insync.replicas=1 \
                   --config remote.storage.enable=true";
     wait_for("the cluster to take a topic", || cli.run(&words(create)).status.success());
-    wait_for("three replicas in sync", || partitions(&cli, "t")[0]["isr"] == json!([1, 2, 3]));
+    let in_sync = || ids(&partitions(&cli, "t")[0]["isr"]).len() == 3;
+    wait_for("three replicas in sync", in_sync);
     cli.produce_ok(&["t"], "a\n");
+    // The write also succeeds if a stall has taken the survivor out of the in-sync replicas.
+    wait_for("the survivor to have the record", in_sync);
     survivor.kill();
     cli.produce_ok(&["t"], "b\nc\n");
     wait_for("the upload", || partitions(&cli, "t")[0]["tier"]["remote_end_offset"] == 3);

@@ -69,6 +69,19 @@ pub(super) fn start(provider: &Provider, more: &[&str]) -> Secured {
     })
 }
 
+/// Connects with a short-lived token, and again with a new one if it has expired before the node checks it.
+async fn connect_in_time(cluster: &Secured, credentials: impl Fn() -> Credentials) -> Client {
+    let begun = Instant::now();
+    loop {
+        match Client::builder().bootstrap(cluster.bootstrap()).credentials(credentials()).connect().await {
+            Ok(client) => return client,
+            Err(error) => {
+                assert!(error.to_string().contains("the token expired") && begun.elapsed() < LIMIT, "{error}")
+            }
+        }
+    }
+}
+
 #[test]
 fn a_token_names_its_user_in_the_configured_claim_and_its_faults_are_named() {
     let provider = Provider::new();
@@ -104,16 +117,18 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     cluster.admin(&["topic", "create", "events"]);
     cluster.admin(&["acl", "add", "--user", "service", "--producer", "--topic", "events"]);
 
-    // The client believes that each token lasts for an hour, but the node ends the login after 4 seconds.
-    let (issuer, issued) = (provider.clone(), Arc::new(AtomicU32::new(0)));
-    let count = issued.clone();
-    let renewing = Credentials::token_provider(move || {
-        count.fetch_add(1, Ordering::Relaxed);
-        let token = issuer.token("service", 4);
-        async { Ok(Token::new(token).valid_for(Duration::from_secs(3600))) }
-    });
-    let builder = || Client::builder().bootstrap(cluster.bootstrap());
-    let client = builder().credentials(renewing).connect().await.expect("the token is valid");
+    // The client believes that each token lasts for an hour, but the node ends the first login after 4 seconds.
+    let issued = Arc::new(AtomicU32::new(0));
+    let renewing = || {
+        issued.store(0, Ordering::Relaxed);
+        let (issuer, count) = (provider.clone(), issued.clone());
+        Credentials::token_provider(move || {
+            let is_first = count.fetch_add(1, Ordering::Relaxed) == 0;
+            let token = issuer.token("service", if is_first { 4 } else { 3600 });
+            async { Ok(Token::new(token).valid_for(Duration::from_secs(3600))) }
+        })
+    };
+    let client = connect_in_time(&cluster, renewing).await;
     let producer = client.producer().build().expect("the options are right");
     let (begun, mut written, mut since) = (Instant::now(), 0, 0);
     while since < 20 {
@@ -129,8 +144,7 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     let found: Vec<u32> = text.split_whitespace().map(|number| number.parse().expect("a number")).collect();
     assert_eq!(found, (0..written).collect::<Vec<_>>(), "every record once, in order");
 
-    let fixed = builder().credentials(Credentials::token(provider.token("service", 4)));
-    let client = fixed.connect().await.expect("the token is valid");
+    let client = connect_in_time(&cluster, || Credentials::token(provider.token("service", 4))).await;
     let producer = client.producer().build().expect("the options are right");
     let error = tokio::time::timeout(LIMIT, async {
         loop {

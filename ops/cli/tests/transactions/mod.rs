@@ -6,7 +6,7 @@ mod rights;
 
 use crate::common::{Cli, Single, assert_says, sorted, wait_for};
 use serde_json::json;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use strandline_client::{AutoOffsetReset, Client, ErrorCode, ErrorKind, Producer, Record, Transaction};
 
 const SOON: Duration = Duration::from_secs(60);
@@ -20,6 +20,18 @@ async fn with_record(producer: &Producer, topic: &str, value: &'static str) -> T
     let transaction = producer.begin().await.unwrap();
     transaction.send_with_handle(Record::to(topic).value(value)).await.unwrap().await.unwrap();
     transaction
+}
+
+/// As [`with_record`], for a short transaction timeout, which may pass before the record is written.
+async fn with_record_in_time(producer: &Producer, topic: &str, value: &'static str) -> Transaction {
+    let began = Instant::now();
+    loop {
+        let transaction = producer.begin().await.unwrap();
+        let handle = transaction.send_with_handle(Record::to(topic).value(value)).await.unwrap();
+        let Err(error) = handle.await else { return transaction };
+        assert!(began.elapsed() < SOON, "{error}");
+        assert_eq!(transaction.commit().await.unwrap_err().kind(), &ErrorKind::TransactionAborted, "{error}");
+    }
 }
 
 /// Waits until a topic has exactly these committed values. Markers follow the answer to a commit.
@@ -49,12 +61,15 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
 
     // No transaction of this producer has to commit.
     let producer = builder.clone().transaction_timeout(Duration::from_secs(3)).build().unwrap();
-    let slow = with_record(&producer, "t", "timed out").await;
-    wait_for("the time-out", || cli.json(&["txn", "describe", "p"])["last_end_reason"] == "timeout");
+    let slow = with_record_in_time(&producer, "t", "timed out").await;
+    wait_for("the time-out", || {
+        let described = cli.json(&["txn", "describe", "p"]);
+        described["last_end_reason"] == "timeout" && described["state"] != "Ongoing"
+    });
     let error = slow.commit().await.unwrap_err();
     assert!(error.kind() == &ErrorKind::TransactionAborted && error.is_retriable(), "{error:?}");
 
-    let zombie = with_record(&producer, "t", "fenced").await;
+    let zombie = with_record_in_time(&producer, "t", "fenced").await;
     let successor = builder.clone().build().unwrap();
     with_record(&successor, "t", "last").await.commit().await.unwrap();
     assert_eq!(zombie.commit().await.unwrap_err().kind(), &ErrorKind::Fenced);
