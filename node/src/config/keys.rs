@@ -430,7 +430,7 @@ node_config! {
         /// Time for which a new group waits for members before it assigns partitions. A member that joins
         /// meanwhile extends it, up to the rebalance timeout.
         group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000] same_everywhere;
-        /// Longest wait of a commit of offsets for others that share its disk sync. It counts from the node's
+        /// Longest wait of a member's commit for others that share its disk sync. It counts from the node's
         /// previous metadata write, and is at most 2 % of the time since the group's previous commit.
         group_commit_linger: Duration = ms(20), "group.commit.linger.ms", "0" [0, 1000];
         /// Maximum members per group.
