@@ -1,6 +1,7 @@
 // Tests of the pages of topics, groups, schemas, nodes and transactions, and of sorted lists. Started by `run`.
 
 import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
 import { createServer, request } from "node:http";
 import { after, afterEach, before, test } from "node:test";
 import kafkajs from "kafkajs";
@@ -82,6 +83,23 @@ test("a topic shows its size, its groups and its settings, each with a title", a
   await pictures(page, shots, "settings");
   await page.getByRole("searchbox").fill("cleanup.policy");
   await page.locator("tr:not(.set)").getByText("delete", { exact: true }).first().waitFor();
+});
+
+test("a tiered topic shows its local and its remote size", async () => {
+  const configs = { "remote.storage.enable": "true", "retention.ms": "-1", "segment.bytes": "1048576" };
+  await api("POST", "/v1/topics", { name: "history", partitions: 1, configs });
+  // 3 MB fill several segments, so the upload does not wait for the age of the records.
+  const record = () => ({ value: randomBytes(7500).toString("base64") });
+  for (let batch = 0; batch < 10; batch += 1) await api("POST", "/v1/topics/history/records", Array.from({ length: 30 }, record));
+  const deadline = Date.now() + 90_000;
+  while (!(await api("GET", "/v1/topics/history/usage")).tier?.remoteBytes) {
+    assert.ok(Date.now() < deadline, "nothing was uploaded");
+    await page.waitForTimeout(200);
+  }
+  await go("topics/history");
+  await stat("Local size", /\d MB\s*of one replica/);
+  await stat("Remote size", /\d [kM]B\s*[\d.,]+ [kM]?B to upload/);
+  await pictures(page, shots, "tiered");
 });
 
 test("a node shows its configuration", async () => {

@@ -97,12 +97,14 @@ export interface GroupSummary {
   lag: number;
   partitions: number;
   rate: number;
+  pending: boolean;
 }
 
 export interface Tick extends Point {
   deepest: Queue[];
   groups: GroupSummary[];
   groupCount: number;
+  groupsPending: number;
   groupsLeftOut?: boolean;
 }
 

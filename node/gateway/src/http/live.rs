@@ -209,6 +209,7 @@ pub(crate) async fn groups(
     let (groups, total) = query(&app, |cluster| cluster.groups(&params.search, 0, usize::MAX)).await?;
     let groups =
         sorting::page(groups, |a, b| params.sort.compare(a, b), params.descending, params.page, size);
+    app.live.prioritize(&groups);
     Ok(Json(GroupsPage { total, page: params.page, groups }))
 }
 

@@ -24,7 +24,7 @@ const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(12);
 /// queried only every few seconds.
 const MAX_GROUPS: usize = 20_000;
 /// Number of groups whose committed offsets are fetched per second.
-const GROUPS_PER_SECOND: usize = 200;
+pub(super) const GROUPS_PER_SECOND: usize = 200;
 /// Maximum number of concurrent queries.
 const CONCURRENCY: usize = 16;
 
@@ -177,7 +177,8 @@ async fn poll_groups(live: &Live) {
         let left_out = groups.len() > MAX_GROUPS;
         let looked_at = groups.into_iter().take(MAX_GROUPS).map(|g| (g.group, g.state));
         let mut states: BTreeMap<String, String> = looked_at.collect();
-        let names = schedule.next(&states, GROUPS_PER_SECOND);
+        let urgent = live.shared.lock().run.as_mut().map(|run| run.cluster.take_urgent());
+        let names = schedule.next(&states, &urgent.unwrap_or_default(), GROUPS_PER_SECOND);
         if let Some((name, _)) = live.extensions.iter().find_map(|extension| extension.reader()) {
             states.insert(name.to_owned(), "View".to_owned());
         }

@@ -1,7 +1,7 @@
 //! Readers of the cluster, their progress and their lag. Pure.
 
 use super::documents::{GroupSummary, rounded};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::TopicPartition;
 
 /// Next offsets by partition.
@@ -12,6 +12,8 @@ pub(super) type Offsets = BTreeMap<TopicPartition, i64>;
 pub(super) struct Reader {
     pub(super) state: String,
     pub(super) offsets: Offsets,
+    /// Whether its offsets were fetched at least once.
+    pub(super) is_fetched: bool,
     /// Records processed since the last tick.
     processed: u64,
     /// Whether its offsets were updated since the last tick.
@@ -20,7 +22,7 @@ pub(super) struct Reader {
     seconds: f64,
     /// Records processed per second between the last two updates.
     pub(super) rate: f64,
-    /// Lag at the last tick, or when the view became complete.
+    /// Lag at the last tick, when its first offsets arrived, or when the view became complete.
     pub(super) lag: i64,
 }
 
@@ -34,6 +36,7 @@ impl Reader {
             }
         }
         self.offsets = offsets;
+        self.is_fetched = true;
         self.updated = true;
     }
 
@@ -60,6 +63,7 @@ impl Reader {
             lag: self.lag,
             partitions: self.offsets.len(),
             rate: rounded(self.rate),
+            pending: !self.is_fetched,
         }
     }
 }
@@ -98,17 +102,23 @@ pub(super) struct PollSchedule {
 }
 
 impl PollSchedule {
-    /// Selects the `most` groups to query next: those that have waited longest. The waiting time of a group
-    /// without members counts only a third, because its offsets rarely change.
-    pub(super) fn next(&mut self, groups: &BTreeMap<String, String>, most: usize) -> Vec<String> {
+    /// Selects the `most` groups to query next: the `urgent` ones, then those that have waited longest. The waiting
+    /// time of a group without members counts only a third, because its offsets rarely change.
+    pub(super) fn next(
+        &mut self,
+        groups: &BTreeMap<String, String>,
+        urgent: &BTreeSet<String>,
+        most: usize,
+    ) -> Vec<String> {
         self.round += 1;
         self.last.retain(|group, _| groups.contains_key(group));
         let waited = |(group, state): (&String, &String)| {
             let last = self.last.get(group);
             let weight = if state == "Empty" { 1 } else { 3 };
-            (last.map_or(u64::MAX, |last| (self.round - last) * weight), group.clone())
+            let rounds = last.map_or(u64::MAX, |last| (self.round - last) * weight);
+            ((urgent.contains(group), rounds), group.clone())
         };
-        let mut next: Vec<(u64, String)> = groups.iter().map(waited).collect();
+        let mut next: Vec<((bool, u64), String)> = groups.iter().map(waited).collect();
         next.sort_by(|(a, _), (b, _)| b.cmp(a));
         next.truncate(most);
         self.last.extend(next.iter().map(|(_, group)| (group.clone(), self.round)));
@@ -128,7 +138,7 @@ mod tests {
         let mut schedule = PollSchedule::default();
         let mut times: BTreeMap<String, u32> = BTreeMap::new();
         for _ in 0..140 {
-            let next = schedule.next(&groups, 10);
+            let next = schedule.next(&groups, &BTreeSet::new(), 10);
             assert_eq!(next.len(), 10);
             next.into_iter().for_each(|group| *times.entry(group).or_default() += 1);
         }
@@ -136,7 +146,7 @@ mod tests {
             let often = if state == "Stable" { 25..40 } else { 8..14 };
             assert!(often.contains(&times[group]), "{group} {state} {}", times[group]);
         }
-        assert_eq!(schedule.next(&BTreeMap::new(), 10), Vec::<String>::new());
+        assert_eq!(schedule.next(&BTreeMap::new(), &BTreeSet::new(), 10), Vec::<String>::new());
         assert!(schedule.last.is_empty(), "deleted groups are removed");
     }
 

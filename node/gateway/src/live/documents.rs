@@ -153,6 +153,8 @@ pub(super) struct Tick {
     /// The groups with the largest lag, largest first.
     pub(super) groups: Vec<GroupSummary>,
     pub(super) group_count: usize,
+    /// Number of groups whose offsets were not fetched yet. Lag and depth do not include them.
+    pub(super) groups_pending: usize,
     /// Whether there are more groups than are monitored.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) groups_left_out: bool,
@@ -208,6 +210,8 @@ pub(crate) struct GroupSummary {
     pub(crate) partitions: usize,
     /// Records a second, of the last one.
     pub(crate) rate: f64,
+    /// Whether the offsets were not fetched yet. If so, `lag`, `partitions` and `rate` are unknown and read 0.
+    pub(crate) pending: bool,
 }
 
 /// A topic in a list.

@@ -134,6 +134,13 @@ impl Live {
         MAX_VIEWERS - self.viewers.available_permits()
     }
 
+    /// Makes the collector fetch the offsets of these groups next, unless it already has them.
+    pub(crate) fn prioritize(&self, shown: &[GroupSummary]) {
+        if let Some(run) = &mut self.shared.lock().run {
+            run.cluster.mark_urgent(shown);
+        }
+    }
+
     /// Ends the streams and the collector.
     pub(crate) fn stop(&self) {
         self.stop.cancel();

@@ -43,6 +43,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
   const unavailable = cluster?.nodes.filter((node) => !node.answers || node.state !== "serving").length ?? 0;
   const nodes = cluster?.nodes.length ?? 0;
   const { underReplicated = 0, leaderless = 0 } = cluster ?? {};
+  const pending = tick?.groupsPending ? `${plural(tick.groupsPending, "group")} not counted yet` : undefined;
   return (
     <>
       <h1 className="sr">Overview</h1>
@@ -50,7 +51,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         <Stat label="Events in" value={rate(tick?.in)} note="whole cluster" />
         <Stat label="Events out" value={rate(tick?.out)} note="read by groups" />
         <Stat label="Write p99" value={millis(tick?.produce?.[2] ?? tick?.ingest?.[2])} note="this gateway, last second" />
-        <Stat label="Queue depth" value={compact(tick?.depth)} note="records, slowest readers" />
+        <Stat label="Queue depth" value={compact(tick?.depth)} note={pending ?? "records, slowest readers"} />
         <Stat
           label="Errors, refused"
           value={tick === null ? "–" : `${compact(tick.errors)}, ${compact(tick.refused)}`}
@@ -70,7 +71,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         <Panel title="Events per second">
           <Plot label="Events per second" points={history} series={RATES} format={perSecond} theme={theme} />
         </Panel>
-        <Panel title="Backlog" aside={<span className="muted">records</span>}>
+        <Panel title="Backlog" aside={<span className="muted">{pending ?? "records"}</span>}>
           <Plot label="Records waiting" points={history} series={WAITING} format={records} theme={theme} />
         </Panel>
         <Panel title="Enqueue latency: HTTP writes" aside={<span className="muted">this gateway</span>}>
@@ -87,7 +88,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         </Panel>
         <Panel title="Largest backlogs" aside={<a href={link("topics")}>Topics</a>}>
           {tick === null || tick.deepest.length === 0 ? (
-            <Empty title="No backlog">A backlog is the distance between the end of a partition and its slowest reader.</Empty>
+            <Empty title={pending ?? "No backlog"}>A backlog is the distance between the end of a partition and its slowest reader.</Empty>
           ) : (
             <div className="scroll">
               <table>
@@ -122,8 +123,8 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
                     <tr key={group.group}>
                       <td>{group.state === "View" ? group.group : <a href={link("groups", group.group)}>{group.group}</a>}</td>
                       <td><Badge tone={groupTone(group.state)}>{group.state}</Badge></td>
-                      <td className="num">{rate(group.rate)}</td>
-                      <td className="num">{compact(group.lag)}</td>
+                      <td className="num">{group.pending ? NONE : rate(group.rate)}</td>
+                      <td className="num">{group.pending ? NONE : compact(group.lag)}</td>
                     </tr>
                   ))}
                 </tbody>

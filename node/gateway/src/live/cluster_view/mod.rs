@@ -27,6 +27,8 @@ const MAX_EVENTS: usize = 100;
 const MAX_POINTS: usize = 300;
 /// Length of the lists in a tick.
 const LISTED: usize = 10;
+/// Number of groups that may be fetched out of turn: half a round, so that the others still advance.
+const MAX_URGENT: usize = super::collector::GROUPS_PER_SECOND / 2;
 /// Number of consecutive timeouts after which a node counts as silent. One that refuses the connection is
 /// silent immediately.
 const MAX_TIMEOUTS: u32 = 2;
@@ -70,6 +72,8 @@ pub(crate) struct ClusterView {
     events_in: BTreeMap<Arc<str>, u64>,
     rates: BTreeMap<Arc<str>, f64>,
     readers: BTreeMap<String, Reader>,
+    /// Groups that a list has shown before their offsets were fetched.
+    urgent: BTreeSet<String>,
     left_out: bool,
     meters: Option<Reading>,
     tick: Option<Tick>,
@@ -272,8 +276,22 @@ impl ClusterView {
     /// Sets the committed offsets of a reader.
     pub(super) fn update_offsets(&mut self, name: &str, offsets: Offsets) {
         if let Some(reader) = self.readers.get_mut(name) {
+            let is_first = !reader.is_fetched;
             reader.update(offsets);
+            if is_first {
+                reader.update_lag(&self.ends);
+            }
         }
+    }
+
+    /// Marks the pending ones of these groups to be fetched next.
+    pub(super) fn mark_urgent(&mut self, shown: &[GroupSummary]) {
+        let room = MAX_URGENT - self.urgent.len();
+        self.urgent.extend(shown.iter().filter(|row| row.pending).take(room).map(|row| row.group.clone()));
+    }
+
+    pub(super) fn take_urgent(&mut self) -> BTreeSet<String> {
+        std::mem::take(&mut self.urgent)
     }
 
     /// Computes the lag of all readers between two ticks.
@@ -329,6 +347,7 @@ impl ClusterView {
             deepest: deepest.iter().take(LISTED).map(queue).collect(),
             groups: groups.into_iter().map(|(name, reader)| reader.summary(name)).collect(),
             group_count: self.readers.len(),
+            groups_pending: self.readers.values().filter(|reader| !reader.is_fetched).count(),
             groups_left_out: self.left_out,
             point,
         };

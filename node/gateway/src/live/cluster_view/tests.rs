@@ -1,4 +1,5 @@
 use super::*;
+use crate::live::committed::PollSchedule;
 use serde_json::Value;
 use strandline_client::{PartitionDescription, TopicId};
 
@@ -217,6 +218,33 @@ fn a_tick_contains_rates_queues_and_lag() {
     cluster.update_readers([("slow".into(), "Empty".into())].into(), false);
     let tick = value(cluster.tick(4_000, SECOND, Reading::default()));
     assert_eq!((&tick["out"], &tick["lag"], &tick["groupCount"]), (&0.0.into(), &300.into(), &1.into()));
+}
+
+#[test]
+fn a_group_is_pending_until_its_offsets_arrive_and_then_has_its_lag_at_once() {
+    let mut cluster = started(1);
+    cluster.update_high_watermarks([(tp(0), 100)].into());
+    cluster.update_readers(["a", "b", "c"].map(|name| (name.to_owned(), "Empty".to_owned())).into(), false);
+    cluster.update_offsets("a", [(tp(0), 40)].into());
+    cluster.update_offsets("b", Offsets::new());
+    let rows: Vec<_> = cluster.groups("", 0, 3).0.iter().map(|row| (row.pending, row.lag)).collect();
+    assert_eq!(rows, [(false, 60), (false, 0), (true, 0)]);
+    cluster.tick(0, SECOND, Reading::default());
+    assert_eq!(value(cluster.tick(1_000, SECOND, Reading::default()))["groupsPending"], 1);
+}
+
+#[test]
+fn pending_groups_that_were_shown_are_fetched_first() {
+    let mut cluster = started(1);
+    let states: BTreeMap<_, _> = (0..1000).map(|n| (format!("g{n:03}"), "Empty".to_owned())).collect();
+    cluster.update_readers(states.clone(), false);
+    cluster.update_offsets("g998", Offsets::new());
+    let (groups, _) = cluster.groups("", 0, 1000);
+    cluster.mark_urgent(&groups[997..]);
+    assert_eq!(PollSchedule::default().next(&states, &cluster.take_urgent(), 3), ["g997", "g999", "g000"]);
+    cluster.mark_urgent(&groups);
+    cluster.mark_urgent(&groups[500..]);
+    assert_eq!(cluster.take_urgent().len(), MAX_URGENT);
 }
 
 #[test]
