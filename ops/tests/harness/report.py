@@ -1,5 +1,6 @@
 """The matrix as a page. `results.json` keeps all cells, so that a run of some clients leaves the others' results in place."""
 import json
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +11,8 @@ FOLDER = Path(__file__).resolve().parent.parent
 PAGE, CELLS = FOLDER / "RESULTS.md", FOLDER / "results.json"
 
 HEAD = """# The SDK and Kafka clients against three nodes
+
+{totals}
 
 Written by `ops/tests/kafka-clients`, `kafka-failover` and `registry-clients` with `--page`; do not edit.
 Every cell is one step of one unmodified client against `strandline dev` with three nodes.
@@ -46,10 +49,16 @@ def cell(found: dict[str, Any] | None) -> str:
     return f"at least once: {note}" if " again" in note else f"ok, {note}"
 
 
+def totals(clients: list[dict[str, Any]]) -> str:
+    kinds = Counter(client["cells"].get(step, {}).get("kind") for client in clients for step, _ in STEPS)
+    return (f"**{kinds['ok']} steps of {len(clients)} clients pass, and {kinds['fail']} fail.** "
+            f"{kinds['na']} need a feature that the client lacks, and {kinds[None]} have not run.")
+
+
 def page(results: dict[str, Any]) -> str:
     names = [client.name for client in CLIENTS if client.name in results["clients"]]
     clients = results["clients"]
-    text = HEAD
+    text = HEAD.format(totals=totals([clients[name] for name in names]))
     if results.get("when"):
         text += f"Last run {results['when']}.\n\n"
     text += LEGEND
