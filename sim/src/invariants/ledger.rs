@@ -258,10 +258,11 @@ impl Ledger {
             if let (Role::Leader { .. }, Some(start)) = (view.role, partition.begun_at.get(&node)) {
                 partition.skipped_below = partition.skipped_below.max(*start);
             }
-            let held = match flushed_late {
-                true => view.log_end,
-                false => view.flushed_end,
-            };
+            // A log that begins anew at the remote end lacks no record while that step is not flushed: after a
+            // power loss, it is repeated.
+            let remote_end = self.tiers.partitions.get(tp).map_or(0, |tiered| tiered.view.end());
+            let on_disk = if flushed_late { view.log_end } else { view.flushed_end };
+            let held = on_disk.max(view.log_start.min(remote_end));
             let max_held = known.map_or(0, |seen| seen.max_held).max(held);
             let found_before = known.and_then(|seen| seen.damaged_end);
             let damaged_end = view.damaged.then(|| found_before.unwrap_or(view.log_end));

@@ -4,6 +4,7 @@
 use crate::history::EventKind;
 use crate::history::tiers::{Probe, Stamp};
 use crate::invariants::batch::made;
+use crate::invariants::i08_candidates::Candidates;
 use crate::invariants::i49_two_tiers::TwoTiers;
 use crate::invariants::i50_objects::Objects;
 use crate::invariants::i51_remote_answers::RemoteAnswers;
@@ -66,6 +67,13 @@ fn only_committed_records_in_agreed_objects_may_leave_a_replica() {
     assert_violation(agree(&mut bench, 0..6), "no agreed object has offset 5");
     put(&bucket, RUN, 5..7, 1);
     assert_violation(agree(&mut bench, 0..7), "never above 6");
+}
+
+#[test]
+fn the_bucket_stands_in_for_a_disk_only_below_the_local_start() {
+    let (mut bench, _) = tiered(Candidates::new);
+    bench.replica(1).flushed_end = 0;
+    assert_violation(bench.step(), "has flushed only up to 4");
 }
 
 #[test]
