@@ -58,7 +58,7 @@ class Member(driver.Member):
         return [p.partition for p in self.consumer.assignment()]
 
     def commit(self, offsets):
-        self.consumer.commit(offsets=[TopicPartition(self.topic, p, o) for p, o in offsets.items()], asynchronous=False)
+        confluent_scenarios.commit(self.consumer, [TopicPartition(self.topic, p, o) for p, o in offsets.items()])
 
     def close(self):
         self.consumer.close()

@@ -3,7 +3,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
+from confluent_kafka import Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewPartitions, NewTopic, OffsetSpec
 
 Settings = dict[str, Any]
@@ -26,6 +26,19 @@ def until(what: str, condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < deadline, f"waited {SECONDS} s for {what}"
         time.sleep(0.05)
+
+
+def commit(member: Consumer, offsets: list[TopicPartition]) -> None:
+    """Repeats a commit if a heartbeat has raised the member epoch meanwhile (KIP-848). librdkafka leaves that to its caller."""
+    def is_committed() -> bool:
+        try:
+            member.commit(offsets=offsets, asynchronous=False)
+        except KafkaException as error:
+            if error.args[0].code() != KafkaError.STALE_MEMBER_EPOCH:
+                raise
+            return False
+        return True
+    until("a commit with the current member epoch", is_committed)
 
 
 def produce(settings: Settings, topic: str) -> None:
@@ -99,7 +112,7 @@ class Group:
                     assert not any(record.error() for record in found), [record.error() for record in found]
                     self.read += [(record.partition(), record.offset()) for record in found]
                     ends = {record.partition(): record for record in found}
-                    member.commit(offsets=[TopicPartition(r.topic(), p, r.offset() + 1) for p, r in ends.items()], asynchronous=False)
+                    commit(member, [TopicPartition(r.topic(), p, r.offset() + 1) for p, r in ends.items()])
             return [len(member.assignment()) for member in self.members] == shares and len(set(self.read)) >= records
         until(f"{self.settings['group.id']} to own {shares} partitions and read {records} records", is_settled)
 
