@@ -432,7 +432,7 @@ node_config! {
         group_initial_rebalance_delay: Duration = ms(500), "group.initial.rebalance.delay.ms", "3000" [0, 300_000] same_everywhere;
         /// Longest wait of a member's commit for others that share its disk sync. It counts from the node's
         /// previous metadata write, and is at most 2 % of the time since the group's previous commit.
-        group_commit_linger: Duration = ms(20), "group.commit.linger.ms", "0" [0, 1000];
+        group_commit_linger: Duration = ms(0), "group.commit.linger.ms", "20" [0, 1000];
         /// Maximum members per group.
         group_max_size: usize = 1000, "group.max.size", "1000" [1, 100_000] same_everywhere;
         /// Silence after which a group member is removed (consumer protocol, KIP-848).
