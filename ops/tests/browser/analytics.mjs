@@ -66,7 +66,7 @@ test("a chart shows all events, and its choices are in the URL", async () => {
   await page.getByRole("heading", { name: "Events by day" }).waitFor();
   await totals(between("2024-03-01", "2024-05-31"));
   await pictures(page, shots, "charts");
-  await field("Figure").selectOption("sum");
+  await field("Statistic").selectOption("sum");
   await field("Metric").fill("refund");
   await field("Interval").selectOption("week");
   await page.waitForURL(/metric=refund/);
@@ -120,11 +120,11 @@ test("the top clients are compared with the period before", async () => {
   await pictures(page, shots, "charts-compared");
   await field("Split by").selectOption("clientId");
   await field("Top").selectOption("3-sum");
-  await field("Figure").selectOption("sum");
+  await field("Statistic").selectOption("sum");
   await page.waitForFunction(() => document.querySelectorAll('[aria-busy="false"] .chart-totals tbody tr').length === 3);
   assert.deepEqual((await page.locator(".chart-totals td:first-child").allInnerTexts()).map((text) => text.trim()), CLIENTS.slice(0, 3));
   await pictures(page, shots, "charts-top");
-  await field("Figure").selectOption("p95");
+  await field("Statistic").selectOption("p95");
   await totals("95th percentile, within 1 %");
 });
 

@@ -143,7 +143,7 @@ test("a killed node is shown, its partitions get new leaders, and it recovers", 
   await shot("cluster-light");
   process.kill(cluster.pid(2), "SIGKILL");
   const killed = performance.now();
-  await until(() => /Not answering|Down/.test(document.querySelector('[data-node="2"]')?.textContent ?? ""));
+  await until(() => /Not responding|Down/.test(document.querySelector('[data-node="2"]')?.textContent ?? ""));
   console.log(`# shown ${Math.round(performance.now() - killed)} ms after the kill`);
   await until(() => document.querySelector(".events")?.textContent.includes("led by node"));
   console.log(`# first election shown ${Math.round(performance.now() - killed)} ms after the kill`);
@@ -188,7 +188,7 @@ test("the demonstration can be started, adjusted and stopped, and survives a kil
   await until(() => document.querySelector('[data-node="3"]')?.textContent.includes("Serving"));
   process.kill(cluster.pid(3), "SIGKILL");
   const killed = performance.now();
-  await until(() => /Not answering|Down/.test(document.querySelector('[data-node="3"]')?.textContent ?? ""));
+  await until(() => /Not responding|Down/.test(document.querySelector('[data-node="3"]')?.textContent ?? ""));
   console.log(`# during the demonstration, shown ${Math.round(performance.now() - killed)} ms after the kill`);
   await go("");
   const then = await acknowledged();

@@ -72,7 +72,7 @@ function NotAllowed() {
   return (
     <Panel>
       <Empty title="You may not describe the cluster">
-        This page needs that right. An administrator can allow it: <code>strandline acl add --user NAME --cluster --allow describe</code>
+        This page needs that permission. An administrator can allow it: <code>strandline acl add --user NAME --cluster --allow describe</code>
       </Empty>
     </Panel>
   );

@@ -22,7 +22,7 @@ const FLASH_MS = 4_000;
 /// The state of a node in words, the worst first.
 function nodeStatus(node: ClusterNode, now: number): [Tone, string] {
   if (node.state === "fenced") return ["bad", node.answers ? "Fenced: catching up" : "Down: fenced by the controller"];
-  if (!node.answers) return ["bad", `Not answering for ${elapsed(node.silentSince ?? now, now)}`];
+  if (!node.answers) return ["bad", `Not responding for ${elapsed(node.silentSince ?? now, now)}`];
   const states: string[] = [];
   const disk = node.disk?.health ?? "healthy";
   if (disk !== "healthy") states.push(`Disk ${disk}`);

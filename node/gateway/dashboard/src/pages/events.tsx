@@ -6,7 +6,7 @@ import { Badge, Empty, type Tone } from "../ui";
 
 const NODE: Record<string, [Tone, string]> = {
   silent: ["bad", "does not respond to this gateway"],
-  answering: ["good", "is answering again"],
+  answering: ["good", "responds again"],
   fenced: ["bad", "was fenced by the controller"],
   serving: ["good", "is serving"],
   draining: ["warn", "is being drained"],

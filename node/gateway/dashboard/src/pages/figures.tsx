@@ -35,14 +35,14 @@ export function Figures() {
     return help === undefined ? [] : [{ label, name, help }];
   });
   return (
-    <Panel title="Figures">
+    <Panel title="Metrics">
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
-      {data !== undefined && rows.length === 0 && <Empty title="No figures">Nodes report them since release 0.2.</Empty>}
+      {data !== undefined && rows.length === 0 && <Empty title="No metrics">Nodes report them since release 0.2.</Empty>}
       {rows.length > 0 && (
         <div className="scroll">
-          <table aria-label="Figures">
+          <table aria-label="Metrics">
             <thead>
-              <tr><th>Figure</th>{nodes.map((node) => <th key={node.id} className="num">Node {node.id}</th>)}</tr>
+              <tr><th>Metric</th>{nodes.map((node) => <th key={node.id} className="num">Node {node.id}</th>)}</tr>
             </thead>
             <tbody>
               {rows.map(({ label, name, help }) => (

@@ -224,7 +224,7 @@ export function Charts({ tenant, sent, zone: rulesZone }: TabProps) {
   return (
     <div className="charts">
       <div className="controls">
-        {choice("Figure", "figure", [...FIGURES].map(([id, { title }]) => [id, title]))}
+        {choice("Statistic", "figure", [...FIGURES].map(([id, { title }]) => [id, title]))}
         <NameFilter name="metric" tenant={tenant} />
         <NameFilter name="clientId" tenant={tenant} />
         {choice("Split by", "by", GROUPS)}

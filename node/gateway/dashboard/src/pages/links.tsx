@@ -78,7 +78,7 @@ function span(ms: number | null): string {
 const isStopped = (topic: Topic) => topic.stopped !== null || topic.partitions.some((partition) => partition.stopped !== null);
 
 function role(link: Link): string {
-  if (link.kind === "kafka") return "Move from";
+  if (link.kind === "kafka") return "Migration from";
   if (link.topics.length > 0 && link.topics.every((topic) => topic.state === "open")) return "Primary, mirrored by";
   return link.topics.every((topic) => topic.state === "copying") ? "Mirror of" : "Linked with";
 }
@@ -141,7 +141,7 @@ function Figures({ link }: { link: Link }) {
         tone={(link.behindMs ?? 0) > BEHIND_MS || (isUnknown && link.kind !== "kafka") ? "warn" : undefined}
       />
       <Stat label="Topics" value={count(link.topics.length)} note={byState.join(", ")} />
-      <Stat label="Groups" value={count(link.groups.length)} note={link.kind === "kafka" ? `${count(link.groups.filter((group) => group.runsHere).length)} moved here` : ""} />
+      <Stat label="Groups" value={count(link.groups.length)} note={link.kind === "kafka" ? `${count(link.groups.filter((group) => group.runsHere).length)} migrated` : ""} />
       <Stat label="Copied here" value={bytes(link.bytesIn)} note="since the nodes started" />
       {link.kind === "kafka" && <Stat label="Copied back" value={bytes(link.bytesOut)} note="since the nodes started" />}
     </div>
@@ -254,7 +254,7 @@ function Overview({ links }: { links: Link[] }) {
     return (
       <Panel>
         <Empty title="No links to other clusters">
-          <p>To move here from Kafka: <code>strandline migrate check --from HOST:9092</code></p>
+          <p>To migrate from Kafka: <code>strandline migrate check --from HOST:9092</code></p>
           <p>To keep a copy of another Strandline cluster: <code>strandline mirror start --from HOST:7070</code></p>
         </Empty>
       </Panel>

@@ -8,9 +8,9 @@ export function MoveList({ moves }: { moves: Moves | undefined }) {
   if (moves === undefined || moves.count === 0) return null;
   const left = moves.bytesLeft === undefined ? "" : `, ${bytes(moves.bytesLeft)} left`;
   return (
-    <Panel title="Replicas are moving" aside={<span className="muted">{plural(moves.count, "partition")}{left}</span>}>
+    <Panel title="Reassignments" aside={<span className="muted">{plural(moves.count, "partition")}{left}</span>}>
       <div className="scroll tall">
-        <table aria-label="Moves">
+        <table aria-label="Reassignments">
           <thead>
             <tr><th>Partition</th><th>From nodes</th><th>To nodes</th><th>State</th><th className="num">Left</th></tr>
           </thead>
