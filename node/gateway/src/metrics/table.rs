@@ -12,7 +12,7 @@ macro_rules! table {
 
 table! {
     HTTP_REQUESTS = counter("strandline_http_requests_total", &["method", "route", "status"],
-        "Requests answered, by route template (none: no matching route) and status class");
+        "Requests served, by route template (none: no matching route) and status class");
     HTTP_DURATION = histogram("strandline_http_request_duration_seconds", &["method", "route"],
         "Time until the response headers were ready, including the time that a read waits for records");
     HTTP_RECEIVED = counter("strandline_http_received_bytes_total", &[],
