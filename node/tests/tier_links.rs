@@ -2,10 +2,12 @@
 
 use crate::common::linked::{LINK, on_two_clusters_with};
 use crate::common::tiered::*;
+use crate::common::transactional::Transactional;
 use crate::common::wire::batch;
 use crate::link_pull::{FOR_EVER, delete_before, pause};
 use std::time::Duration;
 use strandline_client::TopicPartition;
+use strandline_metadata::transactions::TransactionFlow::Implicit;
 use strandline_record::{Offset, write_base_offset};
 use strandline_wire::v1;
 use tokio::time::sleep;
@@ -143,6 +145,41 @@ fn a_rewind_below_the_local_start_keeps_the_lost_records_and_replaces_them() {
         let lost: Vec<i64> = lost.iter().flat_map(|range| range.first_offset..range.end_offset).collect();
         assert_eq!(lost, Vec::from_iter(10..25));
     });
+}
+
+#[test]
+fn a_rewind_that_cuts_a_marker_leaves_the_outcome_to_the_bucket() {
+    for commits in [true, false] {
+        with_buckets(async |here, there| {
+            there.create_topic("t", 1, &[FOR_EVER[0], ("remote.storage.enable", "true")]).await;
+            for (side, other, is_primary) in [(&*there, &*here, true), (&*here, &*there, false)] {
+                let kind = v1::LinkKind::Strandline.into();
+                let settings = Some(v1::LinkSettings { kind, ..other.as_source() });
+                let request = v1::StartLinkRequest { settings, is_primary, ..Default::default() };
+                assert_eq!(side.links().await.start_link(request).await.unwrap().into_inner().error, None);
+            }
+            // The second transaction keeps the marker of the first one from the mirror.
+            let mut first = Transactional::new(there.node(), "first", Implicit).await;
+            let mut second = Transactional::new(there.node(), "second", Implicit).await;
+            first.write(0, "first").await;
+            second.write(0, "lost").await;
+            first.end(commits).await;
+            here.await_partitions("t", |it| it.joined && it.high_watermark == 1).await;
+            let (new, old) = (here.sdk().admin().links(), there.sdk().admin().links());
+            new.promote(LINK, &[]).await.unwrap();
+            second.end(true).await;
+            there.await_offset("t", 0, LAST_UPLOADED, 3).await;
+
+            here.write("t", 0, &["new"]).await;
+            old.rejoin(&new, LINK, &[]).await.unwrap();
+            let all = [(0, "first"), (1, "new")];
+            there.await_records("t", 0, &all[usize::from(!commits)..]).await;
+            assert_eq!(there.offset("t", 0, LOG_START).await, 0);
+            assert_eq!(there.offset("t", 0, LOCAL_START).await, 1, "the local log has no open transaction");
+            here.nodes[0].kill();
+            there.nodes[0].kill();
+        });
+    }
 }
 
 #[test]
