@@ -202,6 +202,9 @@ test("a user without rights sees why, and gets no errors", async () => {
     assert.ok(await button(page, name).isDisabled());
   }
   await shot(page, "reader");
+  await page.getByLabel("Filter").fill("value.order=42");
+  await page.keyboard.press("Enter");
+  await says(page.getByTestId("progress"), "1 match");
   await go(page, "topics", "prices");
   await says(page, "You may not read this topic");
   await go(page, "groups");
@@ -212,6 +215,7 @@ test("a user without rights sees why, and gets no errors", async () => {
   assert.deepEqual([page.refused, await page.getByRole("alert").count()], [[], 0]);
   // The page's buttons are not what protects the cluster.
   assert.equal(await page.evaluate(async () => (await fetch("/v1/topics/orders", { method: "DELETE" })).status), 403);
+  assert.equal(await page.evaluate(async () => (await fetch("/v1/topics/prices/search", { method: "POST", body: "{}" })).status), 403);
   await page.close();
 });
 

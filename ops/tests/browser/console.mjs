@@ -85,6 +85,40 @@ test("a topic shows its size, its groups and its settings, each with a title", a
   await page.locator("tr:not(.set)").getByText("delete", { exact: true }).first().waitFor();
 });
 
+test("the keyboard reaches every page and tab, and each has its own title and address", async () => {
+  const views = new Map();
+  async function press(key) {
+    const before = await page.title();
+    await page.keyboard.press(key);
+    await page.waitForFunction((before) => document.title !== before, before);
+    views.set(await page.title(), new URL(page.url()).hash.slice(2));
+  }
+  await go("no-such-page");
+  await titled("Not found");
+  const links = page.getByRole("navigation", { name: "Pages" }).getByRole("link");
+  await links.nth(8).waitFor();
+  await page.getByRole("link", { name: "Strandline" }).focus();
+  const pages = await links.count();
+  for (let n = 0; n < pages; n += 1) {
+    await page.keyboard.press("Tab");
+    await press("Enter");
+  }
+  assert.equal(views.size, pages);
+  for (const [hash, last] of [["topics/orders", "Settings"], ["ingest", "Tenants"]]) {
+    await go(hash);
+    await page.getByRole("tab", { name: last }).waitFor();
+    const tabs = page.getByRole("tablist").first().getByRole("tab");
+    const [known, others] = [views.size, (await tabs.count()) - 1];
+    await tabs.first().focus();
+    for (let n = 0; n < others; n += 1) await press("ArrowRight");
+    assert.equal(views.size, known + others);
+  }
+  for (const [title, hash] of views) {
+    await go(hash);
+    await page.waitForFunction((title) => document.title === title, title);
+  }
+});
+
 test("a tiered topic shows its local and its remote size", async () => {
   const configs = { "remote.storage.enable": "true", "retention.ms": "-1", "segment.bytes": "1048576" };
   await api("POST", "/v1/topics", { name: "history", partitions: 1, configs });
