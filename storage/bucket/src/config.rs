@@ -1,5 +1,6 @@
 //! The location of a bucket, its credentials, and the clients that they lead to.
 
+use crate::signing::PacedSigning;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -158,7 +159,10 @@ impl BucketConfig {
             builder = builder.with_config(key, value);
         }
         // Not all servers have the bulk request, and objects are deleted one by one anyway.
-        Ok(builder.with_bucket_name(name).with_disable_bulk_delete(true))
+        Ok(builder
+            .with_bucket_name(name)
+            .with_disable_bulk_delete(true)
+            .with_crypto_provider(Arc::new(PacedSigning)))
     }
 
     fn azure(&self, name: &str) -> Built<MicrosoftAzureBuilder> {

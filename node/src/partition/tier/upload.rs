@@ -10,7 +10,7 @@ use futures::future::try_join_all;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Contents, ObjectName, Sizes, TopicDescription, encode};
+use strandline_bucket::{Contents, ObjectName, Pace, Sizes, TopicDescription, encode};
 use strandline_metadata::tier::{Run, TierCommand};
 use strandline_record::{BatchIter, LeaderEpoch, Offset, RunName};
 use strandline_storage::{PartitionLog, ReadError};
@@ -24,6 +24,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Time after which objects that cannot be put make way for those of other partitions.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
+/// Bytes of the log that are read in one step, unless a batch is larger.
+const READ_BYTES: usize = 512 << 10;
 /// Retention would count the age of these records from their append, whose time is unknown.
 const UNDATED: &str = "records without a past timestamp wait until the nodes' clocks agree; set the clocks";
 
@@ -256,12 +258,14 @@ fn read_object(
     now_ms: i64,
 ) -> Result<Option<Object>, ReadError> {
     let (base, mut end, mut room) = (offsets.start, offsets.start, sizes.object_bytes);
-    let (mut batches, mut aborted) = (Vec::new(), Vec::new());
+    let (mut batches, mut aborted, mut pace) = (Vec::new(), Vec::new(), Pace::default());
     while end < offsets.end {
-        let (read, listed) = log.read_with_aborted(|| log.read(end, room, end == base, offsets.end))?;
-        if read.bytes.is_empty() {
+        let read = || log.read(end, room.min(READ_BYTES), end == base || room > READ_BYTES, offsets.end);
+        let (read, listed) = log.read_with_aborted(read)?;
+        if read.bytes.is_empty() || (read.bytes.len() > room && end > base) {
             break;
         }
+        pace.advance(read.bytes.len());
         (end, room) = (read.next_offset, room.saturating_sub(read.bytes.len()));
         batches.push(read.bytes);
         aborted.extend(listed);
