@@ -7,6 +7,7 @@ use crate::{CONCURRENCY, Pass, Progress, RETENTION, compare, tiered};
 use bytes::Bytes;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
@@ -66,13 +67,14 @@ pub fn restore_from_bucket<'a>(
     progress: &'a dyn Fn(Progress<'_>),
 ) -> LocalBoxFuture<'a, Result<BucketReport, Failure>> {
     Box::pin(async move {
-        let (admin, source) = (&client.admin(), Source { bucket, options });
+        let has_warned = &Cell::new(false);
+        let (admin, source) = (&client.admin(), Source { bucket, options, progress, has_warned });
         let mut report = BucketReport::default();
         let found = source.find(&mut report.unreadable).await?;
         report.topics = found.iter().map(FoundTopic::without_records).collect();
         report.warnings = tiered::drop_tiering_without_bucket(admin, &mut report.topics).await;
         create_topics(admin, &missing_topics(admin, &report.topics).await?, progress).await?;
-        source.fill(admin, &found, &mut report, progress).await.map_err(|failure| {
+        source.fill(admin, &found, &mut report).await.map_err(|failure| {
             failure
                 .context("the restore is incomplete; delete the topics that it created before you repeat it")
         })?;
@@ -121,6 +123,9 @@ impl FoundTopic {
 struct Source<'a> {
     bucket: &'a dyn Bucket,
     options: &'a BucketOptions,
+    progress: &'a dyn Fn(Progress<'_>),
+    /// Whether a failed call has been reported. Many calls fail at the same time.
+    has_warned: &'a Cell<bool>,
 }
 
 impl Source<'_> {
@@ -135,7 +140,13 @@ impl Source<'_> {
                 Err(error @ BucketError::Unavailable(_)) if began.elapsed() >= self.options.patience => {
                     return Err(error.into());
                 }
-                Err(BucketError::Unavailable(_)) => tokio::time::sleep(crate::copy::PAUSE).await,
+                Err(BucketError::Unavailable(why)) => {
+                    if !self.has_warned.replace(true) {
+                        let seconds = self.options.patience.as_secs();
+                        (self.progress)(Progress::Warning(&format!("{why}; retrying for {seconds} s")));
+                    }
+                    tokio::time::sleep(crate::copy::PAUSE).await;
+                }
                 Err(BucketError::Damaged(_)) if reads < READS_OF_DAMAGE => reads += 1,
                 result => return Ok(result),
             }
@@ -248,8 +259,8 @@ impl Source<'_> {
         admin: &Admin,
         found: &[FoundTopic],
         report: &mut BucketReport,
-        progress: &dyn Fn(Progress<'_>),
     ) -> Result<(), Failure> {
+        let progress = self.progress;
         report.warnings.extend(tiered::lift_default_retention(admin, &report.topics).await?);
         report.warnings.extend(warn_of_fewer_replicas(admin, &report.topics).await?);
         report.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
