@@ -40,6 +40,8 @@ fn commands_gateway_and_metrics_show_both_tiers_and_what_a_change_does() {
 
     let (disable, consent) =
         ("topic alter t --unset remote.storage.enable", "remote.log.delete.on.disable=true");
+    let (_, refusal) = cli.fails(&words("topic alter t --config remote.storage.enable=maybe"), "");
+    assert!(!refusal.contains("would lose"), "{refusal}");
     assert_says(&cli.fails(&words(disable), "").1, &["would lose 3 records", consent]);
     assert_eq!(cli.read("t"), "a\nb\nc\n");
     assert_eq!(cli.json(&words(&format!("{disable} --config {consent}")))["deleted_records"], 3);

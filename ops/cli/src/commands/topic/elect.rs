@@ -195,7 +195,8 @@ fn no_candidate(partition: &TopicPartition, found: &[UncleanChoice], to: Option<
         _ => return None,
     };
     Some(failure.hint(format_args!(
-        "`strandline topic describe {}` shows the nodes with replicas; start one of them",
+        "`strandline topic describe {}` shows the nodes with replicas; start one of them. If their disks are lost, delete \
+         the topic and restore it: `strandline cluster restore` reads a backup, or the bucket of a tiered topic",
         partition.topic
     )))
 }

@@ -91,7 +91,8 @@ pub async fn alter(
     out: Output,
 ) -> Result<(), Failure> {
     let is_named = |key: &str| set.contains_key(key) || unset.iter().any(|unset| unset == key);
-    let enables = set.get(ENABLE).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
+    let is_set_to = |word| set.get(ENABLE).map(|value| value.trim().eq_ignore_ascii_case(word));
+    let (enables, disables) = (is_set_to("true") == Some(true), is_set_to("false") != Some(false));
     let mut document = json!({ "name": name, "set": set, "unset": unset });
     let mut text = format!("altered topic {name}");
     if is_named(ENABLE)
@@ -103,7 +104,7 @@ pub async fn alter(
                 text += &format!("\nnow in effect: {key}={value}");
                 document["now_in_effect"][key] = json!(value);
             }
-        } else if !enables && let Some(tiers) = Tiers::ask(admin, &topic).await {
+        } else if disables && let Some(tiers) = Tiers::ask(admin, &topic).await {
             let records = tiers.sum(TierDescription::remote_only_records);
             let count = records.map_or_else(|| "all".to_owned(), grouped);
             out.remark(&format!(
