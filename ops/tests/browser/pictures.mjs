@@ -4,7 +4,7 @@
 
 import { join, resolve } from "node:path";
 import { call, orderSchemas, start, traffic } from "./cluster.mjs";
-import { launch } from "./page.mjs";
+import { launch, openPage } from "./page.mjs";
 
 const [binary, images] = process.argv.slice(2).map((path) => resolve(path));
 const TOPIC = "orders";
@@ -17,7 +17,7 @@ const EVENTS = [
 
 const cluster = await start(binary);
 const browser = await launch();
-const page = await browser.newPage({ viewport: { width: 1280, height: 860 }, colorScheme: "light", locale: "en-GB" });
+const page = await openPage(browser);
 page.setDefaultTimeout(60_000);
 const seconds = (count) => page.waitForTimeout(count * 1000);
 const shot = (name) => page.screenshot({ path: join(images, `dashboard-${name}.png`) });
