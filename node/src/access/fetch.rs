@@ -77,7 +77,7 @@ async fn send(
     let exchange = async {
         let response = sender.send_request(request).await.map_err(failed)?;
         if response.status() != StatusCode::OK {
-            return Err(format!("{address} answered with status {}", response.status()));
+            return Err(format!("{address} responded with status {}", response.status()));
         }
         let body = Limited::new(response.into_body(), max_bytes).collect().await;
         Ok(body

@@ -169,7 +169,7 @@ node_config! {
         advertised_listeners: ByListener<HostPort> = ByListener::default(), "advertised.listeners", "OUTSIDE://node-1.example:9094,WEB://node-1.example:8443";
         /// Protocols of `listeners`. A listener without an entry speaks the Kafka protocol.
         listener_protocol_map: ByListener<ListenerProtocol> = ByListener::default(), "listener.protocol.map", "WEB:http";
-        /// TLS (`SSL`) and required logins (`SASL`) by listener. The four values are also names that need no
+        /// TLS (`SSL`) and authentication (`SASL`) by listener. The four values are also names that need no
         /// entry. Other listeners without one follow `tls.listeners` and `client.authentication`.
         listener_security_protocol_map: ByListener<SecurityProtocol> = ByListener::default(), "listener.security.protocol.map", "OUTSIDE:SASL_SSL,WEB:SASL_SSL";
         /// Keys that have another value for one listener. Each is also a key `listener.name.NAME.KEY`, with
@@ -199,7 +199,7 @@ node_config! {
         /// CAs of the certificates of clients and nodes (PEM).
         tls_ca_file: Option<String> = None, "tls.ca.file", "/etc/strandline/ca.pem";
         /// Whether clients identify themselves with a certificate. It applies to the client listeners that
-        /// use TLS. `requested`: they may. HTTP callers log in otherwise, and need a certificate only if this is
+        /// use TLS. `requested`: they may. HTTP callers have other credentials, and need a certificate only if this is
         /// `required` and `client.authentication` is not.
         tls_client_auth: TlsClientAuth = TlsClientAuth::None, "tls.client.auth", "requested" same_everywhere;
         /// DNS names by which nodes recognise each other's certificates. No client may have a certificate with
@@ -234,7 +234,7 @@ node_config! {
         /// Clients that do not are disconnected. A token's own end counts if it is earlier.
         connections_max_reauth: Duration = ms(0), "connections.max.reauth.ms", "1h" same_everywhere;
         /// Keys that verify tokens (JWT): a JWKS file or an https URL. They apply to OAUTHBEARER and to
-        /// `Bearer` logins. Without it, tokens are refused.
+        /// `Bearer` tokens. Without it, tokens are refused.
         sasl_oauthbearer_jwks_endpoint_url: Option<String> = None, "sasl.oauthbearer.jwks.endpoint.url", "https://login.example/keys" same_everywhere;
         /// Issuer (`iss`) that a token must name.
         sasl_oauthbearer_expected_issuer: Option<String> = None, "sasl.oauthbearer.expected.issuer", "https://login.example" same_everywhere;

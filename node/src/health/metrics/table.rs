@@ -27,7 +27,7 @@ const TP: &[&str] = &["topic", "partition"];
 table! {
     // Clients.
     REQUESTS = counter("strandline_requests_total", &["protocol", "request"],
-        "Answered requests. Produce and Fetch count each request on a connection or stream, the others each call");
+        "Requests served. Produce and Fetch count each request on a connection or stream, the others each call");
     REQUEST_DURATION = histogram("strandline_request_duration_seconds", &["protocol", "request"],
         "Time from reading a produce or fetch request to its response; for a fetch this includes waiting for records");
     REQUEST_ERRORS = counter("strandline_request_errors_total", &["protocol", "error"],
@@ -181,7 +181,7 @@ table! {
     PROBLEMS = gauge("strandline_problems", &[],
         "Lasting problems that this node reports; `strandline cluster doctor` shows them with what to do");
     OPEN_TO_STRANGERS = gauge("strandline_open_to_strangers", &[],
-        "1 if other machines can use this node without a login or a client certificate");
+        "1 if other machines can use this node without authentication or a client certificate");
     CERTIFICATE_EXPIRES = gauge("strandline_certificate_expiry_timestamp_seconds", &["listener"],
         "Time at which the listener's certificate expires, as seconds since 1970");
     CLOCK_AHEAD = gauge("strandline_clock_ahead_seconds", &[],

@@ -83,7 +83,8 @@ impl TierLeader {
         let (bucket, log_start) = (context.remote.bucket()?, remote.log_start);
         // The bucket has just worked, so the cause may be a missing right, which no upload would show.
         let report = |error: BucketError| {
-            let text = format!("cannot delete expired objects: {error}; check the rights to list and delete");
+            let text =
+                format!("cannot delete expired objects: {error}; check the permissions to list and delete");
             context.problems.set_unlisted(PROBLEM, text);
             error.to_string()
         };

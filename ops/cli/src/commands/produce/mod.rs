@@ -16,8 +16,8 @@ mod events;
 mod lines;
 mod tally;
 
-use super::connect;
 use super::queue::DELIVERY_DELAY_MAX_MS;
+use super::{connect, watch};
 use crate::cli::{Global, parse_time};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
@@ -362,8 +362,8 @@ fn summary(
     }
     out.show(&document, || {
         let mut text = format!(
-            "{} records, {} in {seconds:.2} s: {} records/s, {}/s",
-            grouped(records),
+            "{}, {} in {seconds:.2} s: {} records/s, {}/s",
+            watch::count(records as usize, "record"),
             human_bytes(bytes as f64),
             grouped((records as f64 / seconds) as u64),
             human_bytes(bytes as f64 / seconds)
