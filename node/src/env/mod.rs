@@ -14,7 +14,6 @@ pub(crate) mod pool;
 pub(crate) mod problems;
 mod slow_reader;
 pub(crate) mod throttle;
-pub(crate) mod wake;
 
 use crate::config::NodeConfig;
 use futures::future::BoxFuture;

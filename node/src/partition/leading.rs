@@ -141,13 +141,9 @@ impl Partition {
     /// Tells the core and the waiting followers that this leader has appended up to `end`.
     pub(super) fn log_grew(&self, state: &mut State, end: Offset, deferred: &mut DeferredActions) {
         let RoleState::Leader(leading) = &mut state.role else { return };
-        let is_single = end == leading.core.log_end().plus(1);
         let effects = leading.core.appended(end, self.context.now_ms());
-        for (number, feed) in leading.feeds.values().filter(|feed| feed.outstanding.is_some()).enumerate() {
-            // Batches are worth a thread for each follower, single records are not.
-            if is_single && number == 1 {
-                feed.session.mark_ready_in_turn(self.tp);
-            } else {
+        for feed in leading.feeds.values() {
+            if feed.outstanding.is_some() {
                 feed.session.mark_ready(self.tp);
             }
         }

@@ -365,12 +365,13 @@ impl Partition {
     }
 
     fn perform(&self, deferred: DeferredActions) {
-        let is_one_each = (deferred.done.len(), deferred.wake.len()) == (1, 1);
         for (completion, result) in deferred.done {
             completion.complete(result);
         }
-        for waiter in deferred.wake.iter().filter_map(Weak::upgrade) {
-            if is_one_each { waiter.wake_in_turn() } else { waiter.wake() }
+        for waiter in deferred.wake {
+            if let Some(waiter) = waiter.upgrade() {
+                waiter.wake();
+            }
         }
         if let Some(fetcher) = deferred.acknowledge {
             fetcher.mark_dirty(self.tp);

@@ -2,11 +2,9 @@
 //! one to change wakes it. A Kafka fetch session does not read a partition again until then, so every change of a
 //! leader's high watermark, log start or role must wake the waiters.
 
-use crate::env::wake;
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
-use std::task::Wake;
 use tokio::sync::Notify;
 
 /// A waiting fetch.
@@ -44,26 +42,10 @@ impl FetchWaiter {
     }
 
     pub fn wake(&self) {
-        self.leave_tag();
-        self.changes.woken.notify_one();
-    }
-
-    /// Like [`FetchWaiter::wake`], for a caller that has just woken another task. A new fetch sees the change at once.
-    pub fn wake_in_turn(&self) {
-        self.leave_tag();
-        wake::after_ready_tasks(self.changes.clone().into());
-    }
-
-    fn leave_tag(&self) {
         if let Some(tag) = self.tag {
             self.changes.tags.lock().insert(tag);
         }
-    }
-}
-
-impl Wake for Changes {
-    fn wake(self: Arc<Self>) {
-        self.woken.notify_one();
+        self.changes.woken.notify_one();
     }
 }
 

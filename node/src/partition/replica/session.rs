@@ -4,11 +4,9 @@
 //! room, the stream takes the ready partitions and asks each one for its data, so one wake-up serves all of
 //! them.
 
-use crate::env::wake;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Wake;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_wire::peer::ReplicaDataPartition;
@@ -79,13 +77,6 @@ impl ReplicaSession {
         }
     }
 
-    /// Like [`ReplicaSession::mark_ready`], for a caller that has just woken another task.
-    pub fn mark_ready_in_turn(self: &Arc<Self>, tp: TopicPartition) {
-        if self.ready.lock().partitions.insert(tp) {
-            wake::after_ready_tasks(self.clone().into());
-        }
-    }
-
     pub fn answer(&self, answer: ReplicaDataPartition) {
         // Bounded by the stream's reader, which checks their number before it accepts more requests.
         self.ready.lock().answers.push(answer);
@@ -109,11 +100,5 @@ impl ReplicaSession {
             }
             self.notify.notified().await;
         }
-    }
-}
-
-impl Wake for ReplicaSession {
-    fn wake(self: Arc<Self>) {
-        self.notify.notify_one();
     }
 }
