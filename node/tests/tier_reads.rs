@@ -17,6 +17,7 @@ use kafka_protocol::messages::offset_for_leader_epoch_request::{
 use kafka_protocol::messages::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strandline_bucket::Bucket;
 use strandline_client::queue::{Outcome, ReceiveOptions};
 use strandline_client::{Client, OffsetSpec, ReadOptions, TopicPartition};
 use strandline_kafka::requests::{fetch, text, topic_name};
@@ -383,6 +384,29 @@ fn more_readers_than_the_cache_holds_all_advance_and_load_little_twice() {
         assert!(loaded < 2 * 240 * 16_000, "{loaded}");
         sleep(IDLE).await;
         assert_eq!(used(), 0);
+    });
+}
+
+#[test]
+fn batches_larger_than_a_step_of_an_upload_fill_objects_up_to_their_size() {
+    const SIZES: [usize; 5] = [10, 600_000, 900_000, 10, 300_000];
+    on_tiered_cluster(1, async |side, bucket| {
+        side.nodes[0].kill();
+        side.nodes[0].tier_sizes.object_bytes = 1_300_000;
+        side.nodes[0].start_observed();
+        side.create_topic("t", 1, FOR_EVER).await;
+        for size in SIZES {
+            side.write("t", 0, &[&"x".repeat(size)]).await;
+        }
+        side.alter("t", TIERED).await.unwrap();
+        side.await_offset("t", 0, LOCAL_START, 5).await;
+        let objects = bucket.connect().list("").await.unwrap();
+        assert!(objects.iter().all(|object| object.bytes < 1_310_000), "{objects:?}");
+        for (offset, size) in (0..).zip(SIZES) {
+            let read = ask(side.node(), &fetch("t", 0, offset).with_max_bytes(1)).await;
+            assert_eq!(headers(&read)[0].base_offset().get(), offset);
+            assert!((size..size + 100).contains(&headers(&read)[0].size_in_bytes()));
+        }
     });
 }
 

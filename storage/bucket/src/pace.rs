@@ -1,6 +1,6 @@
 //! Long computations in small steps. An object takes a processor for about 150 ms, and requests must not wait for that.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// Total time for which one computation gives way. A full machine must still upload.
 const PATIENCE: Duration = Duration::from_millis(200);
@@ -23,7 +23,7 @@ impl Pace {
     pub fn advance(&mut self, bytes: usize) {
         self.bytes += bytes;
         if self.bytes >= Self::STEP_BYTES && self.waited < PATIENCE {
-            let began = Instant::now();
+            let began = std::time::Instant::now();
             std::thread::yield_now();
             (self.bytes, self.waited) = (0, self.waited + began.elapsed());
         }

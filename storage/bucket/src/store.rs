@@ -146,7 +146,7 @@ impl Bucket for Store {
     }
 }
 
-/// Threads that start with the first upload. The signature of a request hashes the whole object in one step,
+/// Threads that start with the first upload. The signature of a request hashes the whole object in one poll,
 /// which would keep a thread of the node from its clients for tens of milliseconds.
 fn upload_threads() -> Result<&'static Runtime, BucketError> {
     static THREADS: OnceLock<Runtime> = OnceLock::new();
