@@ -143,7 +143,7 @@ impl Source<'_> {
                 Err(BucketError::Unavailable(why)) => {
                     if !self.has_warned.replace(true) {
                         let seconds = self.options.patience.as_secs();
-                        (self.progress)(Progress::Warning(&format!("{why}; retrying for {seconds} s")));
+                        (self.progress)(Progress::Warning(&format!("retrying for {seconds} s: {why}")));
                     }
                     tokio::time::sleep(crate::copy::PAUSE).await;
                 }

@@ -234,3 +234,20 @@ fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
     let shown = Cli::of(&[node]).ok(&line.split(' ').collect::<Vec<_>>());
     assert!(shown.contains("remote.log.secret.access.key") && !shown.contains("sesame"), "{shown}");
 }
+
+#[test]
+fn a_restore_says_at_once_why_it_cannot_read_the_bucket() {
+    // It accepts connections and closes them.
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let endpoint = format!("http://{}", server.local_addr().unwrap());
+    std::thread::spawn(move || server.incoming().for_each(drop));
+    let target = Single::start(&[]);
+    let mut restore = target.cli.command(&["--timeout=10s", "cluster", "restore", "--from-bucket", "s3://b"]);
+    for (key, value) in [("ENDPOINT", &*endpoint), ("ACCESS_KEY_ID", "i"), ("SECRET_ACCESS_KEY", "sesame")] {
+        restore.env(format!("STRANDLINE_REMOTE_LOG_{key}"), value);
+    }
+    let output = restore.output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_says(&said, &["warning: retrying for", "cannot list"]);
+    assert!(!output.status.success() && !said.contains("sesame"), "{said}");
+}

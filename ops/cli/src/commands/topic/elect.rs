@@ -185,19 +185,20 @@ async fn elect_unclean(
 /// The reason why no replica of this partition can be elected. The cluster would be asked until the time-out,
 /// because a replica may come back.
 fn no_candidate(partition: &TopicPartition, found: &[UncleanChoice], to: Option<u64>) -> Option<Failure> {
-    let failure = match to {
-        _ if found.is_empty() => {
-            Failure::new(Exit::Unreachable, format_args!("no replica of {partition} is alive"))
-        }
+    let topic = &partition.topic;
+    let (failure, further) = match to {
+        _ if found.is_empty() => (
+            Failure::new(Exit::Unreachable, format_args!("no replica of {partition} is alive")),
+            ". If their disks are lost, a backup or the bucket of a tiered topic may have the records (`strandline cluster \
+             restore --help`). Restore them into another cluster: deleting this topic would lose its other partitions too",
+        ),
         Some(to) if found.iter().all(|choice| choice.node_id != to) => {
-            Failure::new(Exit::Refused, format_args!("node {to} has no living replica of {partition}"))
+            (Failure::new(Exit::Refused, format_args!("node {to} has no living replica of {partition}")), "")
         }
         _ => return None,
     };
     Some(failure.hint(format_args!(
-        "`strandline topic describe {}` shows the nodes with replicas; start one of them. If their disks are lost, delete \
-         the topic and restore it: `strandline cluster restore` reads a backup, or the bucket of a tiered topic",
-        partition.topic
+        "`strandline topic describe {topic}` shows the nodes with replicas; start one of them{further}"
     )))
 }
 
