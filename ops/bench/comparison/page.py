@@ -146,7 +146,8 @@ def headline(found: Results) -> str:
 
     def cell(measure: str, system: str, figure: str) -> str:
         spread = found.spread(measure, system, figure)
-        return f"{number(spread.median)}{UNITS[figure]}" if spread else ""
+        # The median of rounds that disagree this much says nothing.
+        return f"{number(spread.median)}{UNITS[figure]}" if spread and spread.high <= RATIO_SPREAD_MAX * spread.low else ""
 
     lines = [["", *(HEADLINE_SYSTEMS[system].format(**found.versions) for system in systems)], ["---", *["---:"] * len(systems)],
              ["On disk when acknowledged", *("yes" if system in SYNCING else "no" for system in systems)],
