@@ -105,7 +105,7 @@ pub(super) fn unescaped(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
 }
 
 /// The character of the escape with which `text` begins, and the length of that escape (RFC 8259, section 7).
-fn escape(text: &[u8]) -> Option<(char, usize)> {
+pub(super) fn escape(text: &[u8]) -> Option<(char, usize)> {
     let character = match *text.get(1)? {
         b'b' => '\u{8}',
         b'f' => '\u{c}',

@@ -6,13 +6,15 @@
 //!
 //! A record matches if all terms do. A key or value that names a schema is compared as its decoded JSON.
 //!
-//! Invariant: the bytes of a record are only rejected without parsing if they have no backslash, because JSON can
-//! write every character as an escape.
+//! Invariant: a record is rejected without parsing only if parsing would reject it too. JSON can write every character
+//! as an escape, so the absence of a text from the bytes proves nothing by itself.
 
 mod json;
+mod member;
 mod syntax;
 
 use bigdecimal::BigDecimal;
+use member::Member;
 use memchr::memchr;
 use memchr::memmem::Finder;
 use regex::bytes::Regex;
@@ -63,12 +65,17 @@ enum Subject {
     Anywhere,
     Header(String),
     Whole(Part),
-    Field {
-        part: Part,
-        path: Vec<String>,
-        /// Texts that JSON without escapes contains if it matches.
-        needles: Vec<Finder<'static>>,
-    },
+    Field(Part, Box<Field>),
+}
+
+/// A place in the JSON of a key or value.
+#[derive(Clone, Debug)]
+struct Field {
+    path: Vec<String>,
+    /// The last name of the path that cannot be the index of an array.
+    member: Option<Member>,
+    /// A text that JSON without escapes contains if it matches.
+    needle: Option<Finder<'static>>,
 }
 
 #[derive(Clone, Debug)]
@@ -157,7 +164,7 @@ impl Term {
         match &self.subject {
             Subject::Anywhere => true,
             Subject::Header(_) => false,
-            Subject::Whole(part) | Subject::Field { part, .. } => *part == wanted,
+            Subject::Whole(part) | Subject::Field(part, _) => *part == wanted,
         }
     }
 
@@ -174,13 +181,21 @@ impl Term {
                 header.key.eq_ignore_ascii_case(name.as_bytes()) && test.whole(header.value.as_deref())
             }),
             Subject::Whole(part) => test.whole(contents.of(*part)),
-            Subject::Field { part, path, needles } => contents.of(*part).is_some_and(|bytes| {
-                let is_candidate = needles.iter().all(|needle| needle.find(bytes).is_some())
-                    && !matches!(test, Test::Contains(text) if !text.is_match(bytes));
-                (is_candidate || memchr(b'\\', bytes).is_some())
-                    && json::any_field(bytes, path, &|field| test.field(field))
-            }),
+            Subject::Field(part, field) => contents.of(*part).is_some_and(|bytes| field.passes(bytes, test)),
         }
+    }
+}
+
+impl Field {
+    fn passes(&self, bytes: &[u8], test: &Test) -> bool {
+        let lacks_text = self.needle.as_ref().is_some_and(|needle| needle.find(bytes).is_none())
+            || matches!(test, Test::Contains(text) if !text.is_match(bytes));
+        if lacks_text && memchr(b'\\', bytes).is_none() {
+            return false;
+        }
+        let test = |json: &str| test.field(json);
+        self.member.as_ref().is_none_or(|member| member.may_pass(bytes, &test))
+            && json::any_field(bytes, &self.path, &test)
     }
 }
 

@@ -1,7 +1,8 @@
 //! Parses the text of a filter. Pure.
 
 use super::json::MAX_DEPTH;
-use super::{Operand, Subject, Term, Test};
+use super::member::Member;
+use super::{Field, Operand, Subject, Term, Test};
 use memchr::memmem::Finder;
 use regex::bytes::{Regex, RegexBuilder};
 use std::cmp::Ordering;
@@ -96,13 +97,12 @@ fn subject(root: &str, path: Vec<String>, test: &Test) -> Result<Subject, String
         return Ok(Subject::Whole(part));
     }
     // The index of an array is not in the text, and a number has many spellings.
-    let name = path.iter().rfind(|name| name.parse::<usize>().is_err());
-    let operand = match test {
-        Test::Equals(Operand { text, number: None }) => Some(text),
+    let member = path.iter().rfind(|name| name.parse::<usize>().is_err()).map(|name| Member::new(name));
+    let needle = match test {
+        Test::Equals(Operand { text, number: None }) => Some(Finder::new(text).into_owned()),
         _ => None,
     };
-    let needles = operand.into_iter().chain(name).map(|text| Finder::new(text).into_owned()).collect();
-    Ok(Subject::Field { part, path, needles })
+    Ok(Subject::Field(part, Box::new(Field { path, member, needle })))
 }
 
 /// Parses a word or a quoted text, which may be anywhere in a record. `AND` gives no term.

@@ -1,6 +1,8 @@
 use super::*;
 use bytes::Bytes;
+use proptest::collection::vec;
 use proptest::prelude::*;
+use proptest::sample::select;
 
 fn matches(filter: &str, value: &[u8]) -> bool {
     let record = ConsumerRecord {
@@ -18,6 +20,22 @@ fn matches(filter: &str, value: &[u8]) -> bool {
 
 fn escaped(text: &str) -> String {
     text.encode_utf16().map(|unit| format!("\\u{unit:04x}")).collect()
+}
+
+/// Few names and values, so that they meet, in each spelling that JSON allows.
+fn any_json() -> impl Strategy<Value = String> {
+    let names = [r#""a""#, r#""b""#, r#""\u0061""#, r#"",""#, r#""0""#, r#""\"a""#, r#""\/""#, r#""/""#];
+    let others = ["7", "7.0", "70e-1", "-1", "null", r#""7""#, r#""\u0037""#, r#""\\""#, r#""\"a\":7""#];
+    let (name, space) = (select(names.to_vec()), select(vec!["", " ", "\r\n\t"]));
+    let scalar = select([&names[..], &others].concat()).prop_map(str::to_owned);
+    scalar.prop_recursive(3, 16, 4, move |value| {
+        let member = (name.clone(), space.clone(), value.clone())
+            .prop_map(|(name, space, value)| format!("{name}{space}:{space}{value}{space}"));
+        prop_oneof![
+            3 => vec(member, 0..4).prop_map(|members| format!("{{{}}}", members.join(","))),
+            1 => vec(value, 0..3).prop_map(|elements| format!("[{}]", elements.join(","))),
+        ]
+    })
 }
 
 proptest! {
@@ -42,6 +60,18 @@ proptest! {
     }
 
     #[test]
+    fn a_record_that_is_not_parsed_would_not_match(json in any_json()) {
+        for path in ["a", "a.b", "b.a", "a.0", "0", ",", "/", r#"'"a'"#] {
+            for comparison in ["=7", "=a", "=null", "<7", ">=7", ":A", "~^7$"] {
+                let filter: Filter = format!("value.{path}{comparison}").parse().unwrap();
+                let Term { subject: Subject::Field(_, field), test, .. } = &filter.terms[0] else { panic!() };
+                let parsed = json::any_field(json.as_bytes(), &field.path, &|json| test.field(json));
+                prop_assert_eq!(field.passes(json.as_bytes(), test), parsed, "{}{}", path, comparison);
+            }
+        }
+    }
+
+    #[test]
     fn no_filter_and_no_value_panics(filter in "(value|key|header)?[a.=:~<\"'\\\\ é0]{0,8}", value in "[\\[\\]{}\"\\\\ud80a:,é]{0,24}") {
         matches(&filter, value.as_bytes());
     }
@@ -52,4 +82,12 @@ fn deep_nesting_ends_the_walk() {
     let nested = |depth: usize| format!(r#"{{"a":{}1{}}}"#, "[".repeat(depth), "]".repeat(depth));
     assert!(matches("value.a=1", nested(10).as_bytes()));
     assert!(!matches("value.a=1", nested(20_000).as_bytes()));
+}
+
+#[test]
+fn other_values_of_a_member_need_no_parsing() {
+    let may_pass = |name, json: &str| Member::new(name).may_pass(json.as_bytes(), &|value| value == "7");
+    assert!(!may_pass("id", r#"{"id":70,"note":"id","text":"caf\u00e9\n","user":{"id" : "x"}}"#));
+    assert!(may_pass("id", r#"{"id":70,"user":{"id" : 7 }}"#));
+    assert!(may_pass(",", r#"{"a":"b",",":7}"#));
 }
