@@ -153,6 +153,36 @@ test("new records appear while the topic is followed, with the filter, and a flo
   await page.getByText(/\d+ were left out/).waitFor();
 });
 
+test("following reads again after a failed read, and shows no record twice", async () => {
+  await create("failing", 2);
+  await write("failing", [{ partition: 1, value: { order: 1 } }]);
+  // Partition 1 has no leader at the first request. Later, its leader dies between the lookup and the read.
+  let [requests, hasFailed] = [0, false];
+  await page.route("**/search", async (route) => {
+    const json = await (await route.fetch()).json();
+    const id = json.ends?.split(",")[0];
+    const failure = { records: [], complete: false, searched: 0, unavailable: [{ partition: 1, error: "no leader" }] };
+    if ((requests += 1) === 1) Object.assign(json, failure, { cursor: `${id},1:?`, ends: `${id},0:0-0` });
+    if (!hasFailed && json.records[0]?.offset === 1) {
+      hasFailed = true;
+      Object.assign(json, failure, { cursor: `${id},1:1-2`, remaining: 1 });
+    }
+    await route.fulfill({ json });
+  });
+  try {
+    await go("topics/failing?follow=true");
+    await rows(1);
+    await button("Older records").click();
+    await button("Older records").waitFor({ state: "detached" });
+    assert.deepEqual(await orders(), [1]);
+    await write("failing", [{ partition: 1, value: { order: 2 } }]);
+    await rows(2);
+    assert.deepEqual([await orders(), hasFailed, await page.getByText("left out").count()], [[2, 1], true, 0]);
+  } finally {
+    await page.unrouteAll({ behavior: "ignoreErrors" });
+  }
+});
+
 test("a record is shown as JSON, text and hex without being rewritten, and markup stays text", async () => {
   await create("exact", 1);
   const text = { key: MARKUP, value: EXACT, valueEncoding: "text", headers: { [MARKUP]: [MARKUP, null] } };
@@ -190,6 +220,24 @@ test("a download has all matches, and writes the same records again", async () =
   assert.deepEqual(await stored("copy"), await stored("exact"));
 });
 
+test("a download begins with the oldest record, also if the list begins with the newest", async () => {
+  await create("long", 1);
+  // More than one response holds.
+  for (const last of [599, 1_199]) await write("long", down(last, 600).toReversed().map((value) => ({ value })));
+  await go("topics/long");
+  await rows(50);
+  const values = async (name) => (await download(name)).toString().trimEnd().split("\n").map((line) => JSON.parse(line).value);
+  assert.deepEqual(await values("Download shown"), down(1_199, 50).toReversed());
+  assert.deepEqual(await values("Download all"), down(1_199, 1_200).toReversed());
+});
+
+test("a binary header is shown with all its bytes", async () => {
+  await create("traced", 1);
+  await write("traced", [{ value: 1, headers: { trace: { base64: Buffer.alloc(300, 0xff).toString("base64") } } }]);
+  await go("topics/traced?offset=0");
+  assert.equal(await page.getByRole("region", { name: "Headers" }).locator("dd").textContent(), Array(300).fill("ff").join(" "));
+});
+
 test("older records are found behind thousands that compaction has removed", { timeout: 180_000 }, async () => {
   await create("compacted", 1, { "cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", "segment.bytes": "8192" });
   await write("compacted", Array.from({ length: 80 }, (_, order) => ({ key: `key-${order}`, value: { order } })));
@@ -200,6 +248,7 @@ test("older records are found behind thousands that compaction has removed", { t
   while ((await call("GET", `${http}/v1/topics/compacted/records?max=84`)).events.length > 83) await page.waitForTimeout(200);
   await go("topics/compacted");
   await rows(50);
+  await progress(/up to [\d,]+ more/);
   await button("Older records").click();
   await rows(83);
   assert.deepEqual(await orders(), [-1, -1, -1, ...down(79, 80)]);

@@ -48,7 +48,7 @@ export function isBinary({ text }: StoredBytes): boolean {
   return text === undefined || /[^\P{Cc}\t\n\r]/u.test(text.slice(0, PREVIEW_CHARACTERS).replaceAll("\x1b", ""));
 }
 
-const hex = (bytes: Uint8Array) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
+export const hex = (bytes: Uint8Array) => Array.from(bytes, (byte) => byte.toString(16).padStart(2, "0")).join(" ");
 
 /// The beginning of a key or value, for one line.
 export function preview(part: StoredBytes): string {

@@ -9,6 +9,11 @@ import { answers, type Search } from "./record_search";
 /// The file is built in the browser's memory.
 const MAX_BYTES = 250_000_000;
 
+/// A file begins with its oldest record, so that writing it to a topic keeps the order of each partition.
+function oldestFirst<T>(items: T[], { order }: Search): T[] {
+  return order === "newest" ? items.toReversed() : items;
+}
+
 export function Download({ topic, search, shown }: { topic: string; search: Search; shown: StoredRecord[] }) {
   const [progress, setProgress] = useState<number>();
   const running = useRef<AbortController>(undefined);
@@ -21,7 +26,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
     setProgress(0);
     try {
       for await (const answer of answers(topic, search, {}, Infinity, abort.signal)) {
-        const part = new Blob(answer.records.map(eventLine));
+        const part = new Blob(oldestFirst(answer.records, search).map(eventLine));
         parts.push(part);
         size += part.size;
         heldBack += answer.heldBack;
@@ -35,13 +40,13 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
     }
     if (heldBack > 0) lacks ??= "an open transaction holds back the rest";
     setProgress(undefined);
-    if (records > 0) save(`${topic}${lacks === undefined ? "" : "-incomplete"}.jsonl`, parts);
+    if (records > 0) save(`${topic}${lacks === undefined ? "" : "-incomplete"}.jsonl`, oldestFirst(parts, search));
     if (lacks === undefined) announce(records === 0 ? "No record matches." : `Saved ${plural(records, "record")}.`);
     else announce(`Saved only ${plural(records, "record")}: ${lacks}.`, "warn");
   };
   return (
     <span className="actions" role="group" aria-label="Download">
-      <button type="button" className="action" disabled={shown.length === 0} onClick={() => save(`${topic}.jsonl`, shown.map(eventLine))}>Download shown</button>
+      <button type="button" className="action" disabled={shown.length === 0} onClick={() => save(`${topic}.jsonl`, oldestFirst(shown, search).map(eventLine))}>Download shown</button>
       <button type="button" className="action" onClick={progress === undefined ? saveAll : () => running.current?.abort()}>
         {progress === undefined ? "Download all" : `Cancel download (${count(progress)})`}
       </button>

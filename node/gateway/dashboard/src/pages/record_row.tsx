@@ -7,7 +7,7 @@ import { bytes, count, dateTime } from "../format";
 import { announce } from "../forms";
 import { link, recordLink } from "../route";
 import { Badge, Tabs } from "../ui";
-import { bytesOf, hexDump, isBinary, isJson, preview, save, timeOf, type StoredBytes, type StoredRecord } from "./record_bytes";
+import { bytesOf, hex, hexDump, isBinary, isJson, preview, save, timeOf, type StoredBytes, type StoredRecord } from "./record_bytes";
 
 /// Longer contents are cut, because a browser needs seconds to lay them out.
 const MAX_CHARACTERS = 300_000;
@@ -28,6 +28,12 @@ function render(part: StoredBytes, raw: Uint8Array, view: View): string {
   if (view === "hex") return hexDump(raw.subarray(0, MAX_HEX_BYTES));
   if (view === "text") return part.text ?? new TextDecoder().decode(raw);
   return jsonLines((view === "decoded" ? part.decoded : part.text) ?? "").join("\n");
+}
+
+function headerText(value: StoredBytes): string | undefined {
+  if (!isBinary(value)) return value.text;
+  const raw = bytesOf(value);
+  return hex(raw.subarray(0, MAX_HEX_BYTES)) + (raw.length > MAX_HEX_BYTES ? ` … (${bytes(raw.length)})` : "");
 }
 
 function Part({ name, topic, record, part }: { name: "Key" | "Value"; topic: string; record: StoredRecord; part: StoredBytes }) {
@@ -89,7 +95,7 @@ export const RecordRow = memo(function RecordRow({ topic, record, isWanted }: { 
                   {headers.map((header, index) => (
                     <div key={index}>
                       <dt>{header.name}</dt>
-                      <dd>{header.value === null ? <i>no value</i> : isBinary(header.value) ? preview(header.value) : header.value.text}</dd>
+                      <dd>{header.value === null ? <i>no value</i> : headerText(header.value)}</dd>
                     </div>
                   ))}
                 </dl>

@@ -97,8 +97,15 @@ function merged(records: StoredRecord[], order: Search["order"]): StoredRecord[]
   return ranked.sort((a, b) => a.rank - b.rank).map(({ record }) => record);
 }
 
+/// Removes the records that are among `others`. The search and following may both read a partition that was unavailable.
+function without(records: StoredRecord[], others: StoredRecord[]): StoredRecord[] {
+  const place = ({ partition, offset }: StoredRecord) => `${partition}-${offset}`;
+  const known = new Set(others.map(place));
+  return records.filter((record) => !known.has(place(record)));
+}
+
 function appended(old: Results, answer: Answer, order: Search["order"]): Results {
-  const records = merged([...old.records, ...answer.records], order);
+  const records = merged([...old.records, ...without(answer.records, old.records)], order);
   return {
     ...old,
     records: records.slice(-MAX_SHOWN),
@@ -155,16 +162,20 @@ export function useSearch(topic: string, search: Search, follows: boolean): Resu
       if (since === undefined || document.hidden) return;
       const all: Answer[] = [];
       for await (const answer of answers(topic, fixed, { since }, PAGE, abort.signal)) all.push(answer);
-      position.current.since = all[0]?.ends ?? since;
       const [fresh, last] = [merged(all.flatMap((answer) => answer.records), "newest"), all.at(-1)];
+      // If a read has failed, the next poll begins at the same offsets, and counts them.
+      const repeats = last?.stoppedBy === "end" && last.remaining > 0;
+      if (!repeats) position.current.since = all[0]?.ends ?? since;
       const missing = last?.unavailable[0];
       setFollowProblem(missing && new Problem(0, `new records of partition ${missing.partition} cannot be read: ${missing.error}`));
       const heldBack = all.reduce((total, answer) => total + answer.heldBack, 0);
       setResults((old) => (old.heldBack === heldBack ? old : { ...old, heldBack }));
       if (all.every((answer) => answer.searched + answer.remaining === 0)) return;
       setResults((old) => {
-        const records = fitting([...fresh, ...old.records]);
-        const lacksEnd = old.lacksEnd || records.length < fresh.length + old.records.length;
+        const joined = [...fresh, ...without(old.records, fresh)];
+        const records = fitting(joined);
+        const lacksEnd = old.lacksEnd || records.length < joined.length;
+        if (repeats) return { ...old, records, lacksEnd };
         const sum = (member: "searched" | "bytes" | "undecoded") => all.reduce((total, answer) => total + answer[member], old[member]);
         return { ...old, records, lacksEnd, skipped: old.skipped + (last?.remaining ?? 0), searched: sum("searched"), bytes: sum("bytes"), undecoded: sum("undecoded") };
       });

@@ -111,7 +111,7 @@ function SearchForm({ search, start, partitions, again }: { search: Search; star
 function progressText(search: Search, { records, last, searched, bytes: read, running }: Results): string {
   if (last === undefined) return running ? "Reading…" : "Nothing was searched.";
   const total = searched + last.remaining;
-  if (search.filter === "") return `${plural(records.length, "record")}, ${search.order} first${last.remaining > 0 ? `; ${count(last.remaining)} more` : ""}.`;
+  if (search.filter === "") return `${plural(records.length, "record")}, ${search.order} first${last.remaining > 0 ? `; up to ${count(last.remaining)} more` : ""}.`;
   const extent = last.complete ? `Searched all ${plural(total, "record")}` : `${running ? "Searching:" : "Searched"} ${count(searched)} of ${plural(total, "record")}`;
   return `${extent} (${bytes(read)}). ${plural(records.length, "match", "matches")}${last.complete ? "" : " so far"}.`;
 }
