@@ -231,6 +231,25 @@ test("a download begins with the oldest record, also if the list begins with the
   assert.deepEqual(await values("Download all"), down(1_199, 1_200).toReversed());
 });
 
+test("a purge during a download or a search is reported", async () => {
+  await create("purged", 1);
+  for (const last of [599, 1_199]) await write("purged", down(last, 600).map((value) => ({ value })));
+  await page.route("**/search", async (route) => {
+    if (route.request().postDataJSON().cursor) await call("DELETE", `${http}/v1/topics/purged/records`);
+    await route.continue();
+  });
+  try {
+    await go("topics/purged");
+    await rows(50);
+    const [file] = await Promise.all([page.waitForEvent("download"), button("Download all").click()]);
+    assert.equal(file.suggestedFilename(), "purged-incomplete.jsonl");
+    await button("Older records").click();
+    await page.getByText("Up to 1,150 records could not be read").waitFor();
+  } finally {
+    await page.unrouteAll({ behavior: "ignoreErrors" });
+  }
+});
+
 test("a binary header is shown with all its bytes", async () => {
   await create("traced", 1);
   await write("traced", [{ value: 1, headers: { trace: { base64: Buffer.alloc(300, 0xff).toString("base64") } } }]);

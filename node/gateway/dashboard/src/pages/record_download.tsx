@@ -21,7 +21,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
   const saveAll = async () => {
     const abort = (running.current = new AbortController());
     const parts: Blob[] = [];
-    let [records, size, heldBack] = [0, 0, 0];
+    let [records, size, deleted, heldBack] = [0, 0, 0, 0];
     let lacks: string | undefined;
     setProgress(0);
     try {
@@ -29,6 +29,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
         const part = new Blob(oldestFirst(answer.records, search).map(eventLine));
         parts.push(part);
         size += part.size;
+        deleted += answer.deleted;
         heldBack += answer.heldBack;
         setProgress((records += answer.records.length));
         lacks = answer.complete ? undefined : size >= MAX_BYTES ? "strandline consume has no limit of size" : "some partitions cannot be read";
@@ -38,6 +39,7 @@ export function Download({ topic, search, shown }: { topic: string; search: Sear
       if (abort.signal.aborted) return setProgress(undefined);
       lacks = (error as Error).message;
     }
+    if (deleted > 0) lacks ??= "the others were deleted during the download";
     if (heldBack > 0) lacks ??= "an open transaction holds back the rest";
     setProgress(undefined);
     if (records > 0) save(`${topic}${lacks === undefined ? "" : "-incomplete"}.jsonl`, oldestFirst(parts, search));

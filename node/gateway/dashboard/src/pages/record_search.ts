@@ -33,6 +33,7 @@ interface Answer {
   cursor: string | null;
   ends: string | null;
   searched: number;
+  deleted: number;
   remaining: number;
   heldBack: number;
   bytes: number;
@@ -67,6 +68,8 @@ export interface Results {
   searched: number;
   bytes: number;
   undecoded: number;
+  /// Offsets that were deleted before the search reached them.
+  deleted: number;
   /// Offsets that open transactions keep out of the search.
   heldBack: number;
   running: boolean;
@@ -79,7 +82,7 @@ export interface Results {
   problem: Problem | undefined;
 }
 
-const NOTHING: Results = { records: [], last: undefined, searched: 0, bytes: 0, undecoded: 0, heldBack: 0, running: true, lacksStart: false, lacksEnd: false, skipped: 0, problem: undefined };
+const NOTHING: Results = { records: [], last: undefined, searched: 0, bytes: 0, undecoded: 0, deleted: 0, heldBack: 0, running: true, lacksStart: false, lacksEnd: false, skipped: 0, problem: undefined };
 
 function problemOf(error: unknown): Problem {
   return error instanceof Problem ? error : new Problem(0, String(error));
@@ -114,6 +117,7 @@ function appended(old: Results, answer: Answer, order: Search["order"]): Results
     searched: old.searched + answer.searched,
     bytes: old.bytes + answer.bytes,
     undecoded: old.undecoded + answer.undecoded,
+    deleted: old.deleted + answer.deleted,
     heldBack: old.heldBack + answer.heldBack,
   };
 }
@@ -170,14 +174,14 @@ export function useSearch(topic: string, search: Search, follows: boolean): Resu
       setFollowProblem(missing && new Problem(0, `new records of partition ${missing.partition} cannot be read: ${missing.error}`));
       const heldBack = all.reduce((total, answer) => total + answer.heldBack, 0);
       setResults((old) => (old.heldBack === heldBack ? old : { ...old, heldBack }));
-      if (all.every((answer) => answer.searched + answer.remaining === 0)) return;
+      if (all.every((answer) => answer.searched + answer.deleted + answer.remaining === 0)) return;
       setResults((old) => {
         const joined = [...fresh, ...without(old.records, fresh)];
         const records = fitting(joined);
         const lacksEnd = old.lacksEnd || records.length < joined.length;
         if (repeats) return { ...old, records, lacksEnd };
-        const sum = (member: "searched" | "bytes" | "undecoded") => all.reduce((total, answer) => total + answer[member], old[member]);
-        return { ...old, records, lacksEnd, skipped: old.skipped + (last?.remaining ?? 0), searched: sum("searched"), bytes: sum("bytes"), undecoded: sum("undecoded") };
+        const sum = (member: "searched" | "bytes" | "undecoded" | "deleted") => all.reduce((total, answer) => total + answer[member], old[member]);
+        return { ...old, records, lacksEnd, skipped: old.skipped + (last?.remaining ?? 0), searched: sum("searched"), bytes: sum("bytes"), undecoded: sum("undecoded"), deleted: sum("deleted") };
       });
     };
     const repeat = async () => {

@@ -116,16 +116,18 @@ function progressText(search: Search, { records, last, searched, bytes: read, ru
   return `${extent} (${bytes(read)}). ${plural(records.length, "match", "matches")}${last.complete ? "" : " so far"}.`;
 }
 
-function Warnings({ results: { last, undecoded, heldBack, skipped, lacksStart, lacksEnd } }: { results: Results }) {
+function Warnings({ search, results: { last, undecoded, deleted, heldBack, skipped, lacksStart, lacksEnd } }: { search: Search; results: Results }) {
   const unavailable = last?.unavailable ?? [];
   const names = unavailable.slice(0, NAMED_PARTITIONS).map(({ partition }) => partition).join(", ") + (unavailable.length > NAMED_PARTITIONS ? ", …" : "");
   const warnings = [
     unavailable.length > 0 && `${plural(unavailable.length, "partition")} could not be read (${names}): ${unavailable[0]?.error}.`,
+    deleted > 0 && `Up to ${plural(deleted, "record")} could not be read: retention or a purge came first.`,
     heldBack > 0 && `An open transaction holds back ${plural(heldBack, "record")}, which may include those of other producers.`,
     last?.schemaError !== undefined && `Shown as stored: ${last.schemaError}.`,
     undecoded > 0 && `${plural(undecoded, "record")} with a schema could not be decoded, so the filter saw only the stored bytes.`,
   ];
   const notes = [
+    search.timestamp !== undefined && "The list begins where each partition first passes this time. A record that was written later counts as later, whatever its timestamp.",
     skipped > 0 && `Records arrived faster than they can be shown: ${count(skipped)} were left out.`,
     (lacksStart || lacksEnd) && `The list keeps ${count(MAX_SHOWN)} records at most, and has dropped its ${lacksStart ? "first" : "oldest"} ones.`,
   ].filter(Boolean);
@@ -169,7 +171,7 @@ function Found({ topic, search, follows }: { topic: string; search: Search; foll
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} />}
       {followProblem !== undefined && <ProblemMessage problem={followProblem} retrying />}
-      <Warnings results={results} />
+      <Warnings search={search} results={results} />
       {records.length === 0 && <NoRecords search={search} results={results} follows={follows} />}
       {records.length > 0 && <div className="record-head" aria-hidden="true"><span>Time</span><span className="place">Partition:offset</span><span>Key</span><span>Value</span></div>}
       <ol className="records" aria-label="Records" onKeyDown={moveFocus}>

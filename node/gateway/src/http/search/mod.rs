@@ -8,7 +8,7 @@
 //! A long search is a series of requests, each with a budget. The gateway keeps nothing between them, so each is
 //! checked against the caller's rights and quota, any gateway can continue, and a search ends when its client does.
 //!
-//! Invariant: `complete` is true only if every offset of the ranges was read.
+//! Invariant: `complete` is true only if every offset of the ranges was read, or is counted as deleted.
 
 mod merge;
 mod ranges;
@@ -74,7 +74,8 @@ struct SearchRequest {
     partition: Option<i32>,
     /// Begin with this offset. Needs `partition`.
     offset: Option<i64>,
-    /// Begin at this time, in milliseconds since 1970.
+    /// Begin where each partition first passes this time, in milliseconds since 1970. Records are not filtered by
+    /// their timestamps: one that was written later with an earlier timestamp counts as later.
     timestamp: Option<i64>,
     /// The `ends` of an earlier answer: only records that were written after it.
     since: Option<String>,
@@ -108,6 +109,8 @@ struct SearchAnswer {
     ends: Option<String>,
     /// Offsets that this request has searched.
     searched: i64,
+    /// Offsets that retention or a purge has removed since the search began, before this request could read them.
+    deleted: i64,
     /// Offsets that remain, as far as their partitions have answered.
     remaining: i64,
     /// Offsets from the start of an open transaction on, which the search leaves out with `isolation=committed`. They
@@ -224,6 +227,7 @@ async fn run(
     let (records, stopped_by) = merge::merge(&mut writer, &query, &budget, &mut scans).await?;
 
     let remaining = scans.iter().map(Scan::remaining).fold(0, i64::saturating_add);
+    let deleted = scans.iter().map(|scan| scan.deleted).fold(0, i64::saturating_add);
     let unfinished = scans.iter().filter(|scan| scan.remaining() > 0);
     let mut left: Ranges = unfinished.map(|scan| (scan.partition(), Some(scan.unreturned()))).collect();
     left.extend(located.unavailable.keys().map(|partition| (*partition, None)));
@@ -235,7 +239,8 @@ async fn run(
         stopped_by,
         cursor: (!left.is_empty()).then(|| ranges::token(&topic, &left)),
         ends: request.cursor.is_none().then(|| ranges::token(&topic, &located.ends)),
-        searched: before - remaining,
+        searched: before - remaining - deleted,
+        deleted,
         remaining,
         held_back: located.held_back,
         bytes: scans.iter().map(|scan| scan.bytes_read).sum(),

@@ -63,11 +63,21 @@ pub(super) struct Scan {
     window: Option<i64>,
     bytes_per_offset: u64,
     undecoded: u64,
+    /// Offsets that retention or a purge has removed from the range.
+    pub(super) deleted: i64,
     pub(super) bytes_read: u64,
     pub(super) bytes_held: u64,
     /// Whether the next record of the range is a match for which there was no room.
     pub(super) is_parked: bool,
     pub(super) failure: Option<String>,
+}
+
+/// The result of reading a window.
+enum Read {
+    /// The records from the start of the window to this offset.
+    Until(i64, Vec<ConsumerRecord>),
+    /// The log now begins at this offset, after the start of the window.
+    DeletedBefore(i64),
 }
 
 impl Scan {
@@ -81,6 +91,7 @@ impl Scan {
             window: None,
             bytes_per_offset: 1 << 10,
             undecoded: 0,
+            deleted: 0,
             bytes_read: 0,
             bytes_held: 0,
             is_parked: false,
@@ -166,13 +177,18 @@ impl Scan {
             self.pass(window);
         }
         let passed = before - (self.range.end - self.range.start);
-        let fitting = i64::try_from(step.window_bytes / self.bytes_per_offset).unwrap_or(i64::MAX);
+        let fitting = self.fitting(step);
         let useful =
             if query.filter.is_empty() && !records.is_empty() { step.matches as i64 } else { fitting };
         let next = passed.saturating_mul(if is_through { GROWTH } else { 2 });
         // Gaps that compaction has left cost nothing to read.
         self.window = Some(if records.is_empty() { next } else { next.min(fitting).min(useful) }.max(1));
         Ok(())
+    }
+
+    /// Offsets that are expected to fill a window.
+    fn fitting(&self, step: Step) -> i64 {
+        i64::try_from(step.window_bytes / self.bytes_per_offset).unwrap_or(i64::MAX)
     }
 
     /// Compares records until a limit is reached. Returns whether it has passed them all.
@@ -221,29 +237,30 @@ impl Scan {
         client: &Client,
         step: Step,
     ) -> Result<(Range<i64>, Vec<ConsumerRecord>), String> {
-        let mut size = self.window.unwrap_or(step.first_window);
+        let mut size = self.window.unwrap_or(step.first_window.min(self.fitting(step)));
         loop {
             let Range { start, end } = self.range.clone();
             let window = match self.order {
                 Order::Newest => start.max(end.saturating_sub(size))..end,
                 Order::Oldest => start..end.min(start.saturating_add(size)),
             };
-            let (reached, records) =
-                self.read(client, window.clone(), step.window_bytes * MAX_EXCESS).await?;
-            if reached == window.end || self.order == Order::Oldest {
-                return Ok((window.start..reached, records));
+            match self.read(client, window.clone(), step.window_bytes * MAX_EXCESS).await? {
+                Read::Until(reached, records) if reached == window.end || self.order == Order::Oldest => {
+                    return Ok((window.start..reached, records));
+                }
+                Read::Until(reached, records) => {
+                    size = ((window.end - reached) / 2).min(records.len() as i64 / 2).max(1);
+                }
+                Read::DeletedBefore(log_start) => {
+                    self.range.start = log_start.min(end);
+                    self.deleted = self.deleted.saturating_add(self.range.start - start);
+                }
             }
-            size = ((window.end - reached) / 2).min(records.len() as i64 / 2).max(1);
         }
     }
 
-    /// Reads a window from its start until `max_bytes`. Returns the offset that was reached, and the records.
-    async fn read(
-        &mut self,
-        client: &Client,
-        window: Range<i64>,
-        max_bytes: u64,
-    ) -> Result<(i64, Vec<ConsumerRecord>), String> {
+    /// Reads a window from its start until `max_bytes`.
+    async fn read(&mut self, client: &Client, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
         let (mut position, mut records, mut bytes) = (window.start, Vec::new(), 0);
         let mut max_wait = Duration::ZERO;
         while position < window.end && bytes <= max_bytes {
@@ -257,10 +274,8 @@ impl Scan {
             let page = match client.read(&self.tp, OffsetSpec::Offset(position), options).await {
                 Ok(page) => page,
                 Err(error) => match error.kind() {
-                    // Retention has deleted the records since the search began.
                     ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > position => {
-                        position = window.end.min(*log_start_offset);
-                        continue;
+                        return Ok(Read::DeletedBefore(*log_start_offset));
                     }
                     _ => return Err(error.message().to_owned()),
                 },
@@ -277,7 +292,7 @@ impl Scan {
             }
         }
         self.bytes_per_offset = (bytes / position.abs_diff(window.start).max(1)).max(1);
-        Ok((position, records))
+        Ok(Read::Until(position, records))
     }
 }
 

@@ -3,6 +3,7 @@
 use super::{Site, times};
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
+use strandline_client::{Client, TopicPartition};
 
 #[test]
 fn records_of_all_partitions_come_in_the_order_of_their_timestamps() {
@@ -39,7 +40,8 @@ fn records_of_all_partitions_come_in_the_order_of_their_timestamps() {
 
     // Records that are deleted meanwhile end the search, and a new topic of the same name is not mistaken for it.
     site.send("DELETE", "/v1/topics/t/records", &json!({})).expect(200);
-    assert!(site.times("t", json!({ "cursor": first["cursor"] })).is_empty());
+    let rest = site.search("t", &json!({ "cursor": first["cursor"] })).expect(200);
+    assert_eq!((&rest["records"], &rest["searched"], &rest["deleted"]), (&json!([]), &json!(0), &json!(250)));
     site.dev.ok(&["topic", "delete", "t"]);
     site.create("t", 13);
     assert_eq!(
@@ -65,10 +67,48 @@ fn a_search_that_ends_with_its_budget_is_not_complete_and_can_be_continued() {
         found.sort_unstable();
         assert_eq!(found, [7, 1007, 2007, 3007], "{order} {budget}");
         assert_eq!(answers[0]["stoppedBy"], if budget == "timeMs" { "time" } else { "bytes" });
-        assert_eq!(answers.iter().filter_map(|answer| answer["searched"].as_i64()).sum::<i64>(), 4000);
+        assert_eq!(total(&answers, "searched"), 4000);
     }
     let nothing = site.search("t", &json!({ "filter": "absent", "maxBytes": 1 })).expect(200);
     assert_eq!((times(&nothing).len(), &nothing["complete"]), (0, &json!(false)));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn offsets_that_are_deleted_during_a_search_are_counted_once() {
+    let site = Site::start(&[]);
+    let client = Client::builder().bootstrap(site.dev.bootstrap()).connect().await.unwrap();
+    for (order, left, deleted) in [("newest", 60..90, 60), ("oldest", 60..100, 50)] {
+        site.create(order, 1);
+        site.write(order, (0..100).map(|n| json!({ "timestamp": n, "value": n })));
+        let first = site.search(order, &json!({ "order": order, "max": 10 })).expect(200);
+        client.admin().delete_records(&TopicPartition::new(order, 0), Some(60)).await.unwrap();
+        let answers = site.search_all(order, json!({ "order": order, "max": 10, "cursor": first["cursor"] }));
+        let mut found: Vec<i64> = answers.iter().flat_map(times).collect();
+        found.sort_unstable();
+        assert_eq!(found, left.collect::<Vec<_>>());
+        assert_eq!(total(&answers, "deleted"), deleted);
+        assert_eq!(total(&answers, "searched"), 90 - deleted);
+    }
+}
+
+#[test]
+fn a_small_budget_of_bytes_does_not_multiply_what_is_read() {
+    let site = Site::start(&[]);
+    site.create("t", 2);
+    for part in 0..32 {
+        let event = |n: i64| json!({ "partition": n % 2, "timestamp": n, "value": "x".repeat(1000) });
+        site.write("t", (part * 100..(part + 1) * 100).map(event));
+    }
+    for order in ["newest", "oldest"] {
+        let request = json!({ "order": order, "max": 1000, "maxBytes": 1 << 20, "timeMs": 5000 });
+        let answers = site.search_all("t", request);
+        assert_eq!(answers.iter().flat_map(times).count(), 3200);
+        assert!(total(&answers, "bytes") < 2 * 3200 * 1000, "{order}: {}", total(&answers, "bytes"));
+    }
+}
+
+fn total(answers: &[Value], member: &str) -> i64 {
+    answers.iter().map(|answer| answer[member].as_i64().expect("a number")).sum()
 }
 
 #[test]
