@@ -74,14 +74,13 @@ def kept(found: Iterable[Row], tag: str, count: int) -> int:
     return sum(numbers.values()) - count
 
 
-def compressed(batches: Iterable[wire.Batch], codec: str, begin: Offsets, end: Offsets) -> int:
+def compressed(batches: Iterable[wire.Batch], codec: str, begin: Offsets, end: Offsets) -> None:
     """The batches between the offsets `begin` and `end` use this codec, or none: a client may send a batch uncompressed that
-    would grow. Returns their number."""
+    would grow."""
     mine = [b for b in batches if begin[b.partition] <= b.base_offset < end[b.partition]]
     codecs = Counter(batch.codec for batch in mine)
     require(mine and codecs[codec], f"no batch with {codec}: {dict(codecs)}")
     require(set(codecs) <= {codec, "none"}, f"batches with {dict(codecs)}")
-    return len(mine)
 
 
 def idempotent(batches: list[wire.Batch]) -> None:

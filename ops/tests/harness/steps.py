@@ -82,7 +82,7 @@ class Run:
         check.created(self.cluster, topic, 1, REPLICAS)
         check.produced(check.on_disk(self.cluster, topic), "none", 100)
 
-    def produce(self, codec: str) -> str:
+    def produce(self, codec: str) -> None:
         begin = check.end_offsets(self.cluster, self.topic)
         answer = self.driver.ask("produce", timeout=180, topic=self.topic, codec=codec, tag=codec, count=self.count,
                                  idempotent=None)
@@ -90,8 +90,7 @@ class Run:
         end = check.end_offsets(self.cluster, self.topic)
         self.found = None
         check.produced(self.contents(), codec, self.count)
-        batches = check.compressed(self.wire.batches(self.topic), codec, begin, end)
-        return f"{self.count // batches} a batch"
+        check.compressed(self.wire.batches(self.topic), codec, begin, end)
 
     def group(self, protocol: str) -> str | None:
         """First one member, then three, then two, reading all the time; together they read and commit all records."""
@@ -401,7 +400,7 @@ APART: list[Step] = [
     ("transactions", "transactions: commit, abort, read committed", transactions.isolated),
     ("offsets", "… with a group's offsets", transactions.offsets),
     ("fenced", "… a successor fences the producer", transactions.fenced),
-    ("expired", "… a time-out aborts", transactions.expired),
+    ("expired", "… a timeout aborts", transactions.expired),
     ("scenarios", "… Kafka's TransactionsTest, restated", transactions.scenarios),
     ("membership", "KIP-848: static members, patterns, a growing topic", lambda run: run.librdkafka("membership")),
 ]

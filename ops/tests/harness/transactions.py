@@ -125,7 +125,7 @@ def fenced(run: Run) -> None:
     same(numbers(History(run.cluster, topic).settle()), range(60, 120), "committed")
 
 
-def expired(run: Run) -> str:
+def expired(run: Run) -> None:
     """The cluster aborts a transaction after its time-out of 3 s, and not before. The id can be used again."""
     topic = topic_for(run, "expired")
     slow = Producer(run.driver, topic, timeout_ms=3000)
@@ -138,7 +138,6 @@ def expired(run: Run) -> str:
     refused("the commit after the time-out", lambda: slow.call("commit"))
     Producer(run.driver, topic).write(topic, range(60, 120), "commit")
     same(numbers(history.settle()), range(60, 120), "committed")
-    return f"aborted after {seconds:.1f} s"
 
 
 def scenarios(run: Run) -> str:
