@@ -160,7 +160,7 @@ impl Pool {
         if !is_loopback(address) && self.exposes_login.swap(false, Ordering::Relaxed) {
             tracing::warn!(
                 %address,
-                "the login goes over the network without encryption; turn TLS on (tls, STRANDLINE_CA_FILE)"
+                "the credentials go over the network without encryption; turn TLS on (tls, STRANDLINE_CA_FILE)"
             );
         }
         let endpoint = Endpoint::from_shared(format!("http://{address}"))

@@ -18,10 +18,10 @@ pub const SETTINGS: &[(&str, &str)] = &[
     ("STRANDLINE_SERVER_NAME", "name to expect in the nodes' certificates instead of their host names"),
     ("STRANDLINE_CLIENT_CERTIFICATE_FILE", "PEM file with the certificate of this client"),
     ("STRANDLINE_CLIENT_KEY_FILE", "PEM file with the private key of that certificate"),
-    ("STRANDLINE_USER", "name of the user to log in as"),
+    ("STRANDLINE_USER", "name of the user to authenticate as"),
     ("STRANDLINE_PASSWORD", "password of that user"),
     ("STRANDLINE_PASSWORD_FILE", "file with the password of that user"),
-    ("STRANDLINE_TOKEN", "token (JWT) to log in with"),
+    ("STRANDLINE_TOKEN", "token (JWT) to authenticate with"),
     ("STRANDLINE_TOKEN_FILE", "file with such a token; read again once a minute"),
     ("STRANDLINE_CLIENT_CONFIG", "file with any of these settings; variables override it"),
 ];

@@ -307,12 +307,14 @@ impl<K: Kind> BrokerStream<K> {
             }
             Some(flight) => {
                 self.outstanding.insert(id, flight);
-                let error =
-                    Error::protocol(format!("{} answered for other partitions than requested", self.address));
+                let error = Error::protocol(format!(
+                    "{} responded for other partitions than requested",
+                    self.address
+                ));
                 self.lost(error, now, events);
             }
             None => {
-                let error = Error::protocol(format!("{} answered an unknown request", self.address));
+                let error = Error::protocol(format!("{} responded to an unknown request", self.address));
                 self.lost(error, now, events);
             }
         }

@@ -401,7 +401,7 @@ impl Inner {
             Ok(Err(_)) if state.cancel() => Outcome::NotProposed("raft has stopped".to_owned()),
             Ok(Err(_)) => Outcome::Unknown("raft has stopped".to_owned()),
             Err(_) if state.cancel() => Outcome::NotProposed("no leader within the deadline".to_owned()),
-            Err(_) => Outcome::Unknown("no answer within the deadline".to_owned()),
+            Err(_) => Outcome::Unknown("no response within the deadline".to_owned()),
         }
     }
 

@@ -317,7 +317,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                             // Peers of earlier releases end the stream without an error when they refuse a
                             // request. openraft would take it for still in use, and never purge its entries.
                             Ok(None) if sent_requests.sent.load(Ordering::Acquire) > received => {
-                                let unanswered = io::Error::other("the peer ended the stream without an answer");
+                                let unanswered = io::Error::other("the peer ended the stream without a response");
                                 Err(RPCError::Network(NetworkError::new(&unanswered)))
                             }
                             Ok(None) => return None,

@@ -184,7 +184,7 @@ async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
     };
     tokio::time::timeout_at(deadline, attempt)
         .await
-        .unwrap_or_else(|_| Outcome::Unknown("no answer within the deadline".to_owned()))
+        .unwrap_or_else(|_| Outcome::Unknown("no response within the deadline".to_owned()))
 }
 
 async fn write(inner: &Arc<Inner>, count: u32, proposal: Proposal) -> Outcome {
@@ -220,8 +220,8 @@ async fn forward(inner: &Inner, leader: u64, address: &str, count: u32, commands
     match reply.outcome() {
         proposal_reply::Outcome::Applied => match postcard::from_bytes::<Vec<Response>>(&reply.responses) {
             Ok(responses) if responses.len() == count as usize => Outcome::Applied(responses),
-            Ok(_) => Outcome::Unknown("the leader's answer has the wrong length".to_owned()),
-            Err(error) => Outcome::Unknown(format!("the leader's answer cannot be decoded: {error}")),
+            Ok(_) => Outcome::Unknown("the leader's response has the wrong length".to_owned()),
+            Err(error) => Outcome::Unknown(format!("the leader's response cannot be decoded: {error}")),
         },
         proposal_reply::Outcome::NotLeader => Outcome::NotProposed(reply.message),
         proposal_reply::Outcome::Unknown => Outcome::Unknown(reply.message),

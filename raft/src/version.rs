@@ -26,7 +26,7 @@ const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The reason why the cluster cannot use a newer version.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
-    #[error("node {0} does not answer")]
+    #[error("node {0} does not respond")]
     Silent(u64),
     #[error("node {0} knows metadata version {1}; upgrade it")]
     Outdated(u64, MetadataVersion),

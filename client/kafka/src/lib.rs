@@ -22,7 +22,7 @@ pub enum RequestError {
     #[error("not sent: {0}")]
     NotSent(String),
     /// The broker refused the login.
-    #[error("login refused: {0}")]
+    #[error("authentication failed: {0}")]
     LoginRefused(String),
     /// The broker may have executed the request.
     #[error("no response: {0}")]

@@ -120,7 +120,8 @@ impl Connection {
         let handshake = self.call(1, &handshake, within).await?;
         if handshake.error_code != 0 {
             let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| name.as_str()).collect();
-            let offered = if offered.is_empty() { "no SASL login".to_owned() } else { offered.join(", ") };
+            let offered =
+                if offered.is_empty() { "no SASL authentication".to_owned() } else { offered.join(", ") };
             let (code, mechanism) = (handshake.error_code, login.mechanism());
             let why = format!("code {code} to SaslHandshake {mechanism}; the listener offers {offered}");
             return Err(RequestError::LoginRefused(why));

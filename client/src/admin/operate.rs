@@ -75,7 +75,7 @@ mod tests {
         let admin = client.bootstrap("refusing-1:7070").build().unwrap().admin();
         let error = admin.cordon(1).await.unwrap_err();
         assert_eq!(error.kind(), &ErrorKind::Authentication);
-        assert!(error.to_string().contains("refusing-1:7070 refused the login"), "{error}");
+        assert!(error.to_string().contains("refusing-1:7070 refused the credentials"), "{error}");
     }
 
     #[tokio::test]

@@ -11,7 +11,7 @@ pub(super) fn parse(list: &str, may_encrypt: bool) -> Result<Vec<Arc<str>>> {
     if list.contains('@') && list.contains("://") {
         // The text may hold a password.
         return Err(Error::invalid(
-            "bootstrap has a login in a URL; give host:port, and the login on its own",
+            "bootstrap has credentials in a URL; give host:port, and the credentials on their own",
         ));
     }
     let separates = |c: char| matches!(c, ',' | ';' | '"' | '\'' | '\u{feff}') || c.is_whitespace();

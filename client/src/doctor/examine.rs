@@ -339,11 +339,11 @@ fn differences(facts: &Facts, findings: &mut Vec<Finding>) {
             &OPEN_TO_STRANGERS,
             open.clone(),
             format!(
-                "{} can be reached from other machines without a login: anyone who reaches the ports can read, change and \
+                "{} can be reached from other machines without authentication: anyone who reaches the ports can read, change and \
                  delete everything",
                 nodes(&open)
             ),
-            "Require logins and encryption (page security.md of the manual), or let only known machines through the \
+            "Require authentication and TLS (page security.md of the manual), or let only known machines through the \
              firewall",
         );
     }

@@ -38,7 +38,9 @@ pub(crate) fn refusal(status: &Status, endpoint: &str) -> Option<Error> {
     while let Some(error) = source {
         if let Some(NotSent { message, kind }) = error.downcast_ref() {
             return Some(match kind {
-                ErrorKind::Connection => Error::connection(format!("cannot log in to {endpoint}: {message}")),
+                ErrorKind::Connection => {
+                    Error::connection(format!("cannot authenticate to {endpoint}: {message}"))
+                }
                 kind => Error::new(kind.clone(), format!("cannot connect to {endpoint}: {message}")),
             });
         }
@@ -51,7 +53,7 @@ pub(crate) fn refusal(status: &Status, endpoint: &str) -> Option<Error> {
     if status.code() != Code::Unauthenticated {
         return None;
     }
-    let message = format!("{endpoint} refused the login: {}", status.message());
+    let message = format!("{endpoint} refused the credentials: {}", status.message());
     Some(match status.metadata().contains_key(RENEWED) {
         true => Error::connection(message),
         false => Error::authentication(message),

@@ -333,7 +333,7 @@ impl Login {
             }
             Err(error) => match &mut valid {
                 Some(token) => {
-                    tracing::warn!(%error, "could not renew the login token; the old one stays in use");
+                    tracing::warn!(%error, "could not renew the token; the old one stays in use");
                     token.renew_at = now + RENEW_AGAIN;
                     Ok(token.header.clone())
                 }
@@ -368,7 +368,7 @@ impl Login {
 }
 
 fn no_token(why: impl fmt::Display) -> Status {
-    NotSent::status(format!("no token to log in with: {why}"), ErrorKind::Connection)
+    NotSent::status(format!("no token to authenticate with: {why}"), ErrorKind::Connection)
 }
 
 /// Reason why the connection to one broker cannot work, as TLS or the first bytes have shown. HTTP/2 passes only a

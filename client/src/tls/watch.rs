@@ -41,7 +41,7 @@ impl AsyncRead for Watched {
             Poll::Ready(Ok(())) if self.is_new => {
                 self.is_new = false;
                 if !self.encrypted && buf.filled()[before..].starts_with(&TLS_ALERT) {
-                    let why = "the listener requires TLS; give the certificate of the cluster's authority (ca_file, \
+                    let why = "the listener requires TLS; give the certificate of the cluster's CA (ca_file, \
                                STRANDLINE_CA_FILE, --ca-file)";
                     self.finding.set(why.to_owned());
                     // A failed read returns nothing.

@@ -165,9 +165,9 @@ pub enum LoginError {
     Failed,
     #[error("authentication failed: {0}")]
     Token(String),
-    #[error("this node cannot verify logins at the moment: {0}")]
+    #[error("this node cannot verify credentials at the moment: {0}")]
     Unavailable(String),
-    #[error("too many logins at once; try again in {} ms", .0.as_millis())]
+    #[error("too many authentications at once; try again in {} ms", .0.as_millis())]
     Busy(Duration),
 }
 

@@ -44,7 +44,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
         let problem = access.read_first_password().await.err();
         if problem != reported {
             if let Some(problem) = &problem {
-                tracing::error!("{problem}; the users in super.users cannot log in with it");
+                tracing::error!("{problem}; the users in super.users cannot authenticate with it");
             }
             reported = problem;
         }

@@ -179,12 +179,14 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
     (
         "sasl.client.* sasl.login.* sasl.oauthbearer.assertion.* sasl.oauthbearer.client.* sasl.oauthbearer.scope \
          sasl.oauthbearer.token.endpoint.url sasl.oauthbearer.jwt.retriever.class",
-        NotNeeded("it is for a broker's own login at other brokers, and nodes use certificates for that"),
+        NotNeeded(
+            "it is for a broker's own authentication to other brokers, and nodes use certificates for that",
+        ),
     ),
     (
         "sasl.oauthbearer.jwks.endpoint.*.ms sasl.oauthbearer.clock.skew.seconds sasl.oauthbearer.scope.claim.name \
          sasl.server.max.receive.size connection.failed.authentication.delay.ms delegation.token.*",
-        NotNeeded("a node has its own limits and intervals for logins"),
+        NotNeeded("a node has its own limits and intervals for authentication"),
     ),
     (
         "ssl.protocol ssl.provider ssl.*.algorithm ssl.secure.random.implementation ssl.allow.* security.providers",

@@ -112,8 +112,7 @@ impl ConfigValue for MappingRules {
 pub(super) fn check(config: &NodeConfig, mut refuse: impl FnMut(&'static str, String)) {
     if let Some(source) = &config.sasl_oauthbearer_jwks_endpoint_url {
         if source.starts_with("http://") {
-            let why =
-                "must be a file or an https URL: who changes the keys on their way can log in as anybody";
+            let why = "must be a file or an https URL: who changes the keys on their way can authenticate as anybody";
             refuse("sasl.oauthbearer.jwks.endpoint.url", why.to_owned());
         }
         for (key, value) in [

@@ -38,7 +38,7 @@ pub fn warn_if_open(config: &NodeConfig) {
     }
     let names: Vec<String> = open.iter().map(|(key, address)| format!("{key} ({address})")).collect();
     tracing::warn!(
-        "this node is open to strangers: everybody who can reach {} can read and change everything, without a login. \
+        "this node is open to strangers: everybody who can reach {} can read and change everything, without authentication. \
          Set client.authentication=required and tls.listeners, or let only trusted machines reach these ports",
         names.join(", ")
     );

@@ -18,7 +18,7 @@ fn bootstrap_addresses_may_have_schemes_slashes_quotes_and_blanks() {
     at("https://ADDRESS").refuses(&["topic", "list"], "", 2, &["asks for TLS"]);
     at("ftp://ADDRESS").refuses(&["topic", "list"], "", 2, &["host:port"]);
     let (_, message) = at("grpc://alice:hunter2@ADDRESS").fails(&["topic", "list"], "");
-    assert!(message.contains("login") && !message.contains("hunter2"), "{message}");
+    assert!(message.contains("credentials") && !message.contains("hunter2"), "{message}");
 }
 
 /// Sends bytes, and returns everything that arrives until the node closes the connection.

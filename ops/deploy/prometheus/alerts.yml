@@ -164,7 +164,7 @@ groups:
         annotations:
           finding: open-to-strangers
           summary: "Open to strangers: {{ $labels.instance }} asks other machines for no login"
-          description: "Anyone who reaches its ports can read, change and delete everything. Require logins and encryption, or let only known machines through the firewall."
+          description: "Anyone who reaches its ports can read, change and delete everything. Require authentication and TLS, or let only known machines through the firewall."
 
       - alert: StrandlineVersionsDiffer
         expr: count(count by (version, commit) (strandline_build_info)) > 1

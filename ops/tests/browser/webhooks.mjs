@@ -52,7 +52,7 @@ try {
   const rows = page.locator('table[aria-label="Dead letters"] tbody tr');
   const button = (name) => page.getByRole("button", { name, exact: true });
   await rows.nth(3).waitFor();
-  await card("ops").getByText("the receiver answered 500").waitFor();
+  await card("ops").getByText("the receiver responded with 500").waitFor();
   await card("pager").getByText("Over the limit: tenant default").waitFor();
   await card("pager").getByText("Last delivery").waitFor();
   await card("retired").getByText("Stopped by the receiver").waitFor();

@@ -233,7 +233,7 @@ pub fn check_reach(acl: &Acl) -> Result<(), Rejection> {
 pub fn check_new_user(name: &str) -> Result<(), Rejection> {
     if name.contains(':') {
         return invalid(format!(
-            "'{name}' has a colon, which ends the user's name in HTTP logins; choose another name"
+            "'{name}' has a colon, which ends the user's name in HTTP authentication; choose another name"
         ));
     }
     check_blanks(name)

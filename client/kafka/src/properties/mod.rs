@@ -177,7 +177,7 @@ impl File<'_> {
         };
         if mechanism != "OAUTHBEARER" {
             if jaas.get("tokenauth").is_some_and(|value| value == "true") {
-                return Err("delegation tokens are not supported; log in as a user".to_owned());
+                return Err("delegation tokens are not supported; authenticate as a user".to_owned());
             }
             let (user, password) =
                 (need("username", &["sasl.username"])?, need("password", &["sasl.password"])?);

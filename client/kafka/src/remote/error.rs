@@ -23,7 +23,7 @@ pub enum RemoteError {
     #[error("the other cluster does not support {0} in a usable version")]
     Unsupported(String),
     /// The broker answered with an error code.
-    #[error("the other cluster answered {0} (code {code})", code = .0.code())]
+    #[error("the other cluster responded with {0} (code {code})", code = .0.code())]
     Code(ResponseError),
 }
 

@@ -133,7 +133,7 @@ impl Session {
             session.renew_at = lifetime.map(|lifetime| began + lifetime.min(LIFETIME_MAX).mul_f64(RENEW_AT));
         }
         let (version, request) = (session.version::<MetadataRequest>(VERSIONS)?, metadata_request(Some(&[])));
-        let hint = if credentials.is_none() { "; the listener may need a SASL login" } else { "" };
+        let hint = if credentials.is_none() { "; the listener may need SASL authentication" } else { "" };
         let metadata =
             session.connection.call(version, &request, STEP_TIMEOUT).await.map_err(failed(hint))?;
         let cluster_id = metadata.cluster_id.as_deref().filter(|id| !NO_CLUSTER_ID.contains(id));

@@ -61,7 +61,7 @@ pub(crate) enum Unanswered {
     Store(#[from] StoreError),
     /// The answer would be too large.
     #[error(
-        "with interval={} the answer has more than {MAX_INTERVALS} intervals or {MAX_POINTS} points (groups times \
+        "with interval={} the response has more than {MAX_INTERVALS} intervals or {MAX_POINTS} points (groups times \
          intervals)",
         asked.name()
     )]

@@ -92,7 +92,7 @@ impl TenantRules {
         for (tenant, user) in self.users() {
             if user.is_empty() || user == "*" || user == "ANONYMOUS" || user.starts_with("User:") {
                 return Err(format!(
-                    "tenants.named.{tenant}.users has {user:?}; list the names of users who log in, without \"User:\""
+                    "tenants.named.{tenant}.users has {user:?}; list the names of users, without \"User:\""
                 ));
             }
             if let Some(other) = seen.insert(user, tenant).filter(|other| *other != tenant) {
@@ -130,7 +130,7 @@ impl TenantRules {
     /// # Errors
     /// Why the user belongs to no tenant.
     pub fn of_user(&self, user: Option<&str>) -> Result<Tenant, String> {
-        let user = user.ok_or("a caller who has not logged in belongs to no tenant")?;
+        let user = user.ok_or("an unauthenticated caller belongs to no tenant")?;
         if let Some(tenant) = self.listing(user) {
             return Ok(tenant.clone());
         }

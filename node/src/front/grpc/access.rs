@@ -121,7 +121,7 @@ impl AccessFront {
             Ok(()) => Ok(removed),
             Err(error) if user.is_none() => Err(error),
             Err(error) => Err(ServeError::ProposalUnknown(format!(
-                "{name} can no longer log in, but the ACLs may still be there: {error}; run the command again"
+                "{name} can no longer authenticate, but the ACLs may still be there: {error}; run the command again"
             ))),
         }
     }

@@ -274,7 +274,7 @@ impl Login {
 /// The status with which a stream ends when its login has expired. A client may open the stream again at
 /// once, with a new token.
 pub fn login_ended() -> Status {
-    Status::unavailable("the login of this stream has expired; open the stream again with a new token")
+    Status::unavailable("the token of this stream has expired; open the stream again with a new token")
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl RegistryFront {
         login.caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
         // While a running cluster is secured, node by node, this one would still allow everything.
         if behind.login_required && !access.has_logins() || behind.rules_apply && !access.rules_apply() {
-            let why = "this node does not check logins and permissions as the others do; restart it with their settings";
+            let why = "this node does not check credentials and permissions as the others do; restart it with their settings";
             return Err(self.failure(ServeError::ClusterNotReady(why.to_owned()).into()));
         }
         let name = if behind.request.is_empty() { name } else { &behind.request };

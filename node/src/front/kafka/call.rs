@@ -18,18 +18,18 @@ use tokio::sync::oneshot;
 pub enum Refusal {
     #[error("{} in version {version} is not served{}", name_of(*key), versions_of(*key))]
     NotServed { key: i16, version: i16 },
-    #[error("it sent {key:?} before it had logged in; {}", login_advice(.certificate.as_deref()))]
+    #[error("it sent {key:?} before it had authenticated; {}", login_advice(.certificate.as_deref()))]
     NotLoggedIn {
         key: ApiKey,
         /// Subject of its certificate, which no mapping rule makes a user.
         certificate: Option<Arc<str>>,
     },
-    #[error("its login has ended: {0}")]
+    #[error("its session has ended: {0}")]
     LoginEnded(&'static str),
-    #[error("its login failed")]
+    #[error("its authentication failed")]
     LoginFailed,
     /// The client may try again.
-    #[error("its login could not be verified: {0}")]
+    #[error("its credentials could not be verified: {0}")]
     LoginUnverified(LoginError),
     #[error("the request header is incomplete")]
     Header,

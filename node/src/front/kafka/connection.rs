@@ -74,7 +74,7 @@ impl End {
     fn cause(&self) -> Option<Cause> {
         let (kind, advice) = match self {
             End::Frame(FrameError::TooLarge { .. }) => {
-                ("too large", "; requests may have kafka.max.request.bytes, and 64 KiB before a login")
+                ("too large", "; requests may have kafka.max.request.bytes, and 64 KiB before authentication")
             }
             End::Refused(refusal) => match refusal {
                 Refusal::NotServed { .. } => ("not served", "; upgrade the client if it is too old"),

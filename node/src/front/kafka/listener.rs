@@ -45,7 +45,8 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
                 true => match strangers.enter(host_of(&address)) {
                     Some(stranger) => Some(stranger),
                     None => {
-                        let text = "too many connections, or too many of its address, have not logged in yet";
+                        let text =
+                            "too many connections, or too many of its address, have not authenticated yet";
                         connections.limited(&address, &Cause::new("logins", text));
                         continue;
                     }

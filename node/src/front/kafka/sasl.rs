@@ -263,7 +263,7 @@ impl Login {
         let host = self.rights.identity().host.clone();
         let step = match stage {
             _ if message.len() > MAX_MESSAGE => Err(Failed::because("the message is too long")),
-            Stage::Idle => Err(Failed::because("the login has not begun")),
+            Stage::Idle => Err(Failed::because("authentication has not begun")),
             Stage::Begun(SaslMechanism::Plain) => self.plain(message, &host).await,
             Stage::Begun(SaslMechanism::OauthBearer) => self.bearer(message, &host).await,
             Stage::Begun(mechanism) => self.scram_first(mechanism, message).await,
@@ -286,7 +286,7 @@ impl Login {
         if self.mechanism.is_some() && before.principal != identity.principal {
             let (old, new) = (&before.principal, &identity.principal);
             return Err(Failed::because(format!(
-                "a renewed login cannot change the user from {old} to {new}"
+                "re-authentication cannot change the user from {old} to {new}"
             )));
         }
         let config = &self.context.config;

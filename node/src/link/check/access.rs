@@ -220,10 +220,10 @@ impl Survey<'_> {
                 mapped.unwrap_or(name).starts_with("SASL") && mechanisms.contains("GSSAPI")
             });
         if kerberos.next().is_some() {
-            let remedy = "let those clients log in with SCRAM, OAUTHBEARER or certificates";
+            let remedy = "let those clients authenticate with SCRAM, OAUTHBEARER or certificates";
             self.obstacle(
                 "kerberos",
-                "clients may log in there with Kerberos, which Strandline lacks",
+                "clients may authenticate there with Kerberos, which Strandline lacks",
                 remedy,
             );
         }

@@ -35,7 +35,7 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// The parts of a round: the key of each problem on the board, and the beginning of its text.
 const PARTS: [(&str, &str); 5] = [
     ("producer id", "records cannot be copied back without a producer id"),
-    ("fence", "the rule that denies writes there cannot be changed"),
+    ("fence", "the ACL that denies writes there cannot be changed"),
     ("topics from here", "topics that were created here have no reverse replication"),
     ("partitions from here", "partitions that were added here have no reverse replication"),
     ("writes there", "the other cluster may have records that this one lacks"),

@@ -288,7 +288,7 @@ impl Links {
             if let Some(change) = change_there(image, &link.name) {
                 if !request.force {
                     return Err(refused(format!(
-                        "{change} is still in place on the other cluster; try again when that answers, or use --force \
+                        "{change} is still in place on the other cluster; try again when that responds, or use --force \
                          to leave it"
                     )));
                 }
@@ -464,7 +464,7 @@ fn check_not_stopped(topic: &Topic, linked: &LinkedTopic) -> Result<(), ServeErr
 /// Describes a change on the other cluster that has not been undone.
 fn change_there(image: &Image, link: &str) -> Option<String> {
     image.links.notes_of(link).find_map(|note| match note {
-        LinkNote::Fence { topic } => Some(format!("the rule that denies writes to topic '{topic}'")),
+        LinkNote::Fence { topic } => Some(format!("the ACL that denies writes to topic '{topic}'")),
         LinkNote::HeldDeletes { topic, .. } => {
             Some(format!("the raised delete.retention.ms of topic '{topic}'"))
         }

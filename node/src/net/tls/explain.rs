@@ -140,7 +140,7 @@ fn refused(alert: AlertDescription, other: Other) -> Cause {
         ),
         AlertDescription::BadCertificate | AlertDescription::CertificateUnknown => format!(
             "{the} does not accept this node's certificate; it may lack the name or address by which {the} reaches \
-             this node, or come from an unknown authority"
+             this node, or come from an unknown CA"
         ),
         AlertDescription::UnsupportedCertificate => {
             format!("{the} finds that this node's certificate is for another purpose")

@@ -265,7 +265,9 @@ impl Service {
                 self.context().meters.transactions.count(&reply, began.elapsed());
                 Ok(reply)
             }
-            other => Err(ServeError::ProposalUnknown(format!("the metadata leader answered {other:?}"))),
+            other => {
+                Err(ServeError::ProposalUnknown(format!("the metadata leader responded with {other:?}")))
+            }
         }
     }
 

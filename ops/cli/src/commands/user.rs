@@ -54,7 +54,7 @@ Examples:
     /// Remove a user and the ACLs that allow it something; its connections end
     ///
     /// Rules that deny stay: a certificate or token of the same name may still be valid. With
-    /// allow.everyone.if.no.acl.found, so do the last rules of a resource.
+    /// allow.everyone.if.no.acl.found, so do the last ACLs of a resource.
     #[command(after_help = "\
 Examples:
     strandline user remove alice
@@ -167,14 +167,14 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let allowing = left.iter().filter(|rule| rule.allow).count();
             if allowing > 0 {
                 out.remark(&format!(
-                    "rules that still allow {name} something: {allowing}; they are the last ones of their resources, \
+                    "ACLs that still allow {name} something: {allowing}; they are the last ones of their resources, \
                      which would be open to everybody without them (allow.everyone.if.no.acl.found)"
                 ));
             }
             let denying = left.len() - allowing;
             if denying > 0 {
                 out.remark(&format!(
-                    "rules that still deny {name} something: {denying}; they apply to certificates and tokens of this name. \
+                    "ACLs that still deny {name} something: {denying}; they apply to certificates and tokens of this name. \
                      `strandline acl remove {}` removes them",
                     shell::option("--user", &name)
                 ));

@@ -115,7 +115,7 @@ async fn a_link_logs_in_with_a_fixed_token_unless_a_stranger_has_signed_it() {
     let (links, mut settings) = (client.admin().links(), LinkSettings::new("old", [from]));
     settings.login.sasl = Some(LinkSasl::token(&Provider::new().token("admin", 3600)));
     let refusal = links.check(&settings).await.expect("the node answers").unreachable;
-    assert!(refusal.as_ref().is_some_and(|why| why.contains("login refused")), "{refusal:?}");
+    assert!(refusal.as_ref().is_some_and(|why| why.contains("authentication failed")), "{refusal:?}");
 
     settings.login.sasl = Some(LinkSasl::token(&token));
     links.start(&settings).await.expect("the token is valid");

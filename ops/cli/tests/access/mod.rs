@@ -150,7 +150,7 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
     let nobody = cluster.cli().run(&["topic", "list"]);
     assert_eq!(nobody.status.code(), Some(6), "{}", String::from_utf8_lossy(&nobody.stderr));
     assert!(String::from_utf8_lossy(&nobody.stderr).contains("must authenticate"));
-    cluster.refuses("alice", "wrong", &["topic", "list"], 6, &["refused the login", "wrong password"]);
+    cluster.refuses("alice", "wrong", &["topic", "list"], 6, &["refused the credentials", "wrong password"]);
     cluster.refuses("mallory", "wrong", &["topic", "list"], 6, &["wrong password"]);
 
     // A new user may do nothing, and sees nothing.
@@ -197,7 +197,7 @@ fn a_user_may_do_what_a_rule_allows_and_learns_what_it_may_not() {
         serde_json::from_str(&cluster.admin(&["--json", "acl", "list", "--user", "alice"])).expect("JSON");
     let denies = |rule: &serde_json::Value| rule["permission"] == "deny";
     assert!(left.as_array().is_some_and(|left| left.len() == 3 && left.iter().all(denies)), "{left}");
-    cluster.refuses("alice", "a secret", &["topic", "list"], 6, &["refused the login"]);
+    cluster.refuses("alice", "a secret", &["topic", "list"], 6, &["refused the credentials"]);
     cluster.refuses("admin", ADMIN_PASSWORD, &["user", "remove", "alice"], 6, &["there is no user alice"]);
 }
 
@@ -291,7 +291,7 @@ fn the_load_generator_logs_in_at_the_kafka_listener() {
         ["bench", "load", "--via", "kafka", "--brokers", &brokers, "--rate", "50", "--duration", "500ms"];
     cluster.add_user("alice", "secret");
     cluster.admin(&load);
-    cluster.refuses("alice", "wrong", &load, 6, &["login refused"]);
+    cluster.refuses("alice", "wrong", &load, 6, &["authentication failed"]);
 }
 
 #[test]
@@ -303,7 +303,7 @@ fn removing_a_user_opens_no_topic_to_everybody() {
     }
     cluster.admin(&["acl", "add", "--user", "alice", "--topic", "secret", "--allow", "read"]);
     cluster.admin(&["topic", "create", "secret"]);
-    let says = ["removed user alice and 1 ACL", "rules that still allow alice something: 1"];
+    let says = ["removed user alice and 1 ACL", "ACLs that still allow alice something: 1"];
     let output = cluster.run_as("admin", ADMIN_PASSWORD, &["user", "remove", "alice"]);
     let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(says.iter().all(|part| said.contains(part)), "{said}");

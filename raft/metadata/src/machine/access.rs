@@ -61,7 +61,7 @@ pub(super) fn alter_acls(
         acls.insert_mut(acl.clone());
     }
     if acls.size() > MAX_ACLS {
-        return Err(Rejection::Invalid(format!("a cluster has at most {MAX_ACLS} access rules")));
+        return Err(Rejection::Invalid(format!("a cluster has at most {MAX_ACLS} ACLs")));
     }
     image.acls = acls;
     image.access_changed_at = image.index;

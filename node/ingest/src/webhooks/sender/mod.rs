@@ -128,7 +128,7 @@ fn judge(status: StatusCode, retry_after: Option<Duration>) -> Result<(), Failur
         429 | 502..=504 => (Cause::Unavailable, ""),
         _ => (Cause::Refused, ""),
     };
-    Err(Failure { cause, error: format!("the receiver answered {status}{note}"), retry_after })
+    Err(Failure { cause, error: format!("the receiver responded with {status}{note}"), retry_after })
 }
 
 /// Parses `Retry-After`, which is a number of seconds or a date (RFC 9110, 10.2.3).

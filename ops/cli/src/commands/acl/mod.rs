@@ -17,16 +17,16 @@ use strandline_client::{
 /// Kafka's name for the cluster as a resource of rules.
 const CLUSTER_NAME: &str = "kafka-cluster";
 
-/// Manage access rules: which user may do what
+/// Manage ACLs: which user may do what
 ///
-/// Without a rule a user may do nothing; rules that deny win over rules that allow. The rules apply to Kafka
-/// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows, except for the rules
+/// Without an ACL a user may do nothing; ACLs that deny win over ACLs that allow. The ACLs apply to Kafka
+/// clients, the SDK, this program and HTTP alike, and are those that kafka-acls.sh shows, except for the ACLs
 /// for subjects. They apply if the nodes run with authorizer.enable=true. Users in super.users may do everything.
 ///
-/// Here --user names the user of the rule. To log in, use --login, --client-config or STRANDLINE_USER.
+/// Here --user names the user of the ACL. To authenticate, use --login, --client-config or STRANDLINE_USER.
 #[derive(Debug, clap::Subcommand)]
 pub enum AclCommand {
-    /// List rules: all, those of a user, or those that apply to a topic, group or subject
+    /// List ACLs: all, those of a user, or those that apply to a topic, group or subject
     #[command(after_help = "\
 Examples:
     strandline acl list
@@ -59,7 +59,7 @@ A name that ends with * stands for all names with this beginning; quote it, or t
         #[command(flatten)]
         rights: Rights,
     },
-    /// Remove rules; takes the options with which they were added
+    /// Remove ACLs; takes the options with which they were added
     #[command(after_help = "\
 Examples:
     strandline acl remove --user alice --topic 'orders.*' --allow write
@@ -72,7 +72,7 @@ Examples:
         what: Things,
         #[command(flatten)]
         rights: Rights,
-        /// Only show which rules would be removed
+        /// Only show which ACLs would be removed
         #[arg(long)]
         dry_run: bool,
     },
@@ -82,7 +82,7 @@ Examples:
 #[derive(Debug, clap::Args)]
 pub struct Who {
     // The same id as the global option, which it replaces here.
-    /// User of the rule; '*' stands for everybody
+    /// User of the ACL; '*' stands for everybody
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
     /// IP address from which the user may do it; '*' stands for all
@@ -118,7 +118,7 @@ pub struct Things {
     /// User that is administered, or pattern; may be repeated
     #[arg(long = "user-principal", value_name = "PATTERN")]
     pub users: Vec<String>,
-    /// The cluster as a whole: nodes, configuration, users and rules
+    /// The cluster as a whole: nodes, configuration, users and ACLs
     #[arg(long)]
     pub cluster: bool,
 }
@@ -208,7 +208,7 @@ fn check_host(host: Option<&str>) -> Result<(), Failure> {
     match host.filter(|host| *host != "*" && !is_address(host)) {
         None => Ok(()),
         Some(host) => Err(Failure::usage(format_args!("--host {host} is not an IP address")).hint(
-            "address ranges and host names are not supported; add one rule for each address, or one for '*'",
+            "address ranges and host names are not supported; add one ACL for each address, or one for '*'",
         )),
     }
 }
@@ -216,17 +216,17 @@ fn check_host(host: Option<&str>) -> Result<(), Failure> {
 /// Returns all rules that the options describe.
 fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
     let user = who.user.as_deref().ok_or_else(|| {
-        Failure::usage("the rule has no user")
+        Failure::usage("the ACL has no user")
             .hint("name it with --user NAME; --user '*' stands for everybody")
     })?;
     if what.is_empty() {
         let hint =
             "name it with --topic, --group, --subject, --transactional-id, --user-principal or --cluster";
-        return Err(Failure::usage("the rule protects nothing").hint(hint));
+        return Err(Failure::usage("the ACL protects nothing").hint(hint));
     }
     if !rights.are_given() {
         let hint = "add --allow read,write, --deny all, --consumer or --producer";
-        return Err(Failure::usage("the rule neither allows nor denies anything").hint(hint));
+        return Err(Failure::usage("the ACL neither allows nor denies anything").hint(hint));
     }
     if rights.consumer && what.groups.is_empty() && what.topics.is_empty() && what.subjects.is_empty() {
         return Err(Failure::usage("--consumer needs --topic, and --group for consumers in a group"));
@@ -316,10 +316,10 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
             let removed = filters.remove(&connect(&global).await?.admin(), dry_run).await?;
             if removed.is_empty() {
                 return Err(nothing_found("no ACL matches; nothing was removed".to_owned())
-                    .hint("`strandline acl list` shows the rules as they were written"));
+                    .hint("`strandline acl list` shows the ACLs as they were written"));
             }
             if dry_run {
-                out.remark("these rules would be removed:");
+                out.remark("these ACLs would be removed:");
             } else {
                 out.remark("removed:");
             }
@@ -332,7 +332,7 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
 async fn remark(admin: &Admin, who: &Who, out: Output) {
     if admin.who_am_i().await.is_ok_and(|me| !me.rules_apply) {
         out.remark(
-            "note: everybody may still do everything; rules apply when the nodes run with authorizer.enable=true",
+            "note: everybody may still do everything; ACLs apply when the nodes run with authorizer.enable=true",
         );
     }
     let named = who.user.as_deref().filter(|user| *user != "*");
@@ -341,7 +341,7 @@ async fn remark(admin: &Admin, who: &Who, out: Output) {
         && !users.iter().any(|known| known.name == user)
     {
         out.remark(&format!(
-            "note: no user {user} has a password; the rule is for anyone who authenticates under this \
+            "note: no user {user} has a password; the ACL is for anyone who authenticates under this \
              name with a certificate or token"
         ));
     }

@@ -78,7 +78,7 @@ impl Filters {
 fn second_failed(error: Error, has_changed: bool, verb: &str) -> Failure {
     match has_changed {
         true => Failure::from(error)
-            .context(format_args!("the rules for subjects were {verb}, but not the others")),
+            .context(format_args!("the ACLs for subjects were {verb}, but not the others")),
         false => error.into(),
     }
 }

@@ -55,7 +55,7 @@ Examples:
         dry_run: bool,
     },
     TransferLeadership(leadership::TransferArgs),
-    /// Copy topics, committed offsets, schemas, users, rules and settings to a directory, while the cluster is in use
+    /// Copy topics, committed offsets, schemas, users, ACLs and settings to a directory, while the cluster is in use
     ///
     /// The backup is consistent: it has every record that was acknowledged (with acks=all) before the backup
     /// began, and no committed offset is beyond the records. Records that are written meanwhile may be in
@@ -70,7 +70,7 @@ Examples:
 
 Exits with 8 if it lacks partitions that could not be read; the rest is complete.")]
     Backup(BackupArgs),
-    /// Restore the topics, committed offsets, schemas, users, rules and settings of a backup
+    /// Restore the topics, committed offsets, schemas, users, ACLs and settings of a backup
     ///
     /// Records keep their offsets, timestamps and headers. All files are checked before anything is changed.
     /// A topic that exists is not touched: the restore refuses. Nothing may write to the new topics before it

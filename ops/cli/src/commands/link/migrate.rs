@@ -183,7 +183,7 @@ pub struct CutoverArgs {
     /// Deny all writes to these topics in the old cluster until `back`; the link's user must be a super user there
     #[arg(long)]
     fence: bool,
-    /// Remove the rules of an earlier --fence, for all topics
+    /// Remove the ACLs of an earlier --fence, for all topics
     #[arg(long, conflicts_with = "fence")]
     no_fence: bool,
     /// Copy nothing back, so that `back` is not possible

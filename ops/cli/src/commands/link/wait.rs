@@ -103,7 +103,7 @@ async fn until_unfenced(session: &Session, link: &str, topics: &[String]) -> Res
         match among(status, topics).into_iter().find(|topic| topic.fenced_there) {
             Some(topic) if elapsed > UNFENCED_WITHIN => {
                 let message = format!(
-                    "topic {} is copying, but the rule that denies writes there may still be in place",
+                    "topic {} is copying, but the ACL that denies writes there may still be in place",
                     topic.name
                 );
                 Err(Failure::new(Exit::Warning, message).hint("`strandline migrate status` says why"))

@@ -6,7 +6,7 @@ mod reassign;
 mod tiers;
 
 use super::connect;
-use super::watch::{Watch, until_signal};
+use super::watch::{Watch, count, until_signal};
 use crate::cli::{Global, parse_pair};
 use crate::exit::Failure;
 use crate::output::Output;
@@ -253,10 +253,9 @@ async fn create(
             });
             let verb = if validate_only { "would create" } else { "created" };
             out.show(&document, || {
-                format!(
-                    "{verb} {name}: {} partitions × {} replicas",
-                    made.partitions, made.replication_factor
-                )
+                let partitions = count(made.partitions.unsigned_abs() as usize, "partition");
+                let replicas = count(made.replication_factor.unsigned_abs() as usize, "replica");
+                format!("{verb} {name}: {partitions} × {replicas}")
             })
         }
         Err(error) if if_not_exists && error.code() == Some(ErrorCode::TopicExists) => {

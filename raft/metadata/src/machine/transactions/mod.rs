@@ -41,7 +41,7 @@ pub(super) fn begin(
 ) -> Applied {
     check_transactional_id(id).map_err(Rejection::InvalidName)?;
     if timeout_ms == 0 {
-        return Err(Rejection::Invalid("the time-out of a transaction must be above 0".to_owned()));
+        return Err(Rejection::Invalid("the timeout of a transaction must be above 0".to_owned()));
     }
     let id = &image.transactions.intern(id);
     let Some(mut producer) = image.transactions.get(id).cloned() else {
