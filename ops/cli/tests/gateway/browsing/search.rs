@@ -95,9 +95,9 @@ async fn offsets_that_are_deleted_during_a_search_are_counted_once() {
 fn a_small_budget_of_bytes_does_not_multiply_what_is_read() {
     let site = Site::start(&[]);
     site.create("t", 2);
-    for part in 0..32 {
-        let event = |n: i64| json!({ "partition": n % 2, "timestamp": n, "value": "x".repeat(1000) });
-        site.write("t", (part * 100..(part + 1) * 100).map(event));
+    let lines = format!("{}\n", "x".repeat(1000)).repeat(1600);
+    for partition in ["0", "1"] {
+        assert!(site.dev.produce(&["t", "--partition", partition], &lines).status.success());
     }
     for order in ["newest", "oldest"] {
         let request = json!({ "order": order, "max": 1000, "maxBytes": 1 << 20, "timeMs": 5000 });
