@@ -1,6 +1,9 @@
 //! Rejects JSON without parsing it, by the values that follow a member's name anywhere in the text. Pure.
 //!
 //! Parsing a record takes as long as all other work of a search for it, and most records do not match.
+//!
+//! Invariant: the time is linear in the length of any text. Each look at a value ends at a quote, with which the next
+//! occurrence of the name begins.
 
 use super::json::escape;
 use memchr::memmem::Finder;
@@ -22,13 +25,12 @@ impl Member {
     pub(super) fn may_pass(&self, json: &[u8], test: &dyn Fn(&str) -> bool) -> bool {
         let mut rest = json;
         while let Some(at) = self.quoted.find(rest) {
-            let after = rest[at + self.quoted.needle().len()..].trim_ascii_start();
-            let value = after.strip_prefix(b":").map(<[u8]>::trim_ascii_start);
+            // The closing quote may begin the next occurrence, as that of `","` does in `"a",",":1`.
+            rest = &rest[at + 1 + self.name.len()..];
+            let value = rest[1..].trim_ascii_start().strip_prefix(b":").map(<[u8]>::trim_ascii_start);
             if value.is_some_and(|value| plain_scalar(value).is_none_or(test)) {
                 return true;
             }
-            // Occurrences can overlap, as `","` does in `"a",",":1`.
-            rest = &rest[at + 1..];
         }
         self.may_be_escaped(json)
     }
@@ -51,7 +53,7 @@ fn plain_scalar(json: &[u8]) -> Option<&str> {
     let length = match json {
         [b'{' | b'[', ..] => return None,
         [b'"', inner @ ..] => memchr2(b'"', b'\\', inner).filter(|end| inner[*end] == b'"')? + 2,
-        _ => json.iter().position(|byte| b",}".contains(byte) || byte.is_ascii_whitespace())?,
+        _ => json.iter().position(|byte| b",}\"".contains(byte) || byte.is_ascii_whitespace())?,
     };
     std::str::from_utf8(&json[..length]).ok()
 }

@@ -3,6 +3,7 @@ use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::select;
+use std::cell::Cell;
 
 fn matches(filter: &str, value: &[u8]) -> bool {
     let record = ConsumerRecord {
@@ -82,6 +83,18 @@ fn deep_nesting_ends_the_walk() {
     let nested = |depth: usize| format!(r#"{{"a":{}1{}}}"#, "[".repeat(depth), "]".repeat(depth));
     assert!(matches("value.a=1", nested(10).as_bytes()));
     assert!(!matches("value.a=1", nested(20_000).as_bytes()));
+}
+
+#[test]
+fn a_value_without_an_end_is_not_read_again_for_each_name() {
+    let text = r#""a":1;"#.repeat(1000) + "\n";
+    let tested = Cell::new(0);
+    let count = |value: &str| {
+        tested.set(tested.get() + value.len());
+        false
+    };
+    assert!(!Member::new("a").may_pass(text.as_bytes(), &count));
+    assert!(tested.get() <= text.len(), "{}", tested.get());
 }
 
 #[test]

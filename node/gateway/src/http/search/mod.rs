@@ -109,7 +109,7 @@ struct SearchAnswer {
     ends: Option<String>,
     /// Offsets that this request has searched.
     searched: i64,
-    /// Offsets that retention or a purge has removed since the search began, before this request could read them.
+    /// Offsets that retention or a purge has removed before the search could read them, also those after `since`.
     deleted: i64,
     /// Offsets that remain, as far as their partitions have answered.
     remaining: i64,
@@ -240,7 +240,7 @@ async fn run(
         cursor: (!left.is_empty()).then(|| ranges::token(&topic, &left)),
         ends: request.cursor.is_none().then(|| ranges::token(&topic, &located.ends)),
         searched: before - remaining - deleted,
-        deleted,
+        deleted: deleted.saturating_add(located.deleted),
         remaining,
         held_back: located.held_back,
         bytes: scans.iter().map(|scan| scan.bytes_read).sum(),

@@ -25,6 +25,8 @@ pub(super) struct Located {
     pub(super) unavailable: BTreeMap<i32, String>,
     /// Offsets that follow the ranges and cannot be read, because a transaction is open.
     pub(super) held_back: i64,
+    /// Offsets that were written after `since`, and are deleted already.
+    pub(super) deleted: i64,
 }
 
 /// Takes the ranges from the request's cursor, and asks the leaders for those that it lacks.
@@ -60,7 +62,11 @@ pub(super) async fn locate(
             Ok(found) => {
                 for (tp, (range, end, held_back)) in partitions.iter().zip(found) {
                     located.held_back += held_back;
-                    let seen = since.get(&tp.partition).and_then(Option::as_ref).map_or(0, |seen| seen.end);
+                    let seen = since.get(&tp.partition).and_then(Option::as_ref).map(|seen| seen.end);
+                    if let (Some(seen), None) = (seen, request.offset.or(request.timestamp)) {
+                        located.deleted += range.start.saturating_sub(seen).max(0);
+                    }
+                    let seen = seen.unwrap_or(0);
                     located.ranges.insert(tp.partition, range.start.max(seen).min(range.end)..range.end);
                     // A new leader may report a lower end for a moment.
                     located.ends.insert(tp.partition, Some(end.max(seen)..end.max(seen)));

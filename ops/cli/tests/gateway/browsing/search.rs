@@ -88,6 +88,11 @@ async fn offsets_that_are_deleted_during_a_search_are_counted_once() {
         assert_eq!(found, left.collect::<Vec<_>>());
         assert_eq!(total(&answers, "deleted"), deleted);
         assert_eq!(total(&answers, "searched"), 90 - deleted);
+
+        site.write(order, (100..130).map(|n| json!({ "timestamp": n, "value": n })));
+        client.admin().delete_records(&TopicPartition::new(order, 0), Some(120)).await.unwrap();
+        let later = site.search_all(order, json!({ "order": order, "max": 4, "since": first["ends"] }));
+        assert_eq!((total(&later, "searched"), total(&later, "deleted")), (10, 20));
     }
 }
 
