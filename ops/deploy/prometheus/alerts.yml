@@ -163,7 +163,7 @@ groups:
         labels: {severity: warning}
         annotations:
           finding: open-to-strangers
-          summary: "Open to strangers: {{ $labels.instance }} asks other machines for no login"
+          summary: "Open to strangers: {{ $labels.instance }} requires no authentication of other machines"
           description: "Anyone who reaches its ports can read, change and delete everything. Require authentication and TLS, or let only known machines through the firewall."
 
       - alert: StrandlineVersionsDiffer

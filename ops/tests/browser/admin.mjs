@@ -316,17 +316,17 @@ test("users and ACLs are added, changed and removed", async () => {
   await confirm(dialog, `Added user ${user}.`);
   assert.deepEqual(await rights(PASSWORD), []);
 
-  dialog = await open(admin, "New rule");
+  dialog = await open(admin, "New ACL");
   await field(dialog, "User").fill(user);
   await field(dialog, "Name").fill("shop.*");
   for (const operation of ["read", "write"]) await field(dialog, operation).check();
   await shot(admin, "rule");
   await confirm(dialog, "Added 2 ACLs");
   assert.deepEqual(await rights(PASSWORD), ["read", "write", "describe"]);
-  const remove = `Remove the rule: allow ${user} write on topic shop.*`;
+  const remove = `Remove the ACL: allow ${user} write on topic shop.*`;
   await button(admin, remove).waitFor();
   await shot(admin, "access");
-  await confirm(await open(admin, remove), "Removed the rule");
+  await confirm(await open(admin, remove), "Removed the ACL");
 
   dialog = await open(admin, `New password for ${user}`);
   await button(dialog, "Generate").click();
@@ -353,7 +353,7 @@ test("an administrator is warned before locking out or deleting the own user", a
   await logIn(page, { user: "olga", password });
   await page.getByRole("link", { name: "Access" }).click();
 
-  dialog = await open(page, "New rule");
+  dialog = await open(page, "New ACL");
   await field(dialog, "User").fill("*");
   await field(dialog, "Permission").selectOption("deny");
   await field(dialog, "Resource").selectOption("cluster");
@@ -364,9 +364,9 @@ test("an administrator is warned before locking out or deleting the own user", a
   await loses(dialog, "This is your own user");
   await shot(page, "own-user");
   await button(dialog, "Cancel").click();
-  dialog = await open(page, "Remove the rule: allow olga alter on the cluster");
+  dialog = await open(page, "Remove the ACL: allow olga alter on the cluster");
   await loses(dialog, "You lock yourself out");
-  await confirm(dialog, "Removed the rule", "olga");
+  await confirm(dialog, "Removed the ACL", "olga");
   await page.getByTitle("You need the permission alter on the cluster").first().waitFor();
   await page.close();
 });

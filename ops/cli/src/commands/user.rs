@@ -53,7 +53,7 @@ Examples:
     },
     /// Remove a user and the ACLs that allow it something; its connections end
     ///
-    /// Rules that deny stay: a certificate or token of the same name may still be valid. With
+    /// ACLs that deny stay: a certificate or token of the same name may still be valid. With
     /// allow.everyone.if.no.acl.found, so do the last ACLs of a resource.
     #[command(after_help = "\
 Examples:

@@ -58,7 +58,7 @@ function administers(rule: Rule): boolean {
   return rule.resource === "cluster" && ["alter", "all"].includes(rule.operation);
 }
 
-const LOCKED_OUT = <strong>You lock yourself out: unless you are in super.users, you can no longer change users or rules, and cannot undo this.</strong>;
+const LOCKED_OUT = <strong>You lock yourself out: unless you are in super.users, you can no longer change users or ACLs, and cannot undo this.</strong>;
 
 export function Truncated({ total, what }: { total: number; what: string }) {
   return total > SHOWN ? <p className="muted note">Showing the first {SHOWN} of {plural(total, what)}. Search for the others.</p> : null;
@@ -85,8 +85,8 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
   const who = <strong>{userOf(principal)}</strong>;
   const losses = [
     locksOut && LOCKED_OUT,
-    denies && <>Takes this from {who} at once, whatever other rules allow.{rules.some((rule) => isAbout(rule, me)) && " That includes you, unless you are in super.users."}</>,
-    !denies && rules.some(administers) && <>Makes {who} an administrator, who can set every password and grant every right.</>,
+    denies && <>Takes this from {who} at once, whatever other ACLs allow.{rules.some((rule) => isAbout(rule, me)) && " That includes you, unless you are in super.users."}</>,
+    !denies && rules.some(administers) && <>Makes {who} an administrator, who can set every password and grant every permission.</>,
     !denies && covers("ingest.events") && operations.some((operation) => ["read", "write", "all"].includes(operation)) && <>Includes <code>ingest.events</code>, and so the ingested events of all tenants.</>,
     !denies && covers("ingest.rules") && operations.some((operation) => ["write", "all"].includes(operation)) && <>Includes <code>ingest.rules</code>, which decide about the tenant of each user and the retention of events.</>,
   ];
@@ -97,7 +97,7 @@ function AddDialog({ users, me, close }: { users: string[]; me: Me | undefined; 
   };
   const isUnknown = user !== "" && principal !== EVERYBODY && !users.includes(userOf(principal));
   return (
-    <Dialog title="Add ACLs" action="Add rules" submit={submit} close={close} losses={isComplete ? losses : []} typed={isComplete ? typed : undefined} blocked={!isComplete}>
+    <Dialog title="Add ACLs" action="Add ACLs" submit={submit} close={close} losses={isComplete ? losses : []} typed={isComplete ? typed : undefined} blocked={!isComplete}>
       <FieldRow>
         <TextField label="User" list={list} value={user} set={setUser} hint={isUnknown ? "No user of this name has a password" : "* stands for everybody"} />
         <SelectField label="Permission" options={[["allow", "Allow"], ["deny", "Deny"]]} value={permission} set={setPermission} />
@@ -126,16 +126,16 @@ function RemoveDialog({ rule, rules, me, close }: { rule: Rule; rules: Rule[]; m
   const losses = [
     locksOut && LOCKED_OUT,
     rule.permission === "allow" ? (
-      <>Takes <strong>{describe(rule)}</strong> from {who} at once, unless another rule allows it.{isAbout(rule, me) && " That includes you."}</>
+      <>Takes <strong>{describe(rule)}</strong> from {who} at once, unless another ACL allows it.{isAbout(rule, me) && " That includes you."}</>
     ) : (
       <>Stops denying <strong>{describe(rule)}</strong> to {who}. Rules that allow it take effect.</>
     ),
   ];
   const submit = async () => {
     const removed = await change<{ rules: Rule[] }>("POST", "/v1/acls/remove", { rules: [rule] });
-    return removed.rules.length === 0 ? "The rule had been removed already." : `Removed the rule: ${text(rule)}.`;
+    return removed.rules.length === 0 ? "The ACL had been removed already." : `Removed the ACL: ${text(rule)}.`;
   };
-  return <Dialog title="Remove an ACL" action="Remove rule" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;
+  return <Dialog title="Remove an ACL" action="Remove ACL" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;
 }
 
 export function AccessRules(props: { rules: Rule[] | undefined; users: string[]; rights: Rights; changed: () => void }) {
@@ -151,11 +151,11 @@ export function AccessRules(props: { rules: Rule[] | undefined; users: string[];
       aside={
         <div className="actions">
           <input type="search" placeholder="Search" aria-label="Search ACLs" value={search} onChange={(event) => setSearch(event.target.value)} />
-          <Action kind="primary" refusal={refusal} onClick={() => setOpen("add")}>New rule</Action>
+          <Action kind="primary" refusal={refusal} onClick={() => setOpen("add")}>New ACL</Action>
         </div>
       }
     >
-      {found?.length === 0 && <Empty title={search === "" ? "No ACLs yet" : "No matching rules"} />}
+      {found?.length === 0 && <Empty title={search === "" ? "No ACLs yet" : "No matching ACLs"} />}
       {found !== undefined && found.length > 0 && (
         <div className="scroll tall">
           <table aria-label="ACLs">
@@ -173,12 +173,12 @@ export function AccessRules(props: { rules: Rule[] | undefined; users: string[];
                   <td className="extra">{rule.operation}</td>
                   <td className="extra name">{target(rule)}</td>
                   <td className="extra muted">{rule.host === "*" ? "any address" : rule.host}</td>
-                  <td><div className="actions"><Action refusal={refusal} label={`Remove the rule: ${text(rule)}`} kind="danger" onClick={() => setOpen(rule)}>Remove</Action></div></td>
+                  <td><div className="actions"><Action refusal={refusal} label={`Remove the ACL: ${text(rule)}`} kind="danger" onClick={() => setOpen(rule)}>Remove</Action></div></td>
                 </tr>
               ))}
             </tbody>
           </table>
-          <Truncated total={found.length} what="rule" />
+          <Truncated total={found.length} what="ACL" />
         </div>
       )}
       {open === "add" && <AddDialog users={props.users} me={me} close={close} />}

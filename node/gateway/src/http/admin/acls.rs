@@ -138,7 +138,7 @@ impl AccessRules {
 /// The failure of the second of a request's two changes.
 fn second_failed(error: Error, has_changed: bool) -> Problem {
     match has_changed {
-        true => Problem::from(error).may_have_happened(true).hint("the rules for subjects were changed"),
+        true => Problem::from(error).may_have_happened(true).hint("the ACLs for subjects were changed"),
         false => error.into(),
     }
 }
