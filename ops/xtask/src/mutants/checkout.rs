@@ -11,6 +11,7 @@ pub struct Checkout {
     dir: PathBuf,
     target: PathBuf,
     profile: String,
+    commit: String,
 }
 
 impl Checkout {
@@ -24,8 +25,9 @@ impl Checkout {
             dir: scratch.join("checkout"),
             target: scratch.join("target"),
             profile: profile.to_owned(),
+            commit: git(root, ["rev-parse", "--short=8", "HEAD"])?,
         };
-        let head = git(root, ["rev-parse", "HEAD"])?;
+        let head = checkout.commit.as_str();
         if !checkout.dir.join(".git").exists() {
             // If the directory was deleted by hand, git still lists the worktree.
             git(root, ["worktree", "prune"])?;
@@ -33,8 +35,13 @@ impl Checkout {
             git(root, [OsStr::new("worktree"), "add".as_ref(), "--detach".as_ref(), dir, head.as_ref()])?;
         }
         checkout.revert()?;
-        git(&checkout.dir, ["checkout", "--quiet", "--detach", &head])?;
+        git(&checkout.dir, ["checkout", "--quiet", "--detach", head])?;
         Ok(checkout)
+    }
+
+    /// The abbreviated hash of the commit that is checked out.
+    pub fn commit(&self) -> &str {
+        &self.commit
     }
 
     pub fn dir(&self) -> &Path {

@@ -22,6 +22,7 @@ pub mod weave;
 use checkout::Checkout;
 use patch::Patch;
 use simulator::{Failure, Runs, Simulator, Sweep, Sweeper};
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::process::ExitCode;
@@ -35,13 +36,13 @@ const TABLE: &str = "sim/MUTANTS.md";
 const CLEAN_SEEDS: u64 = 5;
 /// A scenario gets one in this many seeds, because most scenarios catch a mutant at once or never.
 const SCENARIO_SHARE: u64 = 10;
-/// Exploration must find a mutant that names a condition among this many seeds.
-const CONDITION_SEEDS: u64 = 2_000;
+/// A mutant that names a condition gets this many times the seeds, because few of them draw it.
+const CONDITION_FACTOR: u64 = 4;
 
 pub const HELP: &str = "\
 cargo xtask mutants [NAME…] [--seeds N] [--jobs J] [--profile P] [--again] [--list]
     NAME       only mutants whose names begin with this
-    --seeds    runs of a mutant before it counts as a survivor (500)
+    --seeds    runs of a mutant before it counts as a survivor (500); with a condition, those of 4 N seeds that draw it
     --jobs     runs in parallel (2)
     --profile  cargo profile of the builds (release)
     --again    also try mutants that were caught before
@@ -139,11 +140,11 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
         return Ok(Vec::new());
     }
     let checkout = Checkout::make(root, &options.profile)?;
-    let runner = MutantRunner::new(&checkout, &due, options)?;
+    let runner = MutantRunner::new(&checkout, &patches, options)?;
     let mut survivors = Vec::new();
     for (at, patch) in due.iter().enumerate() {
         eprint!("[{}/{}] {}: ", at + 1, due.len(), patch.name);
-        let row = runner.try_one(&checkout, at, patch);
+        let row = runner.try_one(&checkout, patch);
         // The next mutant needs a clean checkout, whatever happened to this one.
         checkout.revert()?;
         let row = row?;
@@ -155,7 +156,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
             }
         }
         table.insert(&patch.name, row);
-        std::fs::write(root.join(TABLE), table.render(&patches))?;
+        std::fs::write(root.join(TABLE), table.render(&patches, checkout.commit()))?;
     }
     Ok(survivors)
 }
@@ -165,8 +166,8 @@ struct MutantRunner {
     seeds: u64,
     /// The build with all woven mutants, none of them switched on.
     clean: Simulator,
-    /// Number of each mutant in that build. `None` if it needs its own build.
-    woven: Vec<Option<u32>>,
+    /// Number of each mutant in that build, by name. The others need their own build.
+    woven: BTreeMap<String, u32>,
 }
 
 /// The runs that a mutant has had, and those that it may still have.
@@ -176,19 +177,20 @@ struct RunBudget {
 }
 
 impl MutantRunner {
-    fn new(checkout: &Checkout, due: &[&Patch], options: &Options) -> io::Result<MutantRunner> {
+    /// Weaves all `patches`, so that another selection of mutants finds its build in the compiler's cache.
+    fn new(checkout: &Checkout, patches: &[Patch], options: &Options) -> io::Result<MutantRunner> {
         let mut weave = Weave::default();
-        let mut woven = Vec::new();
-        for (number, patch) in (1..).zip(due) {
+        let mut woven = BTreeMap::new();
+        for (number, patch) in (1..).zip(patches) {
             let (apply, revert) = (|| checkout.apply(&patch.path), || checkout.revert());
-            let added = weave.add(checkout.dir(), patch, number, apply, revert)?;
-            if let Err(why) = &added {
-                eprintln!("{} gets its own build: {why}", patch.name);
+            if let Err(why) = weave.add(checkout.dir(), patch, number, apply, revert)? {
+                eprintln!("{} needs its own build: {why}", patch.name);
+                continue;
             }
-            woven.push(added.is_ok().then_some(number));
+            woven.insert(patch.name.clone(), number);
         }
         weave.write(checkout.dir())?;
-        eprintln!("building one program with {} mutants", woven.iter().flatten().count());
+        eprintln!("building one program with {} mutants", woven.len());
         let program = checkout.build("woven")?;
         checkout.revert()?;
         let report = checkout.scratch_file("unpatched.json");
@@ -201,11 +203,11 @@ impl MutantRunner {
         Ok(MutantRunner { seeds: options.seeds, clean, woven })
     }
 
-    /// Returns the simulator with mutant number `at` of those to be tried.
-    fn mutated(&self, checkout: &Checkout, at: usize, patch: &Patch) -> io::Result<Simulator> {
+    /// Returns the simulator with this mutant switched on.
+    fn mutated(&self, checkout: &Checkout, patch: &Patch) -> io::Result<Simulator> {
         let mut mutated = self.clean.clone();
         mutated.report = checkout.scratch_file("mutated.json");
-        mutated.mutant = self.woven[at];
+        mutated.mutant = self.woven.get(&patch.name).copied();
         if mutated.mutant.is_none() {
             checkout.apply(&patch.path)?;
             mutated.program = checkout.build("mutated")?;
@@ -213,10 +215,12 @@ impl MutantRunner {
         Ok(mutated)
     }
 
-    fn try_one(&self, checkout: &Checkout, at: usize, patch: &Patch) -> io::Result<Row> {
-        let mutant = self.mutated(checkout, at, patch)?;
+    fn try_one(&self, checkout: &Checkout, patch: &Patch) -> io::Result<Row> {
+        let mutant = self.mutated(checkout, patch)?;
         let (seeds, explorations) = match &patch.condition {
-            Some(condition) => (CONDITION_SEEDS, vec![Runs::Condition(condition)]),
+            Some(condition) => {
+                (self.seeds.saturating_mul(CONDITION_FACTOR), vec![Runs::Condition(condition)])
+            }
             None => (self.seeds, vec![Runs::Usual, Runs::Dense]),
         };
         let mut spent = RunBudget { runs: 0, left: seeds };
@@ -253,6 +257,7 @@ impl MutantRunner {
             run,
             runs: spent.runs,
             hash: patch.hash.clone(),
+            commit: checkout.commit().to_owned(),
         })
     }
 }

@@ -10,10 +10,11 @@ Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each 
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
 \"exploring\" is the usual exploration from seed 0 on. For a mutant that names a condition, only the seeds that draw it were run.
-*Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff.
+*Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff. *Commit* is the code that ran, or a
+dash for older code. With another commit, the same seed may give another run.
 
-| Mutant | Hazard | Caught by | In | Runs | Patch |
-|---|---|---|---|---:|---|
+| Mutant | Hazard | Caught by | In | Runs | Patch | Commit |
+|---|---|---|---|---:|---|---|
 ";
 
 /// Shown instead of an invariant.
@@ -30,6 +31,8 @@ pub struct Row {
     pub run: String,
     pub runs: u64,
     pub hash: String,
+    /// The commit into which the mutant was planted.
+    pub commit: String,
 }
 
 /// Rows by name of the mutant.
@@ -40,13 +43,14 @@ impl Table {
     pub fn parse(text: &str) -> Table {
         let rows = text.lines().filter_map(|line| {
             let cells: Vec<&str> = line.strip_prefix("| ")?.strip_suffix(" |")?.split(" | ").collect();
-            let [name, hazard, caught_by, run, runs, hash] = cells[..] else { return None };
+            let [name, hazard, caught_by, run, runs, hash, commit] = cells[..] else { return None };
             let row = Row {
                 hazard: hazard.to_owned(),
                 caught_by: (caught_by != SURVIVED).then(|| caught_by.to_owned()),
                 run: run.to_owned(),
                 runs: runs.parse().ok()?,
                 hash: hash.to_owned(),
+                commit: commit.to_owned(),
             };
             Some((name.to_owned(), row))
         });
@@ -68,20 +72,22 @@ impl Table {
         self.0.get(&patch.name).is_some_and(|row| row.hash == patch.hash && row.caught_by.is_some())
     }
 
-    /// The page. Its totals count all `patches`, also those without a row.
-    pub fn render(&self, patches: &[Patch]) -> String {
+    /// The page. Its totals count all `patches`, also those without a row, and the rows of `commit`.
+    pub fn render(&self, patches: &[Patch], commit: &str) -> String {
         let caught = self.0.values().filter(|row| row.caught_by.is_some()).count();
         let changed = caught - patches.iter().filter(|patch| self.has_caught(patch)).count();
         let (all, survived) = (patches.len(), self.0.len() - caught);
+        let current = self.0.values().filter(|row| row.commit == commit).count();
         let mut text = format!(
             "# Mutants\n\n**{caught} of {all} caught**, {changed} of them with an earlier form of their \
-             diff. {survived} survived, and {} have no recorded run.\n\n{HEAD}",
+             diff. {survived} survived, and {} have no recorded run.\n\
+             {current} were tried with `{commit}`, the others with older code.\n\n{HEAD}",
             all - self.0.len()
         );
         for (name, row) in &self.0 {
-            let Row { hazard, caught_by, run, runs, hash } = row;
+            let Row { hazard, caught_by, run, runs, hash, commit } = row;
             let caught_by = caught_by.as_deref().unwrap_or(SURVIVED);
-            writeln!(text, "| {name} | {hazard} | {caught_by} | {run} | {runs} | {hash} |")
+            writeln!(text, "| {name} | {hazard} | {caught_by} | {run} | {runs} | {hash} | {commit} |")
                 .expect("a String takes it");
         }
         text
@@ -99,6 +105,7 @@ mod tests {
             caught_by: caught_by.map(str::to_owned),
             run: "free, seed 7".to_owned(),
             runs: 12,
+            commit: "89abcdef".to_owned(),
             hash: "0123456789abcdef".to_owned(),
         }
     }
@@ -119,9 +126,10 @@ mod tests {
     #[test]
     fn a_table_reads_back_as_it_was_written() {
         let mut table = Table::default();
-        table.insert("37-b", row(None));
+        table.insert("37-b", Row { commit: "01234567".to_owned(), ..row(None) });
         table.insert("37-a", row(Some("I1-durability")));
-        let text = table.render(&[patch("37-a"), patch("37-b"), patch("37-c")]);
+        let text = table.render(&[patch("37-a"), patch("37-b"), patch("37-c")], "89abcdef");
+        assert!(text.contains("\n1 were tried with `89abcdef`"), "{text}");
         assert_eq!(Table::parse(&text), table);
         assert!(text.contains("1 of 3 caught**, 0 of them"), "{text}");
         assert!(text.contains("1 survived, and 1 have no"), "{text}");
