@@ -85,6 +85,8 @@ pub const FSYNC_ERROR: Scenario = Scenario {
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
         plan.members = 3;
+        // A checkpoint syncs only a few segments one by one; for more it syncs the file system.
+        set(&mut plan.topics[0], "segment.bytes", "1048576");
         // Enough data to trigger checkpoints.
         plan.overrides.producer = |_, plan| {
             plan.acks = Acks::All;
