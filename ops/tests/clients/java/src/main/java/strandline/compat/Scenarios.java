@@ -252,6 +252,8 @@ final class Scenarios {
             eventually(501L, () -> consumer.endOffsets(List.of(place)).get(place), "the stable end of " + place);
         }
         take(consumer, 0);
+        // Later steps stop a node, and kafkajs's admin client fails while any partition has no leader.
+        admin.deleteTopics(List.of(single)).all().get();
     }
 
     private void eachTransactionHasANewEpoch() throws Exception {
