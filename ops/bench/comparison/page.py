@@ -139,7 +139,7 @@ def crowd_section(runs: list[CrowdRun]) -> str:
 
 
 def headline(found: Results) -> str:
-    """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured."""
+    """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured, and the rows that compare two of them."""
     systems = [system for system in HEADLINE_SYSTEMS if found.spread("produce-1k", system, "mb_per_s")]
     if not {"strandline", "kafka"} <= set(systems):
         raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
@@ -149,9 +149,10 @@ def headline(found: Results) -> str:
         # The median of rounds that disagree this much says nothing.
         return f"{number(spread.median)}{UNITS[figure]}" if spread and spread.high <= RATIO_SPREAD_MAX * spread.low else ""
 
+    rows = [[title, *(cell(measure, system, figure) for system in systems)] for title, measure, figure in HEADLINE_ROWS]
     lines = [["", *(HEADLINE_SYSTEMS[system].format(**found.versions) for system in systems)], ["---", *["---:"] * len(systems)],
              ["On disk when acknowledged", *("yes" if system in SYNCING else "no" for system in systems)],
-             *([title, *(cell(measure, system, figure) for system in systems)] for title, measure, figure in HEADLINE_ROWS)]
+             *(row for row in rows if sum(map(bool, row[1:])) > 1)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
     return f"{table}\nMedians of {len(found.rounds)} rounds on {found.machine}.\n\n"
 
