@@ -153,6 +153,11 @@ impl TailCache {
         self.batches.shrink_to_fit();
     }
 
+    /// Base offset of the oldest batch.
+    pub fn start(&self) -> Option<Offset> {
+        self.batches.front().map(|batch| batch.base)
+    }
+
     /// Whether the batch with this id is still cached.
     pub fn contains(&self, id: u64) -> bool {
         self.batches.binary_search_by_key(&id, |batch| batch.id).is_ok()

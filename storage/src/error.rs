@@ -1,5 +1,6 @@
 //! Errors of the store, grouped by what the caller can do about them.
 
+use crate::log::StorageFault;
 use std::io;
 use std::path::PathBuf;
 use strandline_record::{BatchError, BrokerId, InvalidRecord, Offset, ProducerEpoch, ProducerId};
@@ -136,6 +137,9 @@ pub enum AppendError {
 pub enum ReadError {
     #[error("offset is out of range: the log starts at {log_start} and ends at {log_end}")]
     OutOfRange { log_start: Offset, log_end: Offset },
+    /// The result depends on damaged records; `to` is exclusive. Retry after their repair.
+    #[error("the records from offset {from} up to {to} are damaged on this node")]
+    DamagedRange { from: Offset, to: Offset },
     #[error("the log is damaged from offset {from}")]
     Damaged { from: Offset },
     #[error("the log was deleted")]
@@ -155,4 +159,37 @@ pub enum LogError {
     Deleted,
     #[error("the log failed: {0}")]
     Failed(String),
+}
+
+/// Reason why a damaged range was not repaired or given up. No intact batch was lost.
+#[derive(Debug, Error)]
+pub enum RepairError {
+    /// The segment was truncated, replaced or deleted meanwhile; begin again.
+    #[error("the log has changed during the repair")]
+    Changed,
+    /// The batches are not those of this log; try another source.
+    #[error("the copy cannot be used: {0}")]
+    Rejected(String),
+    #[error("the disk has no room for a copy of the segment")]
+    StorageFull,
+    #[error("the repair failed: {0}")]
+    Failed(String),
+}
+
+impl From<StorageFault> for RepairError {
+    fn from(fault: StorageFault) -> Self {
+        match fault {
+            StorageFault::Full => RepairError::StorageFull,
+            StorageFault::Damaged(_) => RepairError::Changed,
+            StorageFault::Unreadable(_, error) | StorageFault::Io(error) => {
+                RepairError::Failed(error.to_string())
+            }
+        }
+    }
+}
+
+impl From<io::Error> for RepairError {
+    fn from(error: io::Error) -> Self {
+        StorageFault::from(error).into()
+    }
 }

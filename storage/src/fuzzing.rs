@@ -87,6 +87,7 @@ fn made_up_checkpoint(numbers: &mut Numbers) -> Vec<u8> {
             journaled: flags & 2 != 0,
             compacted_to: Offset(numbers.small()),
             transactions_from: None,
+            damage: Default::default(),
             ends_whole: flags & 4 != 0,
         }
     });

@@ -82,6 +82,17 @@ impl SparseIndex {
         self.covered += header.size_in_bytes() as u64;
     }
 
+    /// Leaves out a hole that ends at `position`.
+    pub fn skip_to(&mut self, position: u64) {
+        self.covered = position;
+    }
+
+    /// Returns position and base offset of the first indexed batch that begins after `offset`.
+    pub fn after_offset(&self, offset: Offset) -> Option<(u64, Offset)> {
+        let before = self.entries.partition_point(|e| self.base.get() + i64::from(e.offset) <= offset.get());
+        (before < self.entries.len()).then(|| self.at(before + 1))
+    }
+
     pub fn covered(&self) -> u64 {
         self.covered
     }

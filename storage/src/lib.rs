@@ -16,13 +16,15 @@
 //!   before a later checkpoint without it is durable. A truncation therefore continues the log in a new file.
 //!   After a crash the listed state is intact, and the journal leads from there to the newest state.
 //! * The recovered state of every log is the result of a prefix of the operations that were done on it.
-//! * Damage is distinguished from a torn tail and marked durably, and nothing of a damaged log is served.
+//! * Damage is distinguished from a torn tail, and no damaged batch is served. Bad bytes make a range of offsets
+//!   unreadable until another copy replaces them; a log that may have lost its end is marked durably and serves nothing.
 
 mod ballast;
 mod cache;
 mod checkpoint;
 mod compaction;
 mod config;
+mod damage;
 mod dedup;
 mod deletion;
 pub mod disk;
@@ -59,10 +61,11 @@ pub mod worker;
 
 pub use compaction::CompactionStats;
 pub use config::{CommitMode, StoreConfig};
+pub use damage::{AcceptedLoss, RangeRepair};
 pub use dedup::{DedupStats, DuplicateRecord};
 pub use deletion::{Deletion, RecordSpan, RetentionRule};
 pub use due::DueScan;
-pub use error::{AppendError, BindError, LogError, OpenError, ReadError};
+pub use error::{AppendError, BindError, LogError, OpenError, ReadError, RepairError};
 pub use high_watermarks::KnownHighWatermark;
 pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,

@@ -96,6 +96,9 @@ pub struct Producers {
     /// Producers that were forgotten to make room, and are not in the store's count yet.
     #[serde(skip)]
     evicted: u64,
+    /// Batches below this offset may be missing from this state, because they are damaged or were given up.
+    #[serde(skip)]
+    gaps_below: Offset,
     /// Stored separately in an index, and only if the log has transactions.
     #[serde(skip)]
     pub transactions: Transactions,
@@ -166,6 +169,17 @@ impl Producer {
 }
 
 impl Producers {
+    /// Lets producers skip the sequences that they may have used in unknown batches below `end`.
+    pub fn allow_gaps_below(&mut self, end: Offset) {
+        self.gaps_below = self.gaps_below.max(end);
+    }
+
+    /// Whether unknown batches after a producer's last one can hold the sequences from `expected` up to `found`.
+    fn may_skip(&self, producer: &Producer, expected: i32, found: i32) -> bool {
+        let known_to = producer.batches.back().map_or(0, |last| last.last_offset.saturating_add(1));
+        i64::from(found.wrapping_sub(expected) & i32::MAX) <= self.gaps_below.get().saturating_sub(known_to)
+    }
+
     /// Sets the process's uptime, which idle times are measured against.
     pub fn set_uptime(&mut self, uptime_ms: i64) {
         self.uptime_ms = uptime_ms;
@@ -232,6 +246,8 @@ impl Producers {
                         if stamp.epoch.get() == producer.epoch
                             && producer.batches.is_empty()
                             && self.transactions.has_only_markers(stamp.id) => {}
+                    Err(AppendError::OutOfOrderSequence { expected, found, .. })
+                        if self.may_skip(producer, expected, found) => {}
                     checked => checked?,
                 }
                 self.transactions.check(header, stamp.id, stamp.epoch.get() > producer.epoch)?;

@@ -1,20 +1,29 @@
-//! The scrub, which slowly reads all closed segments to find damage.
+//! The scrub, which slowly reads all segments and the files beside them to find damage.
+//!
+//! It opens each file by its name, as the next start would. A file that the store has open may have been deleted or replaced;
+//! its batches are then written to a new one.
 
-use crate::epochs::EpochCache;
-use crate::log::{PartitionLog, StorageFault, closed_index, open_segment, read_fault};
+use crate::damage::{Boundary, Piece, View};
+use crate::dedup::end_of_intact_keys;
+use crate::disk::{DiskFile, OpenMode};
+use crate::due::end_of_intact_times;
+use crate::index;
+use crate::log::{PartitionLog, StorageFault, index_path, read_fault, segment_path};
 use crate::page_cache::release_range;
-use crate::segment::{Scanner, Segment};
+use crate::segment::{Segment, due_name, keys_name, log_dir};
 use crate::store::Store;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
-/// Damage found by the scrub, which has already marked it.
+/// A damaged range that the scrub has found and noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DamageReport {
     pub tp: TopicPartition,
     /// Offset of the first batch that is not intact.
     pub from: Offset,
+    /// Exclusive end of the range.
+    pub to: Offset,
 }
 
 /// Position of the scrub between two calls of [`Store::scrub`].
@@ -25,10 +34,22 @@ pub struct ScrubCursor {
     offset: Offset,
     /// Number of the file with that offset, and its position there. The index may only know one far before it.
     place: Option<(u64, u64)>,
+    /// End of that log when the scrub reached it. A busy log must not keep the scrub from the others.
+    until: Option<Offset>,
     last_bytes: u64,
 }
 
 impl ScrubCursor {
+    /// A cursor that continues at a saved [`position`](Self::position). Any values will do.
+    pub fn at(tp: TopicPartition, offset: Offset) -> Self {
+        ScrubCursor { log: Some(tp), offset, ..ScrubCursor::default() }
+    }
+
+    /// The log and the offset that are checked next; `None` between two rounds.
+    pub fn position(&self) -> Option<(TopicPartition, Offset)> {
+        self.log.map(|tp| (tp, self.offset))
+    }
+
     /// Whether the next call begins a round over all logs.
     pub fn is_at_start(&self) -> bool {
         self.log.is_none()
@@ -41,9 +62,8 @@ impl ScrubCursor {
 }
 
 impl Store {
-    /// Continues the scrub: checks at least one batch, and about `budget_bytes`, of the closed segments.
-    /// Starts again at the first log after the last one. Returns the damage it found, which is already
-    /// marked.
+    /// Continues the scrub: checks at least one batch, and about `budget_bytes`.
+    /// Starts again at the first log after the last one. Returns the damaged ranges that are new.
     pub fn scrub(&self, cursor: &mut ScrubCursor, budget_bytes: u64) -> Vec<DamageReport> {
         let first_log = |from: Bound<TopicPartition>| {
             let logs = self.shared().logs.lock();
@@ -54,108 +74,150 @@ impl Store {
         let mut next = first_log(cursor.log.map_or(Bound::Unbounded, Bound::Included));
         while let Some((tp, log)) = &next {
             if cursor.log.replace(*tp) != Some(*tp) {
-                (cursor.offset, cursor.place) = (Offset::ZERO, None);
+                (cursor.offset, cursor.place, cursor.until) = (Offset::ZERO, None, None);
             }
             if cursor.last_bytes >= budget_bytes.max(1) {
                 return found;
             }
-            match log.scrub(cursor, budget_bytes) {
-                ScrubStep::Advanced => continue,
-                ScrubStep::Damaged(from) => found.push(DamageReport { tp: *tp, from }),
-                ScrubStep::End => {}
+            let known = log.damaged_ranges();
+            let has_more = log.scrub(cursor, budget_bytes);
+            let new = log.damaged_ranges().into_iter().filter(|range| !known.contains(range));
+            found.extend(new.map(|range| DamageReport { tp: *tp, from: range.start, to: range.end }));
+            if !has_more {
+                next = first_log(Bound::Excluded(*tp));
             }
-            next = first_log(Bound::Excluded(*tp));
         }
         cursor.log = None;
         found
     }
 }
 
-enum ScrubStep {
-    Advanced,
-    Damaged(Offset),
-    End,
-}
-
 impl PartitionLog {
-    /// Checks batches of one closed segment.
-    fn scrub(self: &Arc<Self>, cursor: &mut ScrubCursor, budget: u64) -> ScrubStep {
-        let (segment, truncations, epochs) = {
-            let inner = self.lock();
-            if cursor.offset < inner.start {
-                (cursor.offset, cursor.place) = (inner.start, None);
-            }
-            let at = inner.segments.partition_point(|segment| segment.end <= cursor.offset);
-            match inner.segments.get(at) {
-                Some(segment) if segment.closed && inner.usable().is_ok() => {
-                    (*segment, inner.truncations, inner.epochs.clone())
+    /// Checks batches of one segment. `false`: this round has finished the log.
+    fn scrub(self: &Arc<Self>, cursor: &mut ScrubCursor, budget: u64) -> bool {
+        let inner = self.lock();
+        if cursor.offset < inner.start {
+            (cursor.offset, cursor.place) = (inner.start, None);
+        }
+        let is_due = cursor.offset < *cursor.until.get_or_insert(inner.end) && inner.usable().is_ok();
+        let Some(segment) = inner.segment_of(cursor.offset).filter(|_| is_due) else { return false };
+        let view = inner.view(self.topic_partition());
+        drop(inner);
+        match self.scrub_segment(&view, &segment, cursor, budget) {
+            Ok(()) if cursor.offset == segment.end => self.scrub_caches(&segment, cursor),
+            Ok(()) => {}
+            Err(fault) => {
+                if let StorageFault::Unreadable(from, error) = fault {
+                    self.note_unreadable(&mut self.lock(), from, &error);
                 }
-                _ => return ScrubStep::End,
+                // The rest of the segment is read in the next round.
+                (cursor.offset, cursor.place) = (segment.end, None);
             }
-        };
-        let Err(fault) = self.scrub_segment(&segment, &epochs, cursor, budget) else {
-            return ScrubStep::Advanced;
-        };
-        let mut inner = self.lock();
-        let same = inner.truncations == truncations;
-        if !same || !inner.segments.iter().any(|listed| listed.number == segment.number) {
-            return ScrubStep::End;
         }
-        match fault {
-            StorageFault::Damaged(from) => {
-                self.note_damage(&mut inner, from);
-                ScrubStep::Damaged(from)
-            }
-            // The rest of the log is read in the next round.
-            StorageFault::Unreadable(from, error) => {
-                self.note_unreadable(&mut inner, from, &error);
-                ScrubStep::End
-            }
-            StorageFault::Full | StorageFault::Io(_) => ScrubStep::End,
-        }
+        true
     }
 
     /// Moves the cursor past the checked batches.
     fn scrub_segment(
-        &self,
+        self: &Arc<Self>,
+        view: &View,
         segment: &Segment,
-        epochs: &EpochCache,
         cursor: &mut ScrubCursor,
         budget: u64,
     ) -> Result<(), StorageFault> {
-        let (shared, tp, from) = (&self.shared, self.topic_partition(), cursor.offset);
-        let (position, mut offset) = match cursor.place {
-            // The bytes of a closed segment never change, and no other file of the partition gets its number.
-            Some((number, position)) if number == segment.number => (position, from),
-            _ => closed_index(shared, tp, segment, 4096)?.before_offset(from),
+        let (shared, tp, from) = (&self.shared, view.tp, cursor.offset);
+        let opened = shared.disk.open_without_spares(&segment_path(shared, tp, segment), OpenMode::Read);
+        let file = match opened.map_err(|error| read_fault(shared, error, from)) {
+            Err(StorageFault::Damaged(_)) => None,
+            opened => Some(opened?),
         };
-        let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, offset))?;
-        let mut scanner = Scanner::new(&*file, position, segment.bytes, offset, true);
-        while cursor.last_bytes < budget || offset <= from {
-            match scanner.next_batch().map_err(|error| read_fault(shared, error, offset))? {
-                // Epochs below the log start are no longer known, so those batches are not checked against them.
-                Some(Ok((_, header)))
-                    if header.base_offset() >= from
-                        && epochs.at(header.base_offset()) != Some(header.leader_epoch()) =>
-                {
-                    return Err(StorageFault::Damaged(offset));
-                }
-                Some(Ok((_, header))) => {
-                    offset = header.next_offset();
-                    cursor.last_bytes += header.size_in_bytes() as u64;
-                }
-                Some(Err(bad)) => {
-                    tracing::error!(log = %tp, position = bad.position, reason = %bad.reason, "the scrub found damage");
-                    return Err(StorageFault::Damaged(offset));
-                }
-                None => break,
+        let walk = view.walk(shared, *segment).in_file(file.clone());
+        let begin = match cursor.place {
+            // The bytes of a segment never change, and no other file of the partition gets its number.
+            Some((number, position)) if number == segment.number => Boundary { offset: from, position },
+            _ => walk.before(from),
+        };
+        let walked = walk.run(begin, |piece| {
+            let Piece::Batch(header, batch) = piece else { return ControlFlow::Continue(()) };
+            cursor.last_bytes += batch.len() as u64;
+            match cursor.last_bytes < budget || header.next_offset() <= from {
+                true => ControlFlow::Continue(()),
+                false => ControlFlow::Break(()),
+            }
+        });
+        for hole in view.take_found() {
+            self.confirm(segment, hole.from.offset)?;
+        }
+        let end = Some(walked?).filter(|end| end.offset > from).unwrap_or(Boundary::end_of(segment));
+        // Consumers read the active segment of a leader from the page cache.
+        if let Some(file) = file.filter(|_| segment.closed || !self.lock().led) {
+            release_range(&*file, begin.position..end.position);
+        }
+        (cursor.offset, cursor.place) = (end.offset, Some((segment.number, end.position)));
+        Ok(())
+    }
+
+    /// Notes damage that the file with a segment's name has at `offset`, unless the store still has an intact one open.
+    fn confirm(self: &Arc<Self>, segment: &Segment, offset: Offset) -> Result<(), StorageFault> {
+        let is_unnoted = || {
+            let inner = self.lock();
+            inner.segment_of(offset).is_some_and(|listed| listed.number == segment.number)
+                && inner.damage.after(offset).first().is_none_or(|hole| offset < hole.from.offset)
+        };
+        if is_unnoted() {
+            self.locate(offset, false)?;
+        }
+        if is_unnoted() {
+            let tp = self.topic_partition();
+            tracing::error!(log = %tp, base = %segment.base, "the file of a segment was deleted or replaced; writing it again");
+            if let Err(error) = self.rewrite_segment(offset) {
+                tracing::error!(log = %tp, %error, "cannot write the segment again");
             }
         }
-        release_range(&*file, position..scanner.position());
-        if scanner.position() == segment.bytes && offset != segment.end {
-            return Err(StorageFault::Damaged(offset.min(segment.end)));
-        }
-        (cursor.offset, cursor.place) = (offset, Some((segment.number, scanner.position())));
         Ok(())
+    }
+
+    /// Writes a bad index again, and removes bad files of keys and delivery times.
+    fn scrub_caches(self: &Arc<Self>, segment: &Segment, cursor: &mut ScrubCursor) {
+        let (shared, tp) = (&self.shared, self.topic_partition());
+        let path = index_path(shared, tp, segment);
+        let has_index = index::read(&*shared.disk, &path, segment).is_some();
+        if !segment.closed {
+            // The other files are still being written.
+            if !has_index && shared.disk.exists(&path).unwrap_or(false) && self.prepare_append().is_ok() {
+                let mut inner = self.lock();
+                if inner.usable().is_ok() {
+                    inner.indexed = 0;
+                    inner.save_index(shared, tp);
+                }
+            }
+            return;
+        }
+        if !has_index && self.lock().damage.holes.is_empty() {
+            shared.forget_indexes((tp, segment.number));
+            // Both note the damage that they meet. The first also stores the transactions.
+            let _ = self.aborted(segment.base..segment.end);
+            let _ = self.index_of(segment);
+            cursor.last_bytes += segment.bytes;
+        }
+        self.remove_if_bad(&keys_name(segment.base, segment.number), end_of_intact_keys, cursor);
+        if self.remove_if_bad(&due_name(segment.base, segment.number), end_of_intact_times, cursor) {
+            self.lock().check_times_from(segment.base);
+        }
+    }
+
+    /// Removes a file unless it consists of intact chunks. Returns whether it did.
+    fn remove_if_bad(
+        &self,
+        name: &str,
+        end_of_chunk: fn(&dyn DiskFile, u64) -> Option<u64>,
+        cursor: &mut ScrubCursor,
+    ) -> bool {
+        let path = log_dir(&self.shared.root, self.topic_partition()).join(name);
+        let Ok(file) = self.shared.disk.open_without_spares(&path, OpenMode::Read) else { return false };
+        let Ok(len) = file.len() else { return false };
+        let intact = std::iter::successors(Some(0), |at| end_of_chunk(&*file, *at)).last().unwrap_or(0);
+        cursor.last_bytes += intact;
+        intact < len && self.shared.disk.remove_file(&path).is_ok()
     }
 }

@@ -194,6 +194,7 @@ impl Store {
             compacted_to: Offset::ZERO,
             ends_whole: true,
             transactions_from: None,
+            damage: Default::default(),
         };
         let create = Op::Create { start: record.start, next_number: record.next_number };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, Some(config.clone())));

@@ -8,7 +8,11 @@
 //!
 //! If a log has transactions, the magic is "SLCHECK2", and postcard of a map from each such log to its first
 //! transactional offset follows. A release that would drop the map refuses that version.
+//!
+//! Last comes postcard of a map from logs to their [`Damage`], after the map of transactions even if that is empty. Older
+//! releases ignore it, and find the damage again.
 
+use crate::damage::Damage;
 use crate::disk::{Disk, PatientReads, may_pass};
 use crate::log::LogRecord;
 use crate::numbers;
@@ -78,14 +82,13 @@ impl Manifest {
             Additions { marked: self.marked, ending_whole: ending_whole.map(|log| log.tp).collect() };
         let transactional: BTreeMap<TopicPartition, Offset> =
             self.logs.iter().filter_map(|log| Some((log.tp, log.transactions_from?))).collect();
+        let damaged = self.logs.iter().filter(|log| log.damage != Damage::default());
+        let damage: BTreeMap<TopicPartition, &Damage> = damaged.map(|log| (log.tp, &log.damage)).collect();
         let magic = if transactional.is_empty() { MAGIC } else { MAGIC_WITH_TRANSACTIONS };
         let body = postcard::to_stdvec(self)
             .and_then(|body| postcard::to_extend(&compacted, body))
             .and_then(|body| match &self.timestamps_count_from_ms {
-                Some(from_ms) if transactional.is_empty() => {
-                    postcard::to_extend(&(from_ms, &additions), body)
-                }
-                Some(from_ms) => postcard::to_extend(&(from_ms, &additions, &transactional), body),
+                Some(from_ms) => postcard::to_extend(&(from_ms, &additions, &transactional, &damage), body),
                 None => Ok(body),
             })
             .map_err(io::Error::other)?;
@@ -101,6 +104,7 @@ impl Manifest {
         }
         let (mut manifest, rest): (Manifest, &[u8]) =
             postcard::take_from_bytes(body).map_err(|error| error.to_string())?;
+        let mut damage: Option<BTreeMap<TopicPartition, Damage>> = None;
         if !rest.is_empty() {
             let (compacted, rest): (BTreeMap<TopicPartition, Offset>, &[u8]) =
                 postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
@@ -113,10 +117,13 @@ impl Manifest {
                 if !rest.is_empty() {
                     let (additions, rest): (Additions, &[u8]) =
                         postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
-                    let transactional: BTreeMap<TopicPartition, Offset> = match rest {
-                        [] => BTreeMap::new(),
-                        rest => postcard::from_bytes(rest).map_err(|error| error.to_string())?,
+                    let (transactional, rest): (BTreeMap<TopicPartition, Offset>, &[u8]) = match rest {
+                        [] => (BTreeMap::new(), rest),
+                        rest => postcard::take_from_bytes(rest).map_err(|error| error.to_string())?,
                     };
+                    if !rest.is_empty() {
+                        damage = Some(postcard::from_bytes(rest).map_err(|error| error.to_string())?);
+                    }
                     manifest.marked = additions.marked;
                     for log in &mut manifest.logs {
                         log.ends_whole = additions.ending_whole.contains(&log.tp);
@@ -124,6 +131,13 @@ impl Manifest {
                     }
                 }
             }
+        }
+        for log in &mut manifest.logs {
+            log.damage = match &mut damage {
+                Some(damage) => damage.remove(&log.tp).unwrap_or_default(),
+                // An older release does not say which tombstones it has removed.
+                None => Damage { purged_to: log.end, ..Damage::default() },
+            };
         }
         let counted = [manifest.sequence, manifest.generation, manifest.first_group, manifest.next_seq];
         if counted.iter().any(|count| *count > COUNTED_MAX) {

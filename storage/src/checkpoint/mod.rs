@@ -411,7 +411,7 @@ pub fn orphaned_root(shared: &Shared) -> io::Result<PathBuf> {
 }
 
 /// Returns the directory for orphaned logs, and an unused path in it.
-fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
+pub fn orphaned_dir(shared: &Shared, name: &str) -> io::Result<(PathBuf, PathBuf)> {
     let orphaned = orphaned_root(shared)?;
     let mut n = 0u32;
     let to = loop {

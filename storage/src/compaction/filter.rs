@@ -18,6 +18,7 @@
 use super::keys::KeyMap;
 use super::transactions::{AbortedBatches, Remains, Unfinished};
 use crate::config::KEYED_DECOMPRESSED_MAX;
+use crate::damage::replaces_lost_records;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -110,6 +111,8 @@ pub struct Filter {
     pub unreadable: bool,
     /// Number of records removed so far.
     pub removed: u64,
+    /// End of the last batch from which an expired tombstone or marker was removed.
+    pub purged_to: Offset,
     unfinished: Unfinished,
 }
 
@@ -117,7 +120,8 @@ impl Filter {
     /// Decides on one batch, which must be whole and intact.
     pub fn decide(&mut self, rules: &Rules, header: &BatchHeader, batch: &Bytes) -> BatchAction {
         if header.is_filler() {
-            return BatchAction::Remove;
+            // A repair must be able to tell a loss from compaction.
+            return if replaces_lost_records(header) { BatchAction::Keep } else { BatchAction::Remove };
         }
         if header.is_control() {
             return self.decide_marker(rules, header, batch);
@@ -135,6 +139,7 @@ impl Filter {
         let offset = header.base_offset();
         let may_be_last = rules.remembered.contains(&offset) || rules.undecided.contains(&marker.producer);
         if remains == Remains::Nothing && rules.has_expired(header, offset) && !may_be_last {
+            self.purged_to = header.next_offset();
             return BatchAction::Remove;
         }
         if remains == Remains::Batches || header.delete_horizon().is_some() || rules.now_ms == TIME_UNKNOWN {
@@ -172,6 +177,9 @@ impl Filter {
                 RecordAction::KeepTombstone => (kept, tombstones) = (kept + 1, true),
                 RecordAction::Remove => removed += 1,
             }
+        }
+        if removed > 0 && rules.has_expired(header, header.base_offset()) {
+            self.purged_to = header.next_offset();
         }
         if kept == 0 {
             self.removed += removed;

@@ -23,7 +23,8 @@
 //!   that each batch begins where the previous one ends, on disk as in replication. Fillers also preserve the
 //!   starts of leader epochs.
 //! * Nothing at or above the stable end is touched, nor anything that changes while the pass runs: a pass
-//!   ends when one of its segments is truncated, dropped or found damaged.
+//!   ends when one of its segments is truncated or dropped.
+//! * No pass runs while the log has a hole, or continues after a repair. The lost record may be the one that supersedes.
 //! * A batch by which a producer is remembered (its last five) keeps its header, so the state derived from
 //!   the log is the same before and after. Its last marker stays too.
 //! * A pass removes all aborted records from the log start on, so a compacted segment lists no aborted transactions. A

@@ -10,7 +10,7 @@ use crate::reclaim;
 use crate::segment::Segment;
 use std::io::IoSlice;
 use std::sync::Arc;
-use strandline_record::BatchHeader;
+use strandline_record::{BatchHeader, Offset};
 
 /// Size at which the buffer is written to the file.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -24,6 +24,8 @@ pub struct Output {
     buffer: Vec<u8>,
     /// The run of batches removed just before the current position.
     gap: Option<Gap>,
+    /// End of the last tombstone or marker that the pass has removed.
+    pub purged_to: Offset,
 }
 
 impl Output {
@@ -50,7 +52,7 @@ impl Output {
         let path = segment_path(shared, log.topic_partition(), &segment);
         let file = shared.disk.open(&path, OpenMode::CreateNew)?;
         let index = SparseIndex::new(segment.base, interval_bytes);
-        Ok(Output { file, segment, index, buffer: Vec::new(), gap: None })
+        Ok(Output { file, segment, index, buffer: Vec::new(), gap: None, purged_to: Offset::ZERO })
     }
 
     /// Adds a batch that is kept. Returns the number of bytes written to the file.
@@ -92,7 +94,7 @@ impl Output {
         &mut self,
         log: &PartitionLog,
         replaced: &[Segment],
-        truncations: u64,
+        revision: u64,
     ) -> Result<u64, PassError> {
         if let Some(gap) = self.gap.take() {
             self.append(&gap.filler());
@@ -116,8 +118,10 @@ impl Output {
         }
         store_index(shared, tp, &self.segment, &self.index, producers.as_ref());
         let mut inner = log.lock();
-        let same = inner.usable().is_ok() && inner.truncations == truncations;
+        let same = inner.compaction_revision() == Some(revision);
         if same && inner.replace_segments(shared, tp, replaced, self.segment) {
+            inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to);
+            inner.check_invariants();
             Ok(written)
         } else {
             Err(PassError::Changed)
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
     use crate::disk::SimDisk;
     use crate::log::testing::{batch_of, open_store, partition};
-    use strandline_record::{LeaderEpoch, LogConfig, Offset};
+    use strandline_record::{LeaderEpoch, LogConfig};
 
     #[test]
     fn output_is_written_back_early_and_replaces_nothing_if_the_file_system_drops_it() {

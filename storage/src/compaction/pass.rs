@@ -79,7 +79,8 @@ enum Stage {
 #[derive(Debug)]
 pub struct Pass {
     source: Source,
-    truncations: u64,
+    /// See [`Inner::compaction_revision`].
+    revision: u64,
     dirty_from: Offset,
     /// End of the records that the map covers, exact once the map is complete.
     mapped_to: Offset,
@@ -96,9 +97,16 @@ pub struct Pass {
 
 /// Returns what a pass over the log would cover, if one is due.
 pub fn due(inner: &Inner, now_ms: i64) -> Option<Candidate> {
-    let config = inner.config.compaction.as_ref().filter(|_| inner.usable().is_ok())?;
+    let config = inner.config.compaction.as_ref().filter(|_| inner.compaction_revision().is_some())?;
     let view = LogView { start: inner.start, compacted_to: inner.compacted_to, bound: inner.removal_bound() };
     candidate(inner.segments.iter(), view, config, now_ms)
+}
+
+impl Inner {
+    /// A number that must stay the same during a pass. `None`: the log cannot be compacted now.
+    pub(super) fn compaction_revision(&self) -> Option<u64> {
+        (self.usable().is_ok() && self.damage.holes.is_empty()).then_some(self.truncations + self.repairs)
+    }
 }
 
 impl Source {
@@ -177,7 +185,7 @@ impl Pass {
         let (remembered, undecided) = match loaded {
             Ok(found) => found,
             Err(StorageFault::Damaged(from)) => {
-                log.note_damage(&mut inner, from);
+                log.note_suspect(&mut inner, from);
                 return Err(PassError::Changed);
             }
             Err(StorageFault::Unreadable(from, error)) => {
@@ -193,7 +201,7 @@ impl Pass {
         Ok(Some(Pass {
             stage: Stage::Map(source.begin(first)),
             source,
-            truncations: inner.truncations,
+            revision: inner.compaction_revision().ok_or(PassError::Changed)?,
             dirty_from,
             mapped_to: end,
             keys: KeyMap::new(shared.config.dedupe_buffer_bytes, dirty, shared.directory_id),
@@ -322,7 +330,8 @@ impl Pass {
             return Ok(());
         }
         if let Some(output) = output.as_mut() {
-            cost.written += output.install(&self.source.log, replaced, self.truncations)?;
+            output.purged_to = filter.purged_to;
+            cost.written += output.install(&self.source.log, replaced, self.revision)?;
             cost.segments_replaced += replaced.len() as u64;
         }
         *output = None;
@@ -336,7 +345,7 @@ impl Pass {
 
     fn complete(&mut self) -> Result<(), PassError> {
         let mut inner = self.source.log.lock();
-        if inner.usable().is_err() || inner.truncations != self.truncations {
+        if inner.compaction_revision() != Some(self.revision) {
             return Err(PassError::Changed);
         }
         inner.compacted_to = inner.compacted_to.max(self.mapped_to.min(inner.end));

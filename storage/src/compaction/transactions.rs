@@ -24,9 +24,10 @@ impl AbortedBatches {
         if self.segment != Some(segment.number) {
             let aborted = log.aborted(segment.base..segment.end).map_err(|error| match error {
                 ReadError::Failed(reason) => PassError::Failed(io::Error::other(reason)),
-                ReadError::OutOfRange { .. } | ReadError::Damaged { .. } | ReadError::Deleted => {
-                    PassError::Changed
-                }
+                ReadError::OutOfRange { .. }
+                | ReadError::Damaged { .. }
+                | ReadError::DamagedRange { .. }
+                | ReadError::Deleted => PassError::Changed,
             })?;
             let by_marker = aborted.iter().map(|one| ((one.producer, one.marker_offset), one.first_offset));
             *self = AbortedBatches { segment: Some(segment.number), first_offsets: by_marker.collect() };

@@ -107,10 +107,13 @@ impl CompactionWorker {
         let error = match reason {
             PassError::Changed => false,
             PassError::Damaged(number, from) => {
-                let mut inner = log.lock();
+                let inner = log.lock();
                 // A file that was truncated or removed meanwhile is not evidence of damage.
                 if inner.segments.iter().any(|segment| segment.number == number && segment.end > from) {
-                    log.note_damage(&mut inner, from);
+                    drop(inner);
+                    if log.locate(from, false).is_err() {
+                        log.note_suspect(&mut log.lock(), from);
+                    }
                 }
                 false
             }

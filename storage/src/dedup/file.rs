@@ -18,7 +18,7 @@
 
 use super::Dedup;
 use super::index::Hash;
-use crate::disk::{Disk, OpenMode};
+use crate::disk::{Disk, DiskFile, OpenMode};
 use crate::log::{Inner, PartitionLog};
 use crate::segment::{Segment, keys_name, log_dir};
 use crate::shared::Shared;
@@ -134,6 +134,14 @@ pub fn read(
     Ok((chunks, position + at as u64))
 }
 
+/// Returns the end of the chunk at `position`, if it is intact, whatever its setting is.
+pub fn end_of_intact_keys(file: &dyn DiskFile, position: u64) -> Option<u64> {
+    let head = file.read_vec_at(HEADER, position).ok()?;
+    let count = (u32::from_le_bytes(*head[12..].first_chunk()?) as usize).min(ENTRIES_MAX);
+    let bytes = file.read_vec_at(HEADER + count * ENTRY, position).ok()?;
+    decode(&bytes, u128::from_le_bytes(*head.last_chunk()?)).map(|(_, size)| position + size as u64)
+}
+
 /// Returns about how many keys the file of a segment has.
 pub fn count(disk: &dyn Disk, path: &std::path::Path) -> u64 {
     let len = disk.open(path, OpenMode::Read).and_then(|file| file.len());
@@ -145,7 +153,11 @@ impl PartitionLog {
     pub fn has_unsaved_keys(&self) -> bool {
         let inner = self.lock();
         let end = inner.end.min(inner.flushed);
-        inner.dedup.current.as_ref().is_some_and(|dedup| dedup.saved.max(inner.start) < dedup.next.min(end))
+        inner
+            .dedup
+            .current
+            .as_ref()
+            .is_some_and(|dedup| dedup.saved.max(inner.start) < dedup.whole_to().min(end))
     }
 
     /// Saves keys that are not in a file yet, a bounded number of them. Call it every second or so. Returns
@@ -193,7 +205,7 @@ impl Inner {
         let dedup = self.dedup.current.as_ref().filter(|_| self.usable().is_ok())?;
         let from = dedup.saved.max(self.start);
         let segment = self.segments.get(self.segments.partition_point(|segment| segment.end <= from))?;
-        let last = dedup.next.min(durable.unwrap_or(self.flushed));
+        let last = dedup.whole_to().min(durable.unwrap_or(self.flushed));
         let end = last.min(segment.end);
         if from >= end {
             return None;
@@ -207,6 +219,11 @@ impl Inner {
 }
 
 impl Dedup {
+    /// The offset below which no key is missing.
+    fn whole_to(&self) -> Offset {
+        self.skipped_from.unwrap_or(self.next)
+    }
+
     /// Indexes the keys that the file of a segment has before `place`. Without any, the rest of the segment must be
     /// read from its records.
     pub(super) fn take_chunks(&mut self, chunks: &[Chunk], segment: &Segment, place: Place, now_ms: i64) {

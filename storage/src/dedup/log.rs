@@ -177,7 +177,21 @@ impl PartitionLog {
             }
             return Ok(KeysRead::Some);
         }
-        let read = self.read(from, max_bytes, true, end)?.bytes;
+        let read = match self.read(from, max_bytes, true, end) {
+            Err(ReadError::DamagedRange { .. }) => {
+                let mut inner = self.lock();
+                // Only this hole: the next segment may have a file of keys.
+                let hole = inner.damage.after(from).first().copied().filter(|hole| hole.from.offset <= from);
+                if let (Some(hole), Some(dedup)) =
+                    (hole, inner.dedup.behind(end).filter(|it| it.next == from))
+                {
+                    dedup.skipped_from.get_or_insert(from);
+                    dedup.next = hole.to.offset;
+                }
+                return Ok(KeysRead::Some);
+            }
+            read => read?.bytes,
+        };
         let mut inner = self.lock();
         let times: Vec<(Offset, i64)> = inner
             .segments

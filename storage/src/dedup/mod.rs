@@ -41,6 +41,7 @@ use strandline_record::{
 };
 use uuid::Uuid;
 
+pub(crate) use file::end_of_intact_keys;
 pub use index::KeyBudget;
 pub(crate) use rule::DedupRule;
 
@@ -83,6 +84,8 @@ pub(crate) struct Dedup {
     /// Where the next keys are read from a file, and the segment whose file has no more.
     reading: Place,
     without_file: Option<u64>,
+    /// Start of the first damaged range whose keys are missing. No later keys are saved.
+    skipped_from: Option<Offset>,
 }
 
 /// Returns the bytes that identify a record; `None` if it has none.
@@ -123,7 +126,17 @@ impl Dedup {
     fn new(config: DedupConfig, next: Offset, budget: Arc<KeyBudget>) -> Dedup {
         let index = Index::new(config.window_ms, budget);
         let (place, reading) = (Place::default(), Place::default());
-        Dedup { config, index, next, changes: 0, saved: next, place, reading, without_file: None }
+        Dedup {
+            config,
+            index,
+            next,
+            changes: 0,
+            saved: next,
+            place,
+            reading,
+            without_file: None,
+            skipped_from: None,
+        }
     }
 
     /// Changes how long keys are remembered. Those that are already forgotten stay so.
@@ -137,6 +150,7 @@ impl Dedup {
         self.index.truncate(end);
         (self.next, self.saved) = (self.next.min(end), self.saved.min(end));
         self.changes += 1;
+        self.skipped_from.take_if(|from| *from >= end);
     }
 
     /// Forgets keys that are older than the window, if the time is known.

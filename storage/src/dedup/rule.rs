@@ -39,6 +39,21 @@ impl DedupRule {
         self.all().for_each(|dedup| dedup.cut(end));
     }
 
+    /// Whether the index in force lacks the keys of a damaged range.
+    pub fn has_skipped(&self) -> bool {
+        self.current.as_ref().is_some_and(|dedup| dedup.skipped_from.is_some())
+    }
+
+    /// Makes the indexes read the log again from the first damaged range that they have skipped.
+    pub fn read_skipped_again(&mut self) {
+        for dedup in self.all() {
+            if let Some(from) = dedup.skipped_from {
+                dedup.cut(from);
+                (dedup.reading, dedup.without_file) = Default::default();
+            }
+        }
+    }
+
     pub fn date_from_future(&mut self, now_ms: i64) {
         self.all().for_each(|dedup| dedup.index.date_from_future(now_ms));
     }

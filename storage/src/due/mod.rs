@@ -46,6 +46,11 @@ pub(crate) struct SavedTimes {
     resume_bytes: u64,
 }
 
+/// Returns the end of the chunk at `position` in a file of delivery times, if it is intact.
+pub(crate) fn end_of_intact_times(file: &dyn DiskFile, position: u64) -> Option<u64> {
+    Chunk::read(file, position).filter(|chunk| chunk.read_entries(file).is_some()).map(|it| it.entries.end)
+}
+
 /// A search in progress. It holds at most twice its limit.
 struct Search {
     after: (i64, Offset),
@@ -246,7 +251,11 @@ impl Inner {
         if self.config.delay_max_ms <= 0 || self.usable().is_err() {
             return None;
         }
-        let (saved, from) = (self.saved_times, self.saved_times.end.max(self.start));
+        let (saved, mut from) = (self.saved_times, self.saved_times.end.max(self.start));
+        // A file has no gaps, so the rest of a segment waits for the repair of its hole.
+        while self.damage.after(from).first().is_some_and(|hole| hole.from.offset <= from) {
+            from = self.segment_of(from)?.end;
+        }
         let segment = self.segments.get(self.segments.partition_point(|segment| segment.end <= from))?;
         let resume_bytes = if saved.number == segment.number { saved.resume_bytes } else { 0 };
         let offsets = from..segment.end.min(self.flushed);

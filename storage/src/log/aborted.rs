@@ -5,16 +5,16 @@
 
 use super::read::{ATTEMPTS, kept_changing};
 use super::state::{build_loaded, index_path};
-use super::{Inner, PartitionLog, ReadBatches, StorageFault};
+use super::{Inner, PartitionLog, ReadBatches};
 use crate::error::ReadError;
 use crate::lock::MutexGuard;
 use crate::segment::Segment;
-use crate::transactions::SegmentTransactions;
+use crate::transactions::{SegmentTransactions, SkippedHole};
 use crate::{index, numbers};
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_record::{AbortedTransaction, Offset};
+use strandline_record::{AbortedTransaction, BatchIter, Offset};
 
 /// Batches, and the aborted transactions that overlap them.
 pub type BatchesAndAborted = (ReadBatches, Vec<AbortedTransaction>);
@@ -30,6 +30,7 @@ enum Reach {
 #[derive(Clone, Copy, Debug)]
 struct Revision {
     truncations: u64,
+    repairs: u64,
     /// See [`Inner::next_replacement`].
     next_replacement: u64,
 }
@@ -43,7 +44,8 @@ impl PartitionLog {
     /// before: [`read_with_aborted`](Self::read_with_aborted) returns both.
     ///
     /// # Errors
-    /// [`ReadError::OutOfRange`] if the segment in which the range begins was deleted.
+    /// [`ReadError::OutOfRange`] if the segment in which the range begins was deleted. [`ReadError::DamagedRange`] if
+    /// the outcome of a transaction may be in a damaged range; it then begins with that transaction.
     pub fn aborted(self: &Arc<Self>, range: Range<Offset>) -> Result<Vec<AbortedTransaction>, ReadError> {
         self.find_aborted(range, Reach::Disk)?.ok_or_else(kept_changing)
     }
@@ -86,13 +88,24 @@ impl PartitionLog {
         reach: Reach,
     ) -> Result<Option<BatchesAndAborted>, ReadError> {
         let before = self.has_transactions().then(|| self.lock().revision());
-        let Some(batches) = read()? else { return Ok(None) };
+        let Some(mut batches) = read()? else { return Ok(None) };
         if batches.bytes.is_empty() || !self.has_transactions() {
             return Ok(Some((batches, Vec::new())));
         }
         let Some(before) = before else { return Ok(None) };
         let range = batches.base_offset..batches.next_offset;
-        let aborted = self.find_aborted(range.clone(), reach);
+        let mut aborted = self.find_aborted(range.clone(), reach);
+        if let Err(ReadError::DamagedRange { from, .. }) = aborted
+            && range.start < from
+        {
+            // The batches before the first transaction with an unknown outcome are served.
+            let known =
+                BatchIter::new(&batches.bytes).flatten().take_while(|(it, _)| it.next_offset() <= from);
+            let size = known.map(|(_, batch)| batch.len()).sum();
+            batches.bytes.truncate(size);
+            batches.next_offset = from;
+            aborted = self.find_aborted(range.start..from, reach);
+        }
         if self.lock().has_changed(before, &range) {
             return Ok(None);
         }
@@ -109,6 +122,7 @@ impl PartitionLog {
         if !self.has_transactions() || range.is_empty() {
             return Ok(Some(found));
         }
+        let asked = range.clone();
         let (mut truncations, mut retries) = (None, 0);
         // The start of the range moves to the next segment in each round, and may pass its end.
         while retries < ATTEMPTS {
@@ -125,6 +139,7 @@ impl PartitionLog {
                 return Ok(Some(found));
             };
             if let (false, Some(loaded)) = (segment.closed, &inner.loaded) {
+                SkippedHole::check(&loaded.skipped, &asked)?;
                 loaded.producers.transactions.aborted().collect(&range, &mut found);
                 return Ok(Some(found));
             }
@@ -139,6 +154,7 @@ impl PartitionLog {
                     None
                 }
             };
+            listed.iter().try_for_each(|listed| SkippedHole::check(&listed.skipped, &asked))?;
             match listed {
                 Some(listed) if listed.collect(&range, &mut found) => return Ok(Some(found)),
                 Some(_) => range.start = segment.end,
@@ -158,37 +174,36 @@ impl PartitionLog {
         let (shared, tp) = (&self.shared, self.tp);
         let upto = inner.segments.iter().take_while(|earlier| earlier.end <= segment.end);
         let segments: VecDeque<Segment> = upto.copied().collect();
-        let (bounds, interval) = (inner.transactions, inner.config.index_interval_bytes);
-        let truncations = inner.truncations;
+        let view = inner.view(tp);
         drop(inner);
         let stored = index::read(&*shared.disk, &index_path(shared, tp, segment), segment);
-        let producers: Result<_, StorageFault> =
-            match stored.filter(|file| file.end == segment.end).and_then(|file| file.producers) {
-                Some(producers) => Ok(producers),
-                None => build_loaded(shared, tp, &segments, segment.end, interval, bounds)
-                    .map(|built| built.producers),
-            };
-        match producers {
-            Ok(producers) => {
-                let listed = Arc::new(producers.transactions.of_segment(segment.end));
-                shared.aborted.put((tp, segment.number), listed.clone());
-                Ok(Some(listed))
-            }
-            Err(fault) => {
-                let mut inner = self.lock();
-                let same = inner.segments.iter().take(segments.len()).eq(&segments);
-                match same && inner.truncations == truncations {
-                    true => Err(self.read_error(&mut inner, fault)),
-                    false => Ok(None),
-                }
-            }
+        let built = match stored.filter(|file| file.end == segment.end).and_then(|file| file.producers) {
+            Some(producers) => Ok((producers, Vec::new())),
+            None => build_loaded(shared, &view, &segments).map(|built| (built.producers, built.skipped)),
+        };
+        let mut inner = self.lock();
+        inner.note_findings(shared, tp, &view);
+        let has_same_files = inner.segments.iter().take(segments.len()).eq(&segments);
+        let is_whole = built.as_ref().is_ok_and(|(_, skipped)| skipped.is_empty());
+        if (inner.truncations, inner.repairs) != (view.truncations, view.repairs)
+            || !is_whole && !has_same_files
+        {
+            return Ok(None);
         }
+        let (producers, skipped) = built.map_err(|fault| self.read_error(&mut inner, fault))?;
+        let listed = Arc::new(producers.transactions.of_segment(segment.end, skipped));
+        shared.aborted.put((tp, segment.number), listed.clone());
+        Ok(Some(listed))
     }
 }
 
 impl Inner {
     fn revision(&self) -> Revision {
-        Revision { truncations: self.truncations, next_replacement: self.next_replacement }
+        Revision {
+            truncations: self.truncations,
+            repairs: self.repairs,
+            next_replacement: self.next_replacement,
+        }
     }
 
     /// Whether the batches of `range` may be other ones than at `before`.
@@ -196,6 +211,7 @@ impl Inner {
         let first = self.segments.partition_point(|segment| segment.end <= range.start);
         let mut overlapping = self.segments.iter().skip(first).take_while(|segment| segment.base < range.end);
         self.truncations != before.truncations
+            || self.repairs != before.repairs
             || overlapping
                 .any(|new| numbers::is_compacted(new.number) && new.number >= before.next_replacement)
     }

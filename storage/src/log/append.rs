@@ -367,6 +367,7 @@ impl PartitionLog {
             self.journal(inner, Op::Append { base, end, number, position, bytes: bytes.clone() });
         } else {
             inner.flushed = inner.end;
+            inner.check_invariants();
             self.shared.appended_unjournaled(bytes.len());
         }
         Ok(())
@@ -379,10 +380,7 @@ impl PartitionLog {
                 self.shared.space.mark_full();
                 AppendError::StorageFull
             }
-            StorageFault::Damaged(from) => {
-                self.note_damage(inner, from);
-                AppendError::Damaged { from }
-            }
+            StorageFault::Damaged(from) => AppendError::Unreadable(self.note_suspect(inner, from)),
             StorageFault::Unreadable(from, error) => {
                 self.note_unreadable(inner, from, &error);
                 AppendError::Unreadable(error.to_string())

@@ -1,27 +1,21 @@
-//! Decides whether what could not be read is damaged, and takes back marks of damage that are no longer true.
+//! Decides whether bytes that could not be read are damaged, and takes back damage that is no longer true.
 //!
 //! ```text
-//!   a read finds wrong bytes ──────────────────────────────────────────────────► mark
-//!   a read fails ──► doubt ──read again every second──► wrong bytes, or it fails for LASTING ──► mark
+//!   a read finds wrong bytes ──────────────────────────────────────────────────────────────────► hole
+//!   a read fails ──► doubt ──read again every second──► wrong bytes, or it fails for LASTING ──► hole
 //!                                                   └──► good: forgotten
-//!   mark ──read again at a start, every minute and before a repair──► good: withdrawn, or moved to the next bad place
+//!   hole ──read again at a start, every minute and before it is given up──► its intact batches leave it
 //! ```
 //!
 //! Only errors of the device become damage. A lack of memory or descriptors says nothing about the bytes.
 //!
-//! A mark at the log end says that records may be missing after it ([`Inner::ends_whole`]). No read can disprove that,
-//! so a mark in front of the end moves there if the log has lost its end as well.
+//! A mark at the log end says that records may be missing after it ([`Inner::ends_whole`]). No read can disprove that.
+//! A start turns a mark in front of the end into holes, and moves it to the end if the log has lost that as well.
 
-use super::state::{index_path, open_segment, read_fault};
 use super::{Health, Inner, PartitionLog, StorageFault};
 use crate::disk::is_device_error;
-use crate::epochs::EpochCache;
-use crate::index;
-use crate::journal::Op;
-use crate::segment::{Scanner, Segment, log_dir, segment_name};
 use crate::shared::Shared;
 use crate::store::Store;
-use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
@@ -29,10 +23,8 @@ use strandline_record::{Offset, TopicPartition};
 /// Time for which reads of a place must fail until it counts as damaged, in ms. A connection to a disk that was
 /// interrupted comes back within seconds.
 const LASTING_MS: i64 = 10_000;
-/// Interval between two reads of a marked place, in ms.
-const MARKED_EVERY_MS: i64 = 60_000;
-/// Bytes that are read from the doubtful offset on. A read can report damage up to one index entry too early.
-const READ_BYTES: u64 = 1 << 20;
+/// Interval between two reads of a hole, in ms.
+const HOLES_EVERY_MS: i64 = 60_000;
 
 /// A place that could not be read.
 #[derive(Clone, Copy, Debug)]
@@ -42,117 +34,52 @@ pub(crate) struct Doubt {
     since_ms: i64,
 }
 
-/// State of a log that its examination needs.
-pub(crate) struct View {
-    segments: VecDeque<Segment>,
-    epochs: EpochCache,
-    start: Offset,
-    truncations: u64,
-}
-
-#[derive(Debug)]
-pub(crate) enum Finding {
-    Good,
-    /// The bytes from this offset on are not what was written.
-    Damaged(Offset),
-    Unreadable(Offset, io::Error),
-}
-
-impl View {
-    fn segment_of(&self, offset: Offset) -> Option<&Segment> {
-        self.segments.get(self.segments.partition_point(|segment| segment.end <= offset))
-    }
-
-    /// Reads the batches from `from` on, up to [`READ_BYTES`], and checks that the files after them are complete.
-    pub fn examine(&self, shared: &Shared, tp: TopicPartition, from: Offset) -> Finding {
-        match self.read(shared, tp, from.max(self.start)) {
-            Ok(()) => Finding::Good,
-            Err(StorageFault::Damaged(at)) => Finding::Damaged(at.max(self.start)),
-            Err(StorageFault::Unreadable(at, error)) => Finding::Unreadable(at.max(self.start), error),
-            Err(StorageFault::Io(error)) => Finding::Unreadable(from, error),
-            Err(StorageFault::Full) => Finding::Unreadable(from, io::ErrorKind::StorageFull.into()),
+impl Inner {
+    /// Ends the recovery of a log: reads its holes again, and turns a mark in front of its end into holes. Returns whether
+    /// the mark has changed.
+    pub(crate) fn settle_damage(&mut self, shared: &Shared, tp: TopicPartition) -> bool {
+        if !self.damage.holes.is_empty() {
+            let view = self.view(tp);
+            for segment in &view.segments {
+                for hole in view.damage.of(segment) {
+                    self.narrow(shared, tp, *hole, view.walk(shared, *segment).examine_hole(*hole));
+                }
+            }
+            self.close_if_damaged(shared, tp);
         }
-    }
-
-    fn read(&self, shared: &Shared, tp: TopicPartition, from: Offset) -> Result<(), StorageFault> {
-        let Some(segment) = self.segment_of(from) else { return Ok(()) };
-        let files = shared.disk.read_dir(&log_dir(&shared.root, tp));
-        let files = files.map_err(|error| read_fault(shared, error, from))?;
-        let lengths: BTreeMap<&str, u64> = files.iter().map(|file| (file.name.as_str(), file.len)).collect();
-        let length =
-            |segment: &Segment| lengths.get(segment_name(segment.base, segment.number).as_str()).copied();
-        if length(segment).is_some() {
-            self.read_segment(shared, tp, segment, from)?;
+        let mark = self.damaged.filter(|mark| *mark < self.end);
+        let is_settled = mark.is_some_and(|mark| self.locate(shared, tp, mark, true).is_ok());
+        if is_settled {
+            self.damaged = (!self.ends_whole).then_some(self.end);
         }
-        let later = self.segments.iter().filter(|segment| segment.end > from);
-        let short = later.into_iter().find(|segment| length(segment).is_none_or(|len| len < segment.bytes));
-        short.map_or(Ok(()), |short| Err(StorageFault::Damaged(short.base.max(from))))
+        is_settled
     }
 
-    fn read_segment(
-        &self,
+    /// Like [`PartitionLog::locate`], under the lock.
+    pub(super) fn locate(
+        &mut self,
         shared: &Shared,
         tp: TopicPartition,
-        segment: &Segment,
-        from: Offset,
-    ) -> Result<(), StorageFault> {
-        let index = index::read(&*shared.disk, &index_path(shared, tp, segment), segment);
-        let (position, mut offset) = index.map_or((0, segment.base), |file| file.index.before_offset(from));
-        let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, from))?;
-        // Read from the device, not the page cache.
-        file.advise_dont_need(position, (segment.bytes - position).min(2 * READ_BYTES));
-        let mut scanner = Scanner::new(&*file, position, segment.bytes, offset, true);
-        let mut left = READ_BYTES;
-        while left > 0 {
-            match scanner.next_batch().map_err(|error| read_fault(shared, error, offset))? {
-                Some(Ok((_, header)))
-                    if header.base_offset() < self.start
-                        || self.epochs.at(header.base_offset()) == Some(header.leader_epoch()) =>
-                {
-                    offset = header.next_offset();
-                    if offset > from {
-                        left = left.saturating_sub(header.size_in_bytes() as u64);
-                    }
-                }
-                None if offset == segment.end => break,
-                _ => return Err(StorageFault::Damaged(offset)),
-            }
-        }
-        Ok(())
-    }
-}
-
-impl Inner {
-    pub(crate) fn view(&self) -> View {
-        View {
-            segments: self.segments.clone(),
-            epochs: self.epochs.clone(),
-            start: self.start,
-            truncations: self.truncations,
-        }
-    }
-
-    /// Returns the mark of damage that remains after the place at `mark` was read again.
-    pub(crate) fn mark_after(&self, mark: Offset, finding: &Finding) -> Option<Offset> {
-        match finding {
-            _ if self.mark_stays => Some(mark),
-            Finding::Damaged(at) => Some(*at),
-            // Data after the marked place is a separate doubt.
-            Finding::Unreadable(at, _) if *at <= mark => Some(mark),
-            Finding::Good | Finding::Unreadable(..) => (!self.ends_whole).then_some(self.end),
-        }
-    }
-
-    /// The place to read again, if it is time for that.
-    fn doubtful(&self, now_ms: i64, at_once: bool) -> Option<Offset> {
-        let doubt = self.doubt.map(|doubt| doubt.from);
-        let due = at_once || now_ms >= self.examine_at_ms;
-        let mark = self.damaged.filter(|from| due && !self.mark_stays && *from < self.end);
-        doubt.into_iter().chain(mark).min().filter(|_| self.health == Health::Good)
+        suspect: Offset,
+        gives_up: bool,
+    ) -> Result<bool, StorageFault> {
+        let view = self.view(tp);
+        let walk = view.segment_of(suspect).map(|segment| view.walk(shared, segment).giving_up(gives_up));
+        let examined = walk.map_or(Ok(()), |walk| walk.examine(suspect));
+        if self.note_findings(shared, tp, &view) { Ok(true) } else { examined.map(|()| false) }
     }
 }
 
 impl PartitionLog {
+    /// Reads the batches around a suspect offset, and notes their holes. Returns whether one is new. With `gives_up`, bytes
+    /// that the device does not return count as damaged.
+    pub(crate) fn locate(&self, suspect: Offset, gives_up: bool) -> Result<bool, StorageFault> {
+        let (shared, view) = (&self.shared, self.lock().view(self.tp));
+        let walk = view.segment_of(suspect).map(|segment| view.walk(shared, segment).giving_up(gives_up));
+        let examined = walk.map_or(Ok(()), |walk| walk.examine(suspect));
+        if self.lock().note_findings(shared, self.tp, &view) { Ok(true) } else { examined.map(|()| false) }
+    }
+
     /// Notes that the bytes from `from` on could not be read. They are read again soon.
     pub(crate) fn note_unreadable(&self, inner: &mut Inner, from: Offset, error: &io::Error) {
         if inner.doubt.is_none() {
@@ -162,128 +89,103 @@ impl PartitionLog {
         }
     }
 
-    /// Lists this log in [`Store::suspect_logs`] if it has a doubt or a mark, and removes it otherwise.
+    /// Notes that the bytes at `from` seem wrong, for a caller that cannot wait for [`locate`](Self::locate). Returns the
+    /// reason for its error.
+    pub(crate) fn note_suspect(&self, inner: &mut Inner, from: Offset) -> String {
+        let error = io::Error::other(format!("the batch at offset {from} is not intact"));
+        self.note_unreadable(inner, from, &error);
+        error.to_string()
+    }
+
+    /// Lists this log in [`Store::suspect_logs`] if it has a doubt, a hole or a mark, and removes it otherwise.
     pub(crate) fn update_suspects(&self, inner: &Inner) {
         if inner.health != Health::Good {
             return; // A later log may have its name.
         }
         let mut suspects = self.shared.suspects.lock();
-        match inner.doubt.is_some() || inner.damaged.is_some() {
+        match inner.doubt.is_some() || inner.damaged.is_some() || !inner.damage.holes.is_empty() {
             true => suspects.insert(self.topic_partition()),
             false => suspects.remove(&self.topic_partition()),
         };
     }
 
-    /// Reads a marked place again at once. Returns what remains of the mark. Call it before records are given up because
-    /// of the mark.
+    /// Reads the doubtful places and damaged ranges again at once. Returns the mark of a lost end.
     pub fn examine_damage(self: &Arc<Self>) -> Option<Offset> {
-        // A doubt in front of the mark is read first.
-        if self.lock().doubt.is_some() {
-            self.examine(true);
-        }
-        self.examine(true);
+        self.examine_doubt();
+        self.examine_holes();
         self.damaged()
     }
 
-    /// Reads a doubtful or marked place again. Returns whether the mark has changed.
-    fn examine(self: &Arc<Self>, at_once: bool) -> bool {
-        let (shared, tp) = (&self.shared, self.topic_partition());
-        let now_ms = shared.uptime_ms();
-        let (from, view) = {
-            let mut inner = self.lock();
-            let Some(from) = inner.doubtful(now_ms, at_once) else { return false };
-            inner.examine_at_ms = now_ms + MARKED_EVERY_MS;
-            (from, inner.view())
+    fn examine_doubt(&self) {
+        let Some(Doubt { from, since_ms }) = self.lock().doubt else { return };
+        let now_ms = self.shared.uptime_ms();
+        let doubt = match self.locate(from, now_ms - since_ms >= LASTING_MS) {
+            Ok(true) => None,
+            Ok(false) => {
+                tracing::info!(log = %self.tp, %from, "the log can be read again");
+                None
+            }
+            Err(StorageFault::Unreadable(from, error)) if is_device_error(&error) => {
+                Some(Doubt { from, since_ms })
+            }
+            Err(_) => Some(Doubt { from, since_ms: now_ms }),
         };
-        let finding = view.examine(shared, tp, from);
-        let mut inner = self.lock();
-        if inner.truncations != view.truncations || inner.health != Health::Good {
-            inner.doubt = None;
-            return false;
-        }
-        if let Finding::Damaged(at) | Finding::Unreadable(at, _) = &finding {
-            // A file that retention or compaction has removed meanwhile proves nothing.
-            let number = |segment: Option<Segment>| segment.map(|segment| segment.number);
-            if *at < inner.start || number(inner.segment_of(*at)) != number(view.segment_of(*at).copied()) {
-                return false;
-            }
-        }
-        match (&finding, inner.damaged) {
-            (Finding::Unreadable(at, error), mark) if mark.is_none_or(|mark| *at < mark) => {
-                self.note_unreadable(&mut inner, *at, error);
-                let lasting = inner.doubt.filter(|_| is_device_error(error));
-                let since_ms = lasting.map_or(now_ms, |doubt| doubt.since_ms);
-                if now_ms - since_ms < LASTING_MS {
-                    inner.doubt = Some(Doubt { from: *at, since_ms });
-                    return false;
-                }
-                inner.doubt = None;
-                self.note_damage(&mut inner, *at);
-                true
-            }
-            (Finding::Damaged(at), mark) if mark.is_none_or(|mark| *at < mark) => {
-                inner.doubt = None;
-                self.note_damage(&mut inner, *at);
-                true
-            }
-            // Another place was read, which says nothing about the marked one.
-            (_, Some(mark)) if mark != from => {
-                (inner.doubt, inner.examine_at_ms) = (None, 0);
-                false
-            }
-            (_, Some(mark)) => {
-                inner.doubt = None;
-                let left = inner.mark_after(mark, &finding);
-                if left != Some(mark) {
-                    self.move_mark(&mut inner, left);
-                }
-                left != Some(mark)
-            }
-            (_, None) => {
-                tracing::info!(log = %tp, %from, "the log can be read again");
-                inner.doubt = None;
-                false
-            }
-        }
+        self.lock().doubt = doubt;
     }
 
-    /// Replaces the mark of damage by one further on, or removes it.
-    fn move_mark(self: &Arc<Self>, inner: &mut Inner, to: Option<Offset>) {
-        let tp = self.topic_partition();
-        tracing::warn!(log = %tp, from = ?inner.damaged, ?to, "records that counted as damaged are intact");
-        inner.damaged = to;
-        if to.is_some() {
-            // The journal could say this only as a repair and a new mark, and the repair would forget a lost end. Until
-            // the checkpoint, a start finds the earlier mark and reads that place again.
-            self.shared.request_checkpoint();
-            return;
+    /// Removes the parts of holes that need no other copy.
+    pub(crate) fn examine_holes(self: &Arc<Self>) {
+        let (shared, tp) = (&self.shared, self.tp);
+        let (view, is_compacted) = {
+            let mut inner = self.lock();
+            if inner.damage.holes.is_empty() || inner.health != Health::Good {
+                return;
+            }
+            inner.examine_at_ms = shared.uptime_ms() + HOLES_EVERY_MS;
+            (inner.view(tp), inner.config.compaction.is_some())
+        };
+        for segment in &view.segments {
+            for hole in view.damage.of(segment) {
+                let left = view.walk(shared, *segment).examine_hole(*hole);
+                if self.lock().narrow(shared, tp, *hole, left) {
+                    tracing::warn!(log = %tp, offsets = ?hole.offsets(), "records that counted as damaged are intact");
+                }
+                // Nobody repairs deleted records, but compaction waits for every hole.
+                let is_deleted = hole.to.offset <= view.start && self.lock().damage.holes.contains(hole);
+                let mended = match is_deleted && is_compacted {
+                    true => self.rewrite_segment(hole.from.offset),
+                    false => self.repair_from_cache(hole).map(drop),
+                };
+                if let Err(error) = mended {
+                    tracing::warn!(log = %tp, %error, "cannot write a damaged segment again");
+                }
+            }
         }
-        // As the replay of the repair does, so that both continue in the same file.
-        inner.close_active(&self.shared, tp);
-        let op = Op::Repair { end: inner.end, next_number: inner.next_number };
-        self.journal(inner, op);
-        self.shared.journal.wake();
     }
 }
 
 impl Store {
-    /// The logs that are marked as damaged or have a place that could not be read. One that has recovered is listed until
-    /// the next [`Store::examine_doubts`]. Visits no log.
+    /// The logs that have a damaged range, a lost end or a place that could not be read. One that has recovered may be listed
+    /// until the next [`Store::examine_doubts`]. Visits no log.
     pub fn suspect_logs(&self) -> Vec<TopicPartition> {
         self.shared().suspects.lock().iter().copied().collect()
     }
 
-    /// Reads again what could not be read or counts as damaged, and returns the logs whose mark has changed. Call it about
-    /// every second, where it may wait for the disk.
+    /// Reads again what could not be read or counts as damaged, and returns the logs whose damaged ranges have changed. Call
+    /// it about every second, where it may wait for the disk.
     pub fn examine_doubts(&self) -> Vec<TopicPartition> {
         let shared = self.shared();
         if shared.is_stopped() || shared.is_failed() {
             return Vec::new();
         }
         let has_changed = |log: Arc<PartitionLog>| {
-            let has_changed = log.examine(false);
+            let before = log.damaged_ranges();
+            log.examine_doubt();
+            if shared.uptime_ms() >= log.lock().examine_at_ms {
+                log.examine_holes();
+            }
             log.update_suspects(&log.lock());
-            has_changed
+            log.damaged_ranges() != before
         };
         self.suspect_logs().into_iter().filter(|tp| shared.get(*tp).is_some_and(has_changed)).collect()
     }

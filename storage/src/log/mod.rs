@@ -11,6 +11,7 @@
 mod aborted;
 mod append;
 mod doubt;
+mod invariants;
 mod mirror;
 mod read;
 mod restore;
@@ -22,6 +23,7 @@ mod transactions;
 mod truncate;
 
 use crate::cache::TailCache;
+use crate::damage::Damage;
 use crate::dedup::DedupRule;
 use crate::due::SavedTimes;
 use crate::epochs::EpochCache;
@@ -35,6 +37,7 @@ use crate::producers::Producers;
 use crate::segment::Segment;
 use crate::shared::Shared;
 use crate::time::RestoredTimes;
+use crate::transactions::SkippedHole;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -49,11 +52,11 @@ pub use read::ReadBatches;
 pub(crate) use read::{ATTEMPTS, kept_changing};
 pub use restore::{BackupBatches, CheckedBackup};
 pub(crate) use state::{
-    LeftOver, StorageFault, closed_index, index_path, open_segment, read_fault, segment_path, store_index,
+    LeftOver, StorageFault, build_loaded, index_path, open_segment, read_fault, segment_path, store_index,
     unreadable_page,
 };
 pub use timestamps::{first_at_least, largest_from};
-use transactions::TransactionBounds;
+pub(crate) use transactions::TransactionBounds;
 pub use transactions::{OpenTransaction, ProducerTransaction};
 
 /// The end up to which a log is durable.
@@ -97,6 +100,9 @@ pub(crate) struct LogRecord {
     /// Offset of the first transactional batch or marker. Stored separately in the checkpoint.
     #[serde(skip)]
     pub transactions_from: Option<Offset>,
+    /// Stored separately in the checkpoint.
+    #[serde(skip)]
+    pub damage: Damage,
 }
 
 impl LogRecord {
@@ -119,6 +125,7 @@ impl LogRecord {
             && first.map_or(self.start == self.end, |first| first.base <= self.start)
             && self.segments.last().is_none_or(|last| last.end == self.end)
             && self.epochs.is_sound(self.end)
+            && self.damage.is_sound(self.segments.iter())
     }
 }
 
@@ -128,6 +135,8 @@ pub(crate) struct AppendState {
     /// Index of the active segment.
     pub index: SparseIndex,
     pub producers: Producers,
+    /// The holes whose batches this state lacks.
+    pub skipped: Vec<SkippedHole>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -162,11 +171,12 @@ pub(crate) struct Inner {
     pub damaged: Option<Offset>,
     /// No record after the log end was lost. If a damaged log is found intact, its mark then goes.
     pub ends_whole: bool,
-    /// The mark of damage was set for another reason than unreadable or wrong bytes, so no read takes it back.
-    pub mark_stays: bool,
+    pub damage: Damage,
+    /// Number of times that holes have shrunk or gone since the start of the process.
+    pub repairs: u64,
     /// A place that could not be read; it is read again soon.
     pub doubt: Option<Doubt>,
-    /// Uptime at which a marked place is read again, in ms.
+    /// Uptime at which the holes are read again, in ms.
     pub examine_at_ms: i64,
     pub journaled: bool,
     /// Batches below this offset were appended without the journal. The flushed end stays where it is until a
@@ -244,7 +254,8 @@ impl PartitionLog {
             epochs: record.epochs,
             damaged: record.damaged,
             ends_whole: record.ends_whole || record.damaged.is_none(),
-            mark_stays: false,
+            damage: record.damage,
+            repairs: 0,
             doubt: None,
             examine_at_ms: 0,
             journaled: record.journaled,
@@ -341,8 +352,9 @@ impl PartitionLog {
         self.lock().compacted_to
     }
 
-    /// The offset from which the log is damaged, if it is. The mark is durable; nothing is read or appended
-    /// until [`PartitionLog::repair`].
+    /// The offset from which the log is not to be trusted, normally its end: records may be missing after it. The mark is
+    /// durable; nothing is read or appended until [`PartitionLog::repair`]. Bad bytes are
+    /// [`damaged_ranges`](Self::damaged_ranges) instead.
     pub fn damaged(&self) -> Option<Offset> {
         self.lock().damaged
     }
@@ -382,6 +394,11 @@ impl PartitionLog {
         let mut inner = self.lock();
         inner.retention_bound = bound;
         inner.transactions.decided_to = inner.transactions.decided_to.max(bound.min(inner.end));
+    }
+
+    /// See [`set_retention_bound`](Self::set_retention_bound).
+    pub fn retention_bound(&self) -> Offset {
+        self.lock().retention_bound
     }
 
     /// Limits the removal of tombstones and markers to those below `bound`, which every replica is known to have.
@@ -452,6 +469,7 @@ impl PartitionLog {
 
     /// Queues an operation for the journal right after it was done. The caller holds the lock of `inner`.
     fn journal(self: &Arc<Self>, inner: &mut Inner, op: Op) {
+        inner.check_invariants();
         let notify = match op {
             Op::Append { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Repair { .. } => {
                 Some((self.clone(), inner.flush_target()))
@@ -495,6 +513,7 @@ impl Inner {
             compacted_to: self.compacted_to,
             ends_whole: self.ends_whole,
             transactions_from: self.transactions.first,
+            damage: self.damage.clone(),
         }
     }
 

@@ -1,5 +1,5 @@
 //! Reading whole batches: from memory at the tail, otherwise from a segment. Bytes read from a file are
-//! checked, and the first batch that is not intact marks the log as damaged from there.
+//! checked, and a batch that is not intact becomes a hole ([`crate::damage`]). A read ends before a hole.
 //!
 //! Reads from a file may take long, so they hold no lock that an append needs. A read chooses its segment
 //! under the lock, works without it, and then checks that the log has not changed.
@@ -7,6 +7,7 @@
 use super::state::{build_loaded, closed_index, open_segment, read_fault};
 use super::{Health, Inner, PartitionLog, StorageFault};
 use crate::cache::CachedBatch;
+use crate::damage::Hole;
 use crate::disk::{DiskFile, is_device_error};
 use crate::epochs::EpochCache;
 use crate::error::ReadError;
@@ -82,7 +83,7 @@ pub(super) struct ChosenSegment<Begin> {
     truncations: u64,
     log_start: Offset,
     epochs: EpochCache,
-    index_interval_bytes: u32,
+    holes: Vec<Hole>,
 }
 
 /// The first read from a file, according to its index.
@@ -189,7 +190,10 @@ impl PartitionLog {
         {
             return Ok(Some(Vec::new()));
         }
-        Ok(inner.cached(request))
+        match inner.cached(request) {
+            None => inner.check_intact(request.from).map(|()| None),
+            cached => Ok(cached),
+        }
     }
 
     fn find(self: &Arc<Self>, request: ReadRequest) -> Result<FoundBatches, ReadError> {
@@ -199,7 +203,10 @@ impl PartitionLog {
                 return Ok(FoundBatches::Cached(batches));
             }
             let Some(chosen) = self.choose(|inner| inner.segment_of(request.from), before)? else { continue };
-            let read = self.plan(&chosen, before).and_then(|plan| read_file(&plan, &request));
+            if chosen.holes.iter().any(|hole| hole.offsets().contains(&request.from)) {
+                continue;
+            }
+            let read = self.plan(&chosen, request.from, before).and_then(|plan| read_file(&plan, &request));
             match read {
                 Ok(read) if self.lock().truncations == chosen.truncations => {
                     return Ok(FoundBatches::InFile(read));
@@ -208,6 +215,7 @@ impl PartitionLog {
                 Err(fault) => self.judge(&chosen, fault)?,
             }
         }
+        self.lock().check_intact(request.from)?;
         Err(kept_changing())
     }
 
@@ -227,20 +235,21 @@ impl PartitionLog {
         let mut inner = self.lock();
         inner.check_readable(inner.start)?;
         let Some(segment) = segment(&inner) else { return Ok(None) };
-        let begin = match segment.closed {
-            true => None,
-            false => match inner.load(&self.shared, self.tp).map(|loaded| before(&loaded.index)) {
-                Ok(begin) => Some(begin),
-                Err(fault) => return Err(self.read_error(&mut inner, fault)),
-            },
-        };
+        if !segment.closed
+            && let Err(fault) = inner.load(&self.shared, self.tp)
+        {
+            return Err(self.read_error(&mut inner, fault));
+        }
+        // Loading closes a segment in which it finds a hole.
+        let segment = inner.segment_of(segment.base).unwrap_or(segment);
+        let begin = inner.loaded.as_ref().filter(|_| !segment.closed).map(|loaded| before(&loaded.index));
         Ok(Some(ChosenSegment {
             segment,
             begin,
             truncations: inner.truncations,
             log_start: inner.start,
             epochs: inner.epochs.clone(),
-            index_interval_bytes: inner.config.index_interval_bytes,
+            holes: inner.damage.of(&segment).to_vec(),
         }))
     }
 
@@ -259,24 +268,40 @@ impl PartitionLog {
     /// Does the reading of [`Inner::load`] without the lock. If another caller finishes first, its result is
     /// kept.
     pub(super) fn load_unlocked(self: &Arc<Self>) -> Result<(), ReadError> {
-        let (segments, end, truncations, interval, bounds) = {
+        let view = {
             let inner = self.lock();
             inner.check_readable(inner.start)?;
             if inner.loaded.is_some() {
                 return Ok(());
             }
-            let interval = inner.config.index_interval_bytes;
-            (inner.segments.clone(), inner.end, inner.truncations, interval, inner.transactions)
+            inner.view(self.tp)
         };
-        let built = build_loaded(&self.shared, self.tp, &segments, end, interval, bounds);
+        let built = build_loaded(&self.shared, &view, &view.segments);
         let mut inner = self.lock();
-        let same = inner.end == end && inner.truncations == truncations && inner.segments == segments;
-        match built {
-            _ if !same || inner.loaded.is_some() => {}
-            Ok(loaded) => inner.loaded = Some(loaded),
-            Err(fault) => return Err(self.read_error(&mut inner, fault)),
+        let same = (inner.end, inner.truncations, inner.repairs)
+            == (view.end, view.truncations, view.repairs)
+            && inner.segments == view.segments;
+        let loaded = match same && inner.loaded.is_none() {
+            true => built.map(|loaded| inner.loaded = Some(loaded)),
+            false => Ok(()),
+        };
+        inner.note_findings(&self.shared, self.tp, &view);
+        loaded.map_err(|fault| self.read_error(&mut inner, fault))
+    }
+
+    /// Returns the index of a closed segment.
+    pub(crate) fn index_of(&self, segment: &Segment) -> Result<Arc<SparseIndex>, StorageFault> {
+        if let Some(index) = self.shared.indexes.get((self.tp, segment.number)) {
+            return Ok(index);
         }
-        Ok(())
+        let view = self.lock().view(self.tp);
+        if view.segment_of(segment.base).is_none_or(|it| (it.number, it.end) != (segment.number, segment.end))
+        {
+            return Err(StorageFault::Io(io::Error::other("the segment was replaced during the read")));
+        }
+        let index = closed_index(&self.shared, &view, segment);
+        self.lock().note_findings(&self.shared, self.tp, &view);
+        index
     }
 
     pub(super) fn begin<Begin: Copy>(
@@ -284,43 +309,53 @@ impl PartitionLog {
         chosen: &ChosenSegment<Begin>,
         before: impl Fn(&SparseIndex) -> Begin,
     ) -> Result<Begin, StorageFault> {
-        let index = || closed_index(&self.shared, self.tp, &chosen.segment, chosen.index_interval_bytes);
-        chosen.begin.map_or_else(|| index().map(|index| before(&index)), Ok)
+        chosen.begin.map_or_else(|| self.index_of(&chosen.segment).map(|index| before(&index)), Ok)
     }
 
     fn plan<'a>(
         &self,
         chosen: &'a ChosenSegment<FirstRead>,
+        from: Offset,
         before: impl Fn(&SparseIndex) -> FirstRead,
     ) -> Result<ReadPlan<'a>, StorageFault> {
-        let (segment, log_start) = (chosen.segment, chosen.log_start);
-        let FirstRead { position, offset, len: first_len } = self.begin(chosen, before)?;
+        let (mut segment, log_start) = (chosen.segment, chosen.log_start);
+        let FirstRead { mut position, mut offset, len: first_len } = self.begin(chosen, before)?;
+        // The read stays between the holes around it.
+        let (earlier, later) = chosen.holes.split_at(chosen.holes.partition_point(|it| it.to.offset <= from));
+        if let Some(hole) = earlier.last().filter(|hole| hole.to.offset > offset) {
+            (position, offset) = (hole.to.position, hole.to.offset);
+        }
+        if let Some(hole) = later.first() {
+            (segment.bytes, segment.end) = (hole.from.position, hole.from.offset);
+        }
         let file = open_segment(&self.shared, self.tp, &segment)
-            .map_err(|error| read_fault(&self.shared, error, segment.base.max(log_start)))?;
+            .map_err(|error| read_fault(&self.shared, error, from))?;
         Ok(ReadPlan { segment, position, offset, first_len, file, log_start, epochs: &chosen.epochs })
     }
 
     /// Decides whether a fault found while reading a segment without the lock is damage of the log. A file
-    /// that was truncated or removed meanwhile proves nothing: `Ok` means that the read must start again.
+    /// that was truncated or removed meanwhile proves nothing. `Ok` means that the read must start again.
     pub(super) fn judge<Begin>(
         self: &Arc<Self>,
         chosen: &ChosenSegment<Begin>,
         fault: StorageFault,
     ) -> Result<(), ReadError> {
-        let mut inner = self.lock();
+        let inner = self.lock();
         inner.check_readable(inner.start)?;
-        match inner.truncations == chosen.truncations && inner.lists(&chosen.segment) {
-            true => Err(self.read_error(&mut inner, fault)),
-            false => Ok(()),
+        if inner.truncations != chosen.truncations || !inner.lists(&chosen.segment) {
+            return Ok(());
         }
+        drop(inner);
+        let located = match fault {
+            StorageFault::Damaged(from) => self.locate(from, false).map(drop),
+            fault => Err(fault),
+        };
+        located.map_err(|fault| self.read_error(&mut self.lock(), fault))
     }
 
-    pub(super) fn read_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> ReadError {
+    pub(crate) fn read_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> ReadError {
         match fault {
-            StorageFault::Damaged(from) => {
-                self.note_damage(inner, from);
-                ReadError::Damaged { from: inner.damaged.unwrap_or(from) }
-            }
+            StorageFault::Damaged(from) => ReadError::Failed(self.note_suspect(inner, from)),
             StorageFault::Unreadable(from, error) => {
                 self.note_unreadable(inner, from, &error);
                 ReadError::Failed(error.to_string())
@@ -378,7 +413,7 @@ fn read_file(plan: &ReadPlan<'_>, request: &ReadRequest) -> Result<ReadBatches, 
     let mut skipped = expected;
     let mut len = plan.first_len;
     loop {
-        let left = plan.segment.bytes - position;
+        let left = plan.segment.bytes.saturating_sub(position);
         if left == 0 {
             return Err(StorageFault::Damaged(plan.offset));
         }
@@ -424,6 +459,10 @@ fn read_file(plan: &ReadPlan<'_>, request: &ReadRequest) -> Result<ReadBatches, 
         };
         let size = first.size_in_bytes();
         if !request.takes(0, size, first.next_offset()) {
+            // A wrong count of offsets would make the reader wait for a bound that the batch is already below.
+            if buffer.get(at..at + size).is_some_and(|bytes| !plan.is_intact(&first, Some(bytes), expected)) {
+                return Err(StorageFault::Damaged(expected));
+            }
             return Ok(ReadBatches::none(request.from));
         }
         if buffer.len() - at < size {
@@ -503,11 +542,17 @@ impl Inner {
         Ok(())
     }
 
+    /// Checks that `offset` is in no damaged range.
+    pub(crate) fn check_intact(&self, offset: Offset) -> Result<(), ReadError> {
+        let range = self.damaged_ranges().into_iter().find(|range| range.contains(&offset));
+        range.map_or(Ok(()), |range| Err(ReadError::DamagedRange { from: range.start, to: range.end }))
+    }
+
     fn lists(&self, segment: &Segment) -> bool {
         self.segments.iter().any(|listed| listed.number == segment.number)
     }
 
-    pub(super) fn segment_of(&self, offset: Offset) -> Option<Segment> {
+    pub(crate) fn segment_of(&self, offset: Offset) -> Option<Segment> {
         let at = self.segments.partition_point(|segment| segment.end <= offset);
         self.segments.get(at).copied()
     }

@@ -1,17 +1,19 @@
 //! The state of a log that appending, reading and recovery share: its files, the state derived from them, and
 //! writing batches. Everything in `impl Inner` runs under the log's lock.
 
-use super::{AppendState, Inner, TransactionBounds};
+use super::{AppendState, Inner};
+use crate::damage::{Boundary, Piece, View};
 use crate::disk::{BLOCK, DiskFile, OpenMode, is_device_error, may_pass};
 use crate::index::{self, SparseIndex};
 use crate::numbers;
 use crate::producers::Producers;
-use crate::segment::{Scanner, Segment, index_name, log_dir, segment_name};
+use crate::segment::{Segment, index_name, log_dir, segment_name};
 use crate::shared::{Garbage, Shared};
 use crate::time::age_ms;
 use bytes::Bytes;
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 use strandline_record::{BatchHeader, Offset, TopicPartition};
@@ -89,10 +91,10 @@ pub(crate) fn unreadable_page(file: &dyn DiskFile, position: u64, failure: &io::
 /// Returns the index of a closed segment, read from its file or rebuilt from the segment.
 pub(crate) fn closed_index(
     shared: &Shared,
-    tp: TopicPartition,
+    view: &View,
     segment: &Segment,
-    interval_bytes: u32,
 ) -> Result<Arc<SparseIndex>, StorageFault> {
+    let (tp, interval_bytes) = (view.tp, view.index_interval_bytes);
     if let Some(index) = shared.indexes.get((tp, segment.number)) {
         return Ok(index);
     }
@@ -101,9 +103,20 @@ pub(crate) fn closed_index(
     let (mut index, end) =
         found.unwrap_or_else(|| (SparseIndex::new(segment.base, interval_bytes), segment.base));
     if index.covered() < segment.bytes {
-        let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, end))?;
-        scan(shared, &*file, segment, index.covered(), end, false, |header, _| index.append(header))?;
-        store_index(shared, tp, segment, &index, None);
+        let mut is_whole = view.damage.of(segment).is_empty();
+        view.walk(shared, *segment).run((index.covered(), end).into(), |piece| {
+            match piece {
+                Piece::Batch(header, _) => index.append(header),
+                Piece::Hole(hole) => {
+                    index.skip_to(hole.to.position);
+                    is_whole = false;
+                }
+            }
+            ControlFlow::Continue(())
+        })?;
+        if is_whole {
+            store_index(shared, tp, segment, &index, None);
+        }
     }
     let index = Arc::new(index);
     shared.indexes.put((tp, segment.number), index.clone());
@@ -125,50 +138,17 @@ pub(crate) fn store_index(
     }
 }
 
-/// Iterates over the headers of a segment from a position on. Where two batches do not fit together, the
-/// first of them may be the one with the wrong header, so the damage includes it. With `whole`, the batches are
-/// checked and their bytes are passed too; otherwise those are empty.
-fn scan(
-    shared: &Shared,
-    file: &dyn DiskFile,
-    segment: &Segment,
-    position: u64,
-    from: Offset,
-    whole: bool,
-    mut visit: impl FnMut(&BatchHeader, &[u8]),
-) -> Result<(), StorageFault> {
-    let (mut last, mut end) = (from, from);
-    let mut scanner = Scanner::new(file, position, segment.bytes, from, whole);
-    while let Some(next) = scanner.next_batch().map_err(|error| read_fault(shared, error, last))? {
-        match next {
-            Ok((position, header)) => {
-                visit(
-                    &header,
-                    if whole { scanner.batch_bytes(position, header.size_in_bytes()) } else { &[] },
-                );
-                (last, end) = (header.base_offset(), header.next_offset());
-            }
-            Err(bad) => {
-                tracing::error!(position = bad.position, reason = %bad.reason, "a segment is damaged");
-                return Err(StorageFault::Damaged(last));
-            }
-        }
-    }
-    if end == segment.end { Ok(()) } else { Err(StorageFault::Damaged(last)) }
-}
-
-/// Builds the state that [`Inner::load`] needs from these segments. Takes no lock.
+/// Builds the state that [`Inner::load`] needs from these segments, the first ones of `view`. Takes no lock.
 ///
-/// Segments that may have transactions are read whole, because one wrong bit could change an outcome. Closed ones get a new
-/// index file, which their readers need.
-pub(super) fn build_loaded(
+/// Closed segments that may have transactions get a new index file, which their readers need, unless a hole was skipped.
+pub(crate) fn build_loaded(
     shared: &Shared,
-    tp: TopicPartition,
+    view: &View,
     segments: &VecDeque<Segment>,
-    end: Offset,
-    interval: u32,
-    bounds: TransactionBounds,
 ) -> Result<AppendState, StorageFault> {
+    let (tp, interval, bounds) = (view.tp, view.index_interval_bytes, view.transactions);
+    let end = segments.back().map_or(view.end, |last| last.end);
+    let mut skipped = Vec::new();
     let mut producers = Producers::default();
     let mut index = SparseIndex::new(end, interval);
     // Position from which the batches must be scanned.
@@ -180,7 +160,7 @@ pub(super) fn build_loaded(
         if scans_compacted && bounds.begin_below(segment.end) {
             continue;
         }
-        scans_compacted |= numbers::is_compacted(segment.number);
+        scans_compacted |= numbers::is_compacted(segment.number) && segment.base < view.damage.purged_to;
         let Some(file) = index::read(&*shared.disk, &index_path(shared, tp, segment), segment) else {
             continue;
         };
@@ -201,15 +181,27 @@ pub(super) fn build_loaded(
             producers.transactions.clear_aborted();
         }
         if position < segment.bytes {
-            let file = open_segment(shared, tp, segment).map_err(|error| read_fault(shared, error, from))?;
-            scan(shared, &*file, segment, position, from, transactional, |header, batch| {
-                producers.append(header, segment.newest_append_ms);
-                if bounds.begin_below(header.next_offset()) {
-                    producers.transactions.append(header, batch);
+            view.walk(shared, *segment).run(Boundary { offset: from, position }, |piece| {
+                match piece {
+                    Piece::Batch(header, batch) => {
+                        producers.append(header, segment.newest_append_ms);
+                        if bounds.begin_below(header.next_offset()) {
+                            producers.transactions.append(header, batch);
+                        }
+                        index.append(header);
+                    }
+                    Piece::Hole(hole) => {
+                        index.skip_to(hole.to.position);
+                        producers.allow_gaps_below(hole.to.offset);
+                        if hole.to.offset > view.start {
+                            producers.transactions.skip(&hole, &mut skipped);
+                        }
+                    }
                 }
-                index.append(header);
+                ControlFlow::Continue(())
             })?;
-            if transactional && segment.closed {
+            if (transactional || !view.damage.of(segment).is_empty()) && segment.closed && skipped.is_empty()
+            {
                 store_index(shared, tp, segment, &index, Some(&producers));
             }
         }
@@ -219,7 +211,7 @@ pub(super) fn build_loaded(
         index = SparseIndex::new(end, interval);
     }
     producers.resume(shared.uptime_ms());
-    Ok(AppendState { index, producers })
+    Ok(AppendState { index, producers, skipped })
 }
 
 impl Inner {
@@ -231,11 +223,13 @@ impl Inner {
     /// and the batches after it.
     pub fn load(&mut self, shared: &Shared, tp: TopicPartition) -> Result<&mut AppendState, StorageFault> {
         if self.loaded.is_none() {
-            let interval = self.config.index_interval_bytes;
-            self.loaded =
-                Some(build_loaded(shared, tp, &self.segments, self.end, interval, self.transactions)?);
+            let view = self.view(tp);
+            let built = build_loaded(shared, &view, &view.segments).map(|loaded| self.loaded = Some(loaded));
+            self.note_findings(shared, tp, &view);
+            built?;
         }
         let loaded = self.loaded.as_mut().expect("it was just set");
+        loaded.producers.allow_gaps_below(self.damage.lost_to);
         loaded.producers.set_uptime(shared.uptime_ms());
         loaded.producers.count_evicted(&shared.evicted_producers);
         loaded.producers.transactions.decide_to(self.transactions.decided_to);
@@ -244,6 +238,9 @@ impl Inner {
 
     /// Writes the index file of the active segment, if the segment has grown since the last time.
     pub fn save_index(&mut self, shared: &Shared, tp: TopicPartition) {
+        if self.loaded.as_ref().is_some_and(|loaded| !loaded.skipped.is_empty()) {
+            return self.save_index_without_producers(shared, tp);
+        }
         let Some(segment) = self.segments.back().filter(|s| !s.closed && s.bytes > 0).copied() else {
             return;
         };
@@ -253,6 +250,18 @@ impl Inner {
             Ok(()) => self.indexed = segment.bytes,
             // The index can be rebuilt.
             Err(error) => tracing::warn!(log = %tp, %error, "cannot write the index of a segment"),
+        }
+    }
+
+    /// Keeps the boundaries of the active segment's batches while the state of the producers is incomplete. A segment with a
+    /// hole keeps its older index file, whose state is whole.
+    fn save_index_without_producers(&mut self, shared: &Shared, tp: TopicPartition) {
+        if let (Some(active), Some(loaded)) = (self.active().copied(), &self.loaded)
+            && self.indexed < active.bytes
+            && loaded.skipped.iter().all(|hole| hole.offsets.end <= active.base)
+        {
+            store_index(shared, tp, &active, &loaded.index, None);
+            self.indexed = active.bytes;
         }
     }
 
@@ -267,7 +276,8 @@ impl Inner {
                     shared.indexes.put((tp, segment.number), Arc::new(index));
                 }
                 if self.transactions.begin_below(segment.end) {
-                    let listed = loaded.producers.transactions.of_segment(segment.end);
+                    let listed =
+                        loaded.producers.transactions.of_segment(segment.end, loaded.skipped.clone());
                     shared.aborted.put((tp, segment.number), Arc::new(listed));
                 }
             }
@@ -281,6 +291,7 @@ impl Inner {
     pub fn drop_segment_at(&mut self, shared: &Shared, tp: TopicPartition, at: usize) {
         let segment = self.segments.remove(at).expect("the caller knows the segment");
         self.dirty.remove(&segment.number);
+        self.damage.holes.retain(|hole| hole.number != segment.number);
         shared.files.forget(&(tp, segment.number));
         shared.forget_indexes((tp, segment.number));
         shared.discard(Garbage::Segment { tp, base: segment.base, number: segment.number });
@@ -314,7 +325,7 @@ impl Inner {
         }
         old.iter().for_each(|_| self.drop_segment_at(shared, tp, at));
         self.segments.insert(at, new);
-        self.next_replacement = numbers::after(new.number);
+        self.next_replacement = self.next_replacement.max(numbers::after(new.number));
         self.cache.drop_below(&shared.cache, new.end);
         self.new_names = true;
         true
@@ -409,7 +420,10 @@ impl Inner {
         });
         if let Err(fault) = written {
             self.close_active(shared, tp);
-            return Err(fault);
+            let StorageFault::Damaged(from) = fault else { return Err(fault) };
+            // The file is missing, and the log continues in a new one.
+            self.locate(shared, tp, from, false)?;
+            return self.write(shared, tp, bytes, headers, now_ms);
         }
         let mut at = 0;
         for header in headers {
@@ -438,6 +452,7 @@ impl Inner {
             loaded.index.append(header);
             loaded.producers.append(header, now_ms);
         }
+        self.damage.appended(header);
         if header.is_transactional() {
             self.transactions.first.get_or_insert(header.base_offset());
         }

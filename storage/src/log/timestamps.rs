@@ -1,7 +1,7 @@
 //! Lookups by timestamp: the first record at or after a time, and the record with the largest timestamp.
 
-use super::PartitionLog;
 use super::read::{ATTEMPTS, kept_changing};
+use super::{PartitionLog, ReadBatches};
 use crate::error::ReadError;
 use crate::index::SparseIndex;
 use crate::segment::Segment;
@@ -16,15 +16,41 @@ const DECOMPRESSED_MAX: usize = 256 << 20;
 impl PartitionLog {
     /// Returns offset and timestamp of the first record whose timestamp is at least `timestamp_ms`. The
     /// caller must hide results above the high watermark.
+    ///
+    /// Fails with [`ReadError::DamagedRange`] if the time falls into a damaged range: the record directly follows one, or a
+    /// segment has such a timestamp and none of its intact batches does.
     pub fn offset_for_timestamp(
         self: &Arc<Self>,
         timestamp_ms: i64,
     ) -> Result<Option<(Offset, i64)>, ReadError> {
+        let found = self.first_intact_at(timestamp_ms)?;
+        let inner = self.lock();
+        let offset = found.map_or(inner.end, |(offset, _)| offset);
+        for hole in inner.damage.after(inner.start).iter().take_while(|hole| hole.to.offset <= offset) {
+            let segment = inner.segment_of(hole.from.offset).filter(|it| it.max_timestamp >= timestamp_ms);
+            if segment.is_some_and(|segment| segment.end <= offset || hole.to.offset == offset) {
+                inner.check_intact(hole.to.offset.plus(-1))?;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Reads the next batches from `from` on that are not damaged.
+    fn read_intact(self: &Arc<Self>, mut from: Offset, upto: Offset) -> Result<ReadBatches, ReadError> {
+        loop {
+            match self.read(from, 1 << 20, true, upto) {
+                Err(ReadError::DamagedRange { to, .. }) => from = to,
+                read => return read,
+            }
+        }
+    }
+
+    fn first_intact_at(self: &Arc<Self>, timestamp_ms: i64) -> Result<Option<(Offset, i64)>, ReadError> {
         let Some(mut from) = self.before_timestamp(timestamp_ms)? else { return Ok(None) };
         let log_start = self.log_start();
         from = from.max(log_start);
         loop {
-            let read = self.read(from, 1 << 20, true, self.log_end())?;
+            let read = self.read_intact(from, self.log_end())?;
             if read.bytes.is_empty() {
                 return Ok(None);
             }
@@ -102,7 +128,7 @@ impl PartitionLog {
         let log_start = self.log_start();
         let (mut from, mut largest) = (from.max(log_start), -1);
         while from < end {
-            let read = self.read(from, 1 << 20, true, end)?;
+            let read = self.read_intact(from, end)?;
             if read.bytes.is_empty() {
                 break;
             }

@@ -8,6 +8,7 @@ use super::append::{AppendOutcome, rejected};
 use super::{Inner, PartitionLog};
 use crate::error::{AppendError, ReadError};
 use crate::producers::Producers;
+use crate::transactions::SkippedHole;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -109,15 +110,20 @@ impl PartitionLog {
 
     /// Returns the transactions of a producer; `None` if the log has never seen it or has forgotten it. A producer is
     /// not forgotten while its transaction is open or its last marker is at or above the high watermark.
+    ///
+    /// Fails with [`ReadError::DamagedRange`] if its transaction seems open, but may have ended in a damaged range.
     pub fn producer_transaction(
         self: &Arc<Self>,
         id: ProducerId,
     ) -> Result<Option<ProducerTransaction>, ReadError> {
-        self.with_producers(&mut self.lock(), |producers| {
+        let mut inner = self.lock();
+        let found = self.with_producers(&mut inner, |producers| {
             let progress = producers.transactions.of(id);
             let epoch = producers.epoch_of(id)?;
             Some(ProducerTransaction { epoch, open: progress.open, last_ended: progress.last_ended })
-        })
+        })?;
+        found.and_then(|found| found.open).map_or(Ok(()), |first| inner.check_open(first))?;
+        Ok(found)
     }
 
     /// Whether the log knows a producer only by its markers. It then takes any sequence in their epoch.
@@ -138,12 +144,14 @@ impl PartitionLog {
         refusal.filter(|refusal| matches!(refusal, AppendError::Duplicate { .. }))
     }
 
-    /// Returns the open transactions, oldest first. Takes no lock for a log without transactions.
+    /// Returns the open transactions, oldest first, without those that may have ended in a damaged range. Takes no
+    /// lock for a log without transactions.
     pub fn open_transactions(self: &Arc<Self>) -> Result<Vec<OpenTransaction>, ReadError> {
         if !self.has_transactions() {
             return Ok(Vec::new());
         }
-        self.with_producers(&mut self.lock(), |producers| {
+        let mut inner = self.lock();
+        let mut open: Vec<OpenTransaction> = self.with_producers(&mut inner, |producers| {
             let describe = |(first_offset, producer)| {
                 let last_ended = producers.transactions.of(producer).last_ended;
                 Some(OpenTransaction {
@@ -154,7 +162,9 @@ impl PartitionLog {
                 })
             };
             producers.transactions.open().filter_map(describe).collect()
-        })
+        })?;
+        open.retain(|open| inner.check_open(open.first_offset).is_ok());
+        Ok(open)
     }
 
     /// Returns the end of what readers of committed records may read: the first offset of the oldest transaction that is
@@ -213,6 +223,11 @@ impl PartitionLog {
 }
 
 impl Inner {
+    /// Checks that the transaction that seems open from `first` on has not ended in a hole.
+    fn check_open(&self, first: Offset) -> Result<(), ReadError> {
+        self.loaded.iter().try_for_each(|loaded| SkippedHole::check(&loaded.skipped, &(first..first.plus(1))))
+    }
+
     /// The stable end; the log start while the state of the transactions is not loaded.
     pub(crate) fn stable_end(&self, high_watermark: Offset) -> Offset {
         let stable = match &self.loaded {

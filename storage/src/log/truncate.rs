@@ -1,18 +1,18 @@
-//! Operations that remove records: truncation, reset, raising the log start; and marking and repairing
-//! damage.
+//! Operations that remove records: truncation, reset, raising the log start; and marking and cutting a
+//! lost end.
 //!
 //! They change no file: a segment that is cut keeps its bytes and is closed, the log continues in a new file,
 //! and files that are no longer needed are removed after the next checkpoint.
 
-use super::state::{index_path, open_segment, read_fault};
 use super::{Health, Inner, PartitionLog, StorageFault};
 use crate::checkpoint;
+use crate::damage::{Piece, keep_copies};
 use crate::error::LogError;
-use crate::index::{self, SparseIndex};
 use crate::journal::Op;
 use crate::numbers;
-use crate::segment::{Scanner, Segment};
+use crate::segment::Segment;
 use crate::shared::Shared;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
@@ -86,9 +86,7 @@ impl PartitionLog {
     /// Marks the log as damaged from `from` on because of something that its bytes do not show. The mark is durable
     /// soon after, and stays until the repair.
     pub fn mark_damaged(self: &Arc<Self>, from: Offset) {
-        let mut inner = self.lock();
-        self.note_damage(&mut inner, from);
-        inner.mark_stays = true;
+        self.note_damage(&mut self.lock(), from);
     }
 
     pub(crate) fn note_damage(self: &Arc<Self>, inner: &mut Inner, from: Offset) {
@@ -104,26 +102,26 @@ impl PartitionLog {
         self.shared.journal.wake();
     }
 
-    /// Truncates the log where it is damaged and removes the mark, so that it can continue as a follower. Reads the
-    /// marked place again first, and cuts no intact batch. Call it only after the controller's image shows that the damage
-    /// was reported. Returns the new log end.
+    /// Truncates the log at the mark of a lost end and removes the mark. The segments that lose batches are kept in
+    /// `orphaned/`. Call it only after the controller's image shows that the damage was reported. Returns the new log end.
     pub fn repair(self: &Arc<Self>) -> Result<Offset, LogError> {
-        self.examine_damage();
-        self.cut_damage()
-    }
-
-    /// Like [`repair`](Self::repair), for the log of a new leader, from which nobody can fetch the records again. The
-    /// segments after the damage move to `orphaned/`.
-    pub fn repair_as_leader(self: &Arc<Self>) -> Result<Offset, LogError> {
-        if let Some(from) = self.examine_damage() {
-            let behind: Vec<Segment> =
-                self.lock().segments.iter().filter(|segment| segment.base >= from).copied().collect();
+        if let Some(from) = self.damaged() {
+            let (split, behind): (Vec<Segment>, Vec<Segment>) =
+                self.lock().segments.iter().filter(|it| it.end > from).partition(|it| it.base < from);
+            if !split.is_empty() {
+                keep_copies(self, &split).map_err(|error| LogError::Failed(error.to_string()))?;
+            }
             if !behind.is_empty() {
                 checkpoint::set_aside(&self.shared, self.tp, &behind)
                     .map_err(|error| LogError::Failed(error.to_string()))?;
             }
         }
         self.cut_damage()
+    }
+
+    /// The same as [`repair`](Self::repair).
+    pub fn repair_as_leader(self: &Arc<Self>) -> Result<Offset, LogError> {
+        self.repair()
     }
 
     fn cut_damage(self: &Arc<Self>) -> Result<Offset, LogError> {
@@ -147,10 +145,7 @@ impl PartitionLog {
 
     fn log_error(self: &Arc<Self>, inner: &mut Inner, fault: StorageFault) -> LogError {
         match fault {
-            StorageFault::Damaged(from) => {
-                self.note_damage(inner, from);
-                LogError::Damaged { from }
-            }
+            StorageFault::Damaged(from) => LogError::Failed(self.note_suspect(inner, from)),
             StorageFault::Unreadable(from, error) => {
                 self.note_unreadable(inner, from, &error);
                 LogError::Failed(error.to_string())
@@ -186,39 +181,36 @@ impl Inner {
     }
 
     /// Returns length, end and largest timestamp of a segment without the batch that holds `end` and all
-    /// later ones. Reads nothing after that batch, because the rest may be damaged. Checks the batches before
-    /// it as far as it reads them, because a wrong header could make the segment seem to end there.
+    /// later ones. A hole that holds `end` stays up to there, because its records may be acknowledged.
     fn find_cut(
-        &self,
+        &mut self,
         shared: &Shared,
         tp: TopicPartition,
         segment: &Segment,
         end: Offset,
     ) -> Result<(u64, Offset, i64), StorageFault> {
-        let before = |index: &SparseIndex| index.before_offset_with_timestamp(end);
-        let loaded = self.loaded.as_ref().filter(|_| !segment.closed);
-        let (position, offset, mut max_timestamp) = match loaded {
-            Some(loaded) => before(&loaded.index),
-            None => index::read(&*shared.disk, &index_path(shared, tp, segment), segment)
-                .map_or((0, segment.base, -1), |file| before(&file.index)),
-        };
-        let start = self.start;
-        let file = open_segment(shared, tp, segment)
-            .map_err(|error| read_fault(shared, error, segment.base.max(start)))?;
-        let mut offset = offset;
-        let mut scanner = Scanner::new(&*file, position, segment.bytes, offset, true);
-        while offset < end {
-            let position = scanner.position();
-            match scanner.next_batch().map_err(|error| read_fault(shared, error, offset.max(start)))? {
-                Some(Ok((_, header))) if header.next_offset() <= end => {
+        let view = self.view(tp);
+        let walk = view.walk(shared, *segment);
+        // From an entry before `end`, so that the walk meets a hole that holds it.
+        let indexed = walk.index().map(|index| index.before_offset_with_timestamp(end.plus(-1)));
+        let (mut bytes, mut offset, mut max_timestamp) = indexed.unwrap_or((0, segment.base, -1));
+        let walked = walk.run((bytes, offset).into(), |piece| {
+            match piece {
+                Piece::Batch(header, _) if header.next_offset() > end => return ControlFlow::Break(()),
+                Piece::Batch(header, batch) => {
+                    (bytes, offset) = (bytes + batch.len() as u64, header.next_offset());
                     max_timestamp = max_timestamp.max(header.max_timestamp());
-                    offset = header.next_offset();
                 }
-                Some(Ok(_)) => return Ok((position, offset, max_timestamp)),
-                Some(Err(_)) | None => return Err(StorageFault::Damaged(offset.max(self.start))),
+                Piece::Hole(hole) => (bytes, offset) = (hole.to.position, hole.to.offset.min(end)),
             }
+            if offset < end { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        self.note_findings(shared, tp, &view);
+        walked?;
+        if let Some(hole) = self.damage.of(segment).iter().rfind(|hole| hole.from.offset < offset) {
+            (bytes, max_timestamp) = (bytes.max(hole.to.position), segment.max_timestamp);
         }
-        Ok((scanner.position(), offset, max_timestamp))
+        Ok((bytes, offset, max_timestamp))
     }
 
     fn cut_found(&mut self, shared: &Shared, tp: TopicPartition, at: usize, mut kept: Segment) -> Offset {
@@ -249,6 +241,7 @@ impl Inner {
         self.flushed = self.flushed.min(end);
         self.hold = self.hold.map(|hold| hold.min(end));
         self.damaged = self.damaged.map(|from| from.min(end));
+        self.damage.cut(end);
         self.compacted_to = self.compacted_to.min(end);
         self.restored.end = self.restored.end.min(end);
         self.check_times_from(end);
@@ -280,6 +273,7 @@ impl Inner {
 
     pub(crate) fn advance_start(&mut self, shared: &Shared, tp: TopicPartition, to: Offset) {
         assert!(self.start < to && to <= self.end, "the log start stays in the log");
+        let loses_hole = self.damage.after(self.start).len() > self.damage.after(to).len();
         self.start = to;
         if self.segments.back().is_some_and(|last| last.end <= to) {
             self.close_active(shared, tp);
@@ -287,36 +281,30 @@ impl Inner {
         while self.segments.front().is_some_and(|segment| segment.end <= to) {
             self.drop_segment_at(shared, tp, 0);
         }
+        if loses_hole {
+            self.forget_incomplete_state(shared, tp, to);
+        }
         self.epochs.advance_start(to);
         // The flushed end stays where it is, possibly below the log start: neither the records in between nor
         // this change need to be on disk.
         self.retention_bound = self.retention_bound.max(to);
     }
 
-    /// Truncates at `from`, or earlier if the batches before it are unreadable too, and removes the damage
-    /// mark.
+    /// Truncates at `from`, and removes the mark.
     pub(crate) fn repair_from(
         &mut self,
         shared: &Shared,
         tp: TopicPartition,
-        mut from: Offset,
+        from: Offset,
     ) -> Result<Offset, StorageFault> {
-        let end = loop {
-            if from >= self.end {
-                // Damage at the log end: records may be missing after it. The log keeps what it has, as a
-                // shorter one.
-                self.close_active(shared, tp);
-                self.lower_end(shared, self.end);
-                break self.end;
-            }
-            match self.cut(shared, tp, from.max(self.start)) {
-                Ok(end) => break end,
-                Err(StorageFault::Damaged(earlier)) => {
-                    assert!(earlier < from, "a search for a cut looks only in front of it");
-                    from = earlier;
-                }
-                Err(fault) => return Err(fault),
-            }
+        let from = from.max(self.start);
+        let end = if from < self.end {
+            self.cut(shared, tp, from)?
+        } else {
+            // Records may be missing after the log end. The log keeps what it has, as a shorter one.
+            self.close_active(shared, tp);
+            self.lower_end(shared, self.end);
+            self.end
         };
         self.unmark();
         Ok(end)
@@ -324,6 +312,6 @@ impl Inner {
 
     /// Removes the mark of damage. The log ends where it ends.
     pub(crate) fn unmark(&mut self) {
-        (self.damaged, self.doubt, self.mark_stays, self.ends_whole) = (None, None, false, true);
+        (self.damaged, self.doubt, self.ends_whole) = (None, None, true);
     }
 }

@@ -85,6 +85,7 @@ impl Replay<'_> {
             compacted_to: Offset::ZERO,
             ends_whole: true,
             transactions_from: None,
+            damage: Default::default(),
         };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
         let new = RecoveringLog {

@@ -400,14 +400,7 @@ impl Replay<'_> {
         self.remove_keys(tp, stray.collect())?;
         inner.flushed = inner.end;
         inner.damaged = inner.damaged.map(|from| from.max(inner.start).min(inner.end));
-        if let Some(mark) = inner.damaged.filter(|mark| *mark < inner.end) {
-            // The mark may be older than this start, and its cause gone.
-            let left = inner.mark_after(mark, &inner.view().examine(self.shared, tp, mark));
-            if left != Some(mark) {
-                tracing::warn!(log = %tp, %mark, ?left, "records that counted as damaged are intact");
-                (inner.damaged, self.reconsidered) = (left, true);
-            }
-        }
+        self.reconsidered |= inner.settle_damage(self.shared, tp);
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 //! A transaction is listed with the segment that holds its marker. A search begins at the segment of the range, and
 //! continues until no transaction that began before the end of the range is still open.
 
+use crate::error::ReadError;
 use crate::index::Cached;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -50,6 +51,26 @@ impl AbortedIndex {
     }
 }
 
+/// A hole around which the state of transactions was built.
+#[derive(Clone, Debug)]
+pub struct SkippedHole {
+    pub offsets: Range<Offset>,
+    /// First offset of the oldest transaction whose marker may be in the hole.
+    pub open_from: Option<Offset>,
+}
+
+impl SkippedHole {
+    /// Checks that the outcome of no record in `range` may be in one of the holes.
+    pub fn check(holes: &[SkippedHole], range: &Range<Offset>) -> Result<(), ReadError> {
+        holes.iter().try_for_each(|hole| match hole.open_from {
+            Some(from) if from < range.end && range.start < hole.offsets.start => {
+                Err(ReadError::DamagedRange { from, to: hole.offsets.end })
+            }
+            _ => Ok(()),
+        })
+    }
+}
+
 /// The transactions of a closed segment, as far as readers need them.
 #[derive(Debug)]
 pub struct SegmentTransactions {
@@ -58,6 +79,7 @@ pub struct SegmentTransactions {
     pub end: Offset,
     /// Every transaction that began below this offset ends in this segment or an earlier one.
     pub(super) ended_to: Offset,
+    pub skipped: Vec<SkippedHole>,
 }
 
 impl SegmentTransactions {

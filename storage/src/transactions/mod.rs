@@ -15,8 +15,9 @@ mod aborted;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use aborted::{AbortedIndex, SegmentTransactions};
+pub(crate) use aborted::{AbortedIndex, SegmentTransactions, SkippedHole};
 
+use crate::damage::Hole;
 use crate::error::AppendError;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
@@ -133,6 +134,15 @@ impl Transactions {
         }
     }
 
+    /// Adds a hole that follows the batches so far to `skipped`.
+    pub(crate) fn skip(&self, hole: &Hole, skipped: &mut Vec<SkippedHole>) {
+        let open_from = self.oldest_open().filter(|_| hole.may_hold_marker);
+        match skipped.last_mut().filter(|last| last.offsets.end == hole.from.offset) {
+            Some(last) => (last.offsets.end, last.open_from) = (hole.to.offset, last.open_from.or(open_from)),
+            None => skipped.push(SkippedHole { offsets: hole.offsets(), open_from }),
+        }
+    }
+
     /// Notes that the high watermark has reached `offset`.
     pub fn decide_to(&mut self, offset: Offset) {
         self.decided_to = offset;
@@ -189,11 +199,12 @@ impl Transactions {
     }
 
     /// Returns what readers need of the newest segment, which ends at `end`.
-    pub fn of_segment(&self, end: Offset) -> SegmentTransactions {
+    pub fn of_segment(&self, end: Offset, skipped: Vec<SkippedHole>) -> SegmentTransactions {
         SegmentTransactions {
             aborted: self.aborted.clone(),
             end,
             ended_to: self.oldest_open().unwrap_or(end),
+            skipped,
         }
     }
 }

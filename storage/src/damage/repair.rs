@@ -1,0 +1,284 @@
+//! Repair of holes with the batches of another copy. Offset and leader epoch identify a record, so batches with this log's
+//! epochs are the ones that it has lost.
+//!
+//! Replicas compact independently. That does no harm until one of them removes a tombstone or a marker:
+//!
+//! ```text
+//!   here    k=1   (hole)                 here    (hole)   ·
+//!   source   ·      ·   k was deleted    source   k=1    k deleted
+//! ```
+//!
+//! In both cases a copy of the hole alone would revive `k`. So if either log has removed one in or after the hole, and the
+//! source's batches differ in size from the lost ones, the repair takes all segments up to the last such removal from that
+//! one source.
+
+use super::loss::{filler_like, replaces_lost_records};
+use super::rewrite::Rewrite;
+use super::{Hole, Piece, joined, lacks_records};
+use crate::error::{ReadError, RepairError};
+use crate::log::{Health, PartitionLog};
+use bytes::Bytes;
+use std::ops::{ControlFlow, Range};
+use std::sync::Arc;
+use strandline_record::{BatchHeader, BatchIter, BatchLimits, Offset, validate_batch};
+
+/// Separate runs of batches that one repair takes for the holes of a segment.
+const RUNS_MAX: usize = 4096;
+/// Bytes that are taken from the tail cache at once.
+const CACHED_BYTES: usize = 1 << 20;
+
+/// A repair of the damaged ranges of one segment from one source. The log does not change before
+/// [`finish`](Self::finish).
+#[derive(Debug)]
+pub struct RangeRepair {
+    rewrite: Rewrite,
+    /// The offsets below it were received or skipped.
+    next: Offset,
+    /// End of the damaged segment.
+    end: Offset,
+    takes_loss: bool,
+    /// Offsets that the source has given up.
+    lost: Vec<Range<Offset>>,
+    is_compacted: bool,
+    /// The source replaces all segments of the rewrite, and not only holes.
+    takes_prefix: bool,
+}
+
+impl PartitionLog {
+    /// Begins to repair the first segment with a damaged range at or after `from`; `None` if there is none.
+    ///
+    /// With `takes_loss`, records that the source has [given up](Self::accept_loss) are given up here too. Set it only after
+    /// no source had them.
+    pub fn begin_repair(
+        self: &Arc<Self>,
+        from: Offset,
+        takes_loss: bool,
+    ) -> Result<Option<RangeRepair>, RepairError> {
+        let inner = self.lock_for_repair()?;
+        let next = from.max(inner.start);
+        let hole = inner.damage.after(next).first();
+        Ok(hole.and_then(|hole| inner.segment_of(hole.from.offset)).map(|segment| RangeRepair {
+            rewrite: Rewrite::new(self, inner.view(self.topic_partition()), vec![segment]),
+            next,
+            end: segment.end,
+            takes_loss,
+            lost: Vec::new(),
+            is_compacted: inner.may_be_compacted(),
+            takes_prefix: false,
+        }))
+    }
+
+    /// Reads about `max_bytes`, and at least the batch that holds `from`, for the repair of another replica. It also serves a
+    /// log that has [lost its end](Self::damaged), below the mark. Empty at the end.
+    pub fn read_for_repair(self: &Arc<Self>, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
+        let (inner, tp) = (self.lock(), self.topic_partition());
+        let Some(mark) = inner.damaged.filter(|_| inner.health == Health::Good) else {
+            drop(inner);
+            return Ok(self.read(from, max_bytes, true, Offset(i64::MAX))?.bytes);
+        };
+        let view = inner.view(tp);
+        drop(inner);
+        if from < view.start {
+            return Err(ReadError::OutOfRange { log_start: view.start, log_end: mark });
+        }
+        let Some(segment) = view.segment_of(from) else { return Ok(Bytes::new()) };
+        let (walk, mut bytes) = (view.walk(&self.shared, segment), Vec::new());
+        let walked = walk.run(walk.before(from), |piece| match piece {
+            Piece::Hole(hole) if hole.to.offset <= from => ControlFlow::Continue(()),
+            Piece::Batch(header, _) if header.next_offset() <= from => ControlFlow::Continue(()),
+            Piece::Batch(header, batch)
+                if header.next_offset() <= mark
+                    && (bytes.is_empty() || bytes.len() + batch.len() <= max_bytes) =>
+            {
+                bytes.extend_from_slice(batch);
+                ControlFlow::Continue(())
+            }
+            _ => ControlFlow::Break(()),
+        });
+        let mut inner = self.lock();
+        inner.note_findings(&self.shared, tp, &view);
+        if bytes.is_empty() {
+            walked.map_err(|fault| self.read_error(&mut inner, fault))?;
+            inner.check_intact(from)?;
+        }
+        Ok(bytes.into())
+    }
+
+    /// Repairs a hole whose batches the tail cache still has.
+    pub(crate) fn repair_from_cache(self: &Arc<Self>, hole: &Hole) -> Result<u64, RepairError> {
+        let cached = |from| self.read_cached(from, CACHED_BYTES, true, Offset(i64::MAX)).ok().flatten();
+        let Some(first) = self.lock().cache.start().filter(|first| *first < hole.to.offset) else {
+            return Ok(0);
+        };
+        let Some(mut repair) = self.begin_repair(hole.from.offset.max(first), false)? else { return Ok(0) };
+        while let Some(read) = repair.wanted().and_then(|wanted| cached(wanted.start)) {
+            repair.push(&read.bytes, Offset::ZERO)?;
+        }
+        repair.finish()
+    }
+}
+
+impl RangeRepair {
+    /// The offsets that are needed next; `None` when it is time to [`finish`](Self::finish). In a compacted log they may go
+    /// back to the log start once.
+    pub fn wanted(&self) -> Option<Range<Offset>> {
+        self.next_hole().map(|hole| hole.from.offset.max(self.next)..hole.to.offset)
+    }
+
+    /// End of the damaged segment. Later ranges need another repair.
+    pub fn end(&self) -> Offset {
+        self.end
+    }
+
+    fn next_hole(&self) -> Option<Hole> {
+        let Rewrite { view, segments, patches, .. } = &self.rewrite;
+        let has_room = self.takes_prefix || patches.len() + self.lost.len() < RUNS_MAX;
+        let end = segments.last()?.end;
+        view.damage.after(self.next).first().copied().filter(|hole| has_room && hole.from.offset < end)
+    }
+
+    /// Notes that the source lacks the wanted offsets below `offset`.
+    pub fn skip_to(&mut self, offset: Offset) {
+        if self.takes_prefix && offset > self.next {
+            self.rewrite.patches.clear();
+            self.next = Offset(i64::MAX);
+        }
+        self.next = self.next.max(offset);
+        self.widen_if_needed();
+    }
+
+    /// Takes whole batches of the source, of which one holds the first wanted offset. Those that are not wanted are ignored.
+    /// `purged_to` is the source's [`PartitionLog::purged_to`].
+    ///
+    /// # Errors
+    /// [`RepairError::Rejected`] if they are not intact, or not this log's. Earlier batches still count.
+    pub fn push(&mut self, batches: &[u8], purged_to: Offset) -> Result<(), RepairError> {
+        let Some(wanted) = self.wanted() else { return Ok(()) };
+        let corrupt = |error: strandline_record::BatchError| RepairError::Rejected(error.to_string());
+        for batch in BatchIter::new(batches) {
+            let (header, batch) = batch.map_err(corrupt)?;
+            // A filler may cover several holes.
+            while let Some(hole) =
+                self.next_hole().filter(|it| it.from.offset.max(self.next) < header.next_offset())
+            {
+                validate_batch(batch, BatchLimits::log(usize::MAX)).map_err(corrupt)?;
+                if lacks_records(&header) && !replaces_lost_records(&header) {
+                    self.rewrite.purged_to = self.rewrite.purged_to.max(purged_to.min(header.next_offset()));
+                }
+                self.take(&hole, &header, batch)?;
+            }
+        }
+        if self.wanted().as_ref() == Some(&wanted) {
+            return Err(RepairError::Rejected(format!("no batch holds offset {}", wanted.start)));
+        }
+        self.widen_if_needed();
+        Ok(())
+    }
+
+    fn take(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+        let (base, end, wanted) =
+            (header.base_offset(), header.next_offset(), hole.from.offset.max(self.next));
+        let free_from = self.rewrite.patches_of(hole).last().map_or(hole.from.offset, |last| last.to.offset);
+        let part = base.max(free_from)..end.min(hole.to.offset);
+        if base > wanted || !header.is_filler() && part != (base..end) {
+            return Err(RepairError::Rejected(format!(
+                "the batch from offset {base} to {end} does not fit between offsets {wanted} and {}",
+                hole.to.offset
+            )));
+        }
+        let (view, epoch) = (&self.rewrite.view, header.leader_epoch());
+        if [part.start.max(view.start), part.end.plus(-1)].iter().any(|at| view.epochs.at(*at) != Some(epoch))
+        {
+            let reason = format!("the batch at offset {base} has leader epoch {epoch}, unlike this log");
+            return Err(RepairError::Rejected(reason));
+        }
+        let is_loss = replaces_lost_records(header);
+        // A prefix includes the losses that this log has accepted before.
+        let is_new_loss = is_loss && !(self.takes_prefix && part.end <= view.damage.lost_to);
+        if is_new_loss && !self.takes_loss {
+            self.next = if self.takes_prefix { Offset(i64::MAX) } else { part.end };
+            return Ok(());
+        }
+        if is_new_loss {
+            self.lost = joined(self.lost.drain(..).chain([wanted..part.end]));
+        }
+        if !header.is_filler() {
+            self.rewrite.patch(hole, batch)?;
+        } else if !is_loss || self.takes_prefix {
+            self.rewrite.patch(hole, &filler_like(header, part.clone()))?;
+        }
+        self.next = part.end;
+        Ok(())
+    }
+
+    /// The holes whose patches may not be the lost batches, because compaction has changed either.
+    fn differing_holes(&self) -> impl Iterator<Item = &Hole> {
+        self.rewrite.view.damage.holes.iter().filter(|hole| match self.rewrite.patches_of(hole) {
+            [] => false,
+            [patch]
+                if (patch.from.offset..patch.to.offset, patch.bytes()) == (hole.offsets(), hole.bytes()) =>
+            {
+                false
+            }
+            _ => self.is_compacted || self.rewrite.purged_to > Offset::ZERO,
+        })
+    }
+
+    /// Drops the patches that could revive a record. Returns whether there were any.
+    fn drop_unsafe_patches(&mut self) -> bool {
+        let Rewrite { view, purged_to, .. } = &self.rewrite;
+        let purged_to = view.damage.purged_to.max(*purged_to);
+        let holes = self.differing_holes().filter(|hole| hole.from.offset.max(view.start) < purged_to);
+        let holes: Vec<_> = holes.map(Hole::offsets).collect();
+        self.rewrite.patches.retain(|patch| !holes.iter().any(|hole| hole.contains(&patch.from.offset)));
+        !holes.is_empty()
+    }
+
+    /// Starts again at the log start, if the source has batches for the holes and none can be used alone.
+    fn widen_if_needed(&mut self) {
+        let is_decided = self.takes_prefix || self.next_hole().is_some();
+        if is_decided || !self.drop_unsafe_patches() || !self.rewrite.patches.is_empty() {
+            return;
+        }
+        let (log, tp) = (self.rewrite.log.clone(), self.rewrite.view.tp);
+        let Ok(mut inner) = log.lock_for_repair() else { return };
+        let end = inner.damage.purged_to.max(self.end);
+        if inner.active().is_some_and(|active| active.base < end) {
+            inner.close_active(&log.shared, tp);
+        }
+        let mut view = inner.view(tp);
+        self.rewrite.segments = view.segments.iter().take_while(|it| it.base < end).copied().collect();
+        view.damage.holes = self.rewrite.segments.iter().map(Hole::covering).collect();
+        (self.next, self.takes_prefix) = (view.start, true);
+        self.rewrite.view = view;
+        self.lost.clear();
+    }
+
+    /// Puts the received batches into the log, and returns the number of offsets that are no longer damaged. Copies the intact
+    /// batches of the segment, so it takes time. A crash before the next checkpoint, which it requests, undoes the repair.
+    pub fn finish(mut self) -> Result<u64, RepairError> {
+        let received_to = self.rewrite.patches.last().map(|last| last.to.offset);
+        if !self.takes_prefix {
+            self.drop_unsafe_patches();
+        } else if received_to != self.rewrite.segments.last().map(|last| last.end) {
+            return Ok(0);
+        }
+        let log = self.rewrite.log.clone();
+        let before = log.damaged_ranges();
+        if !self.rewrite.patches.is_empty() {
+            let differs = self.takes_prefix || self.differing_holes().next().is_some();
+            self.rewrite.changes_history = differs;
+            self.rewrite.install(!self.lost.is_empty())?;
+        }
+        // This log decides for itself about its transactions, because it may have records that the source has removed.
+        for lost in self.lost.iter().filter(|_| !self.takes_prefix) {
+            log.accept_loss(lost.clone())?;
+        }
+        let after = log.damaged_ranges();
+        let common = |a: &Range<Offset>, b: &Range<Offset>| {
+            (a.end.min(b.end).get() - a.start.max(b.start).get()).max(0)
+        };
+        let mended = |old| common(old, old) - after.iter().map(|left| common(old, left)).sum::<i64>();
+        Ok(before.iter().map(mended).sum::<i64>().unsigned_abs())
+    }
+}

@@ -1,0 +1,153 @@
+//! Finds the next batch after a damaged one.
+//!
+//! Bytes that look like a batch prove nothing, because a record's value may contain one, with any offset and a correct
+//! checksum. A boundary is accepted only on this evidence:
+//! 1. The checksum of the damaged batch matches up to it. The damage is in a field outside the checksum, such as the length.
+//! 2. The length of the damaged batch leads to it, and the count of offsets leads to the base offset found there. A
+//!    wrong count is recognized by the checksum matching the right one.
+//! 3. Intact batches lead to it over more bytes than one batch may have, so they are not all inside a record.
+//!
+//! Otherwise the hole extends to the next boundary that is known: an entry of the index, or the end of the segment.
+
+use super::{Boundary, Hole, View};
+use crate::disk::{BLOCK, DiskFile, is_device_error};
+use crate::segment::Scanner;
+use std::io;
+use std::ops::RangeInclusive;
+use strandline_record::{BatchHeader, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC, Offset, crc32c};
+
+/// Positions of fields in the header of a batch.
+const LENGTH_AT: usize = 8;
+const MAGIC_AT: usize = 16;
+const CRC_AT: usize = 17;
+const CHECKED_FROM: usize = 21;
+const DELTA_AT: usize = 23;
+
+/// Bounds for the size of the largest batch. `max.message.bytes` may have been higher once, and a batch is read into memory.
+const BATCH_BYTES: RangeInclusive<u64> = (1 << 20) + 12..=128 << 20;
+/// Sizes of a marker, before and after compaction has dated it.
+const MARKER_BYTES: RangeInclusive<u64> = 78..=96;
+/// Places that look like a boundary and are checked, for each kind of evidence.
+const CANDIDATES_MAX: usize = 64;
+/// Bytes that are searched at once.
+const SEARCH_BYTES: u64 = 256 << 10;
+/// Unreadable blocks after which one read gives up. A device may take seconds for each.
+const FAILURES_MAX: usize = 16;
+
+/// Reads `len` bytes, with zeros in the place of those that are missing or that the device does not return.
+pub(super) fn read_remains(file: &dyn DiskFile, position: u64, len: u64) -> io::Result<Vec<u8>> {
+    let (mut bytes, mut filled, mut failures) = (vec![0; len as usize], 0, 0);
+    while filled < bytes.len() && failures < FAILURES_MAX {
+        let at = position + filled as u64;
+        match file.read_at(&mut bytes[filled..], at) {
+            Ok(0) => break,
+            Ok(read) => filled += read,
+            Err(error) if is_device_error(&error) => {
+                filled += BLOCK - (at % BLOCK as u64) as usize;
+                failures += 1;
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(bytes)
+}
+
+/// A search in `hole`, which begins with a damaged batch and ends at a known boundary.
+pub(super) struct Search<'a> {
+    pub file: &'a dyn DiskFile,
+    pub view: &'a View,
+    pub hole: Hole,
+}
+
+impl Search<'_> {
+    /// Returns the hole up to the first boundary for which there is evidence.
+    pub fn narrow(&self) -> io::Result<Hole> {
+        let hole = self.hole;
+        let len = hole.bytes().min(self.batch_bytes_max() + HEADER_BYTES as u64);
+        let mut bytes = read_remains(self.file, hole.from.position, len)?;
+        let Some(to) = self.end_of_first(&mut bytes) else {
+            return Ok(Hole { to: self.end_of_long_run()?.unwrap_or(hole.to), ..hole });
+        };
+        let has_marker_size = to.offset == hole.from.offset.plus(1)
+            && MARKER_BYTES.contains(&(to.position - hole.from.position));
+        // Several fields must agree, since any of them may be the damaged one.
+        let has_records = BatchHeader::parse(&bytes).is_ok_and(|header| {
+            let is_stamped_as_marker = header.producer().is_some_and(|stamp| stamp.base_sequence < 0);
+            !header.is_control() && header.count() == 1 && !is_stamped_as_marker && header.max_timestamp() > 0
+        });
+        Ok(Hole { to, may_hold_marker: has_marker_size && !has_records, ..hole })
+    }
+
+    fn batch_bytes_max(&self) -> u64 {
+        (self.view.max_message_bytes as u64).clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end())
+    }
+
+    /// Returns the end of the damaged batch at the start of `bytes`, if its header proves it.
+    fn end_of_first(&self, bytes: &mut [u8]) -> Option<Boundary> {
+        let field = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let (length, crc, delta) = (field(LENGTH_AT)?, field(CRC_AT)?, field(DELTA_AT)?);
+        let base = self.hole.from.offset.get();
+        let next = Offset(base.checked_add(i64::from(delta) + 1)?);
+        let ends = (HEADER_BYTES..=bytes.len()).filter_map(|size| Some((size, self.boundary(bytes, size)?)));
+        let ends: Vec<_> = ends.filter(|(_, end)| end.offset == next).take(CANDIDATES_MAX).collect();
+        // The last match, because a producer can give a prefix of its batch the checksum of the whole.
+        let matching = ends.iter().rfind(|(size, _)| crc32c(&bytes[CHECKED_FROM..*size]) == crc);
+        if ends.len() == CANDIDATES_MAX {
+            return None;
+        } else if let Some((_, end)) = matching {
+            return Some(*end);
+        }
+        let size = LENGTH_PREFIX_BYTES + length as usize;
+        let end =
+            self.boundary(bytes, size).filter(|_| size >= HEADER_BYTES && bytes[MAGIC_AT] == MAGIC as u8)?;
+        if end.offset == next {
+            return Some(end);
+        }
+        let delta = i32::try_from(end.offset.get() - base - 1).ok()?;
+        bytes[DELTA_AT..DELTA_AT + 4].copy_from_slice(&delta.to_be_bytes());
+        (crc32c(bytes.get(CHECKED_FROM..size)?) == crc).then_some(end)
+    }
+
+    /// Returns the boundary that seems to lie `size` bytes into the hole.
+    fn boundary(&self, bytes: &[u8], size: usize) -> Option<Boundary> {
+        let Hole { from, to, .. } = self.hole;
+        let position = from.position + size as u64;
+        if position == to.position {
+            return Some(to);
+        }
+        let offset = Offset(i64::from_be_bytes(*bytes.get(size..)?.first_chunk()?));
+        Some(Boundary { offset, position }).filter(|found| from.precedes(*found) && found.precedes(to))
+    }
+
+    /// Returns the end of the first run of intact batches that is too long for a record.
+    fn end_of_long_run(&self) -> io::Result<Option<Boundary>> {
+        let Hole { from, to, .. } = self.hole;
+        let last = to.position.min(self.file.len()?).saturating_sub(self.batch_bytes_max());
+        let (mut position, mut candidates) = (from.position + 1, 0);
+        while position < last && candidates < CANDIDATES_MAX {
+            let bytes = read_remains(self.file, position, SEARCH_BYTES + HEADER_BYTES as u64)?;
+            let found = (position..).zip(bytes.windows(HEADER_BYTES)).find_map(|(position, bytes)| {
+                let header =
+                    BatchHeader::parse(bytes).ok().filter(|header| self.view.has_epoch_of(header))?;
+                Some(Boundary { offset: header.base_offset(), position })
+                    .filter(|found| from.precedes(*found) && found.precedes(to))
+            });
+            let Some(first) = found else {
+                position += SEARCH_BYTES;
+                continue;
+            };
+            let mut at = first;
+            let mut scanner = Scanner::new(self.file, at.position, to.position, at.offset, true);
+            while let Ok(Some(Ok((_, header)))) = scanner.next_batch()
+                && at.after(&header).precedes(to)
+            {
+                at = at.after(&header);
+                if at.position - first.position >= self.batch_bytes_max() {
+                    return Ok(Some(at));
+                }
+            }
+            (position, candidates) = (at.position + 1, candidates + 1);
+        }
+        Ok(None)
+    }
+}

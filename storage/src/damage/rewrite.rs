@@ -1,0 +1,430 @@
+//! Replaces segments by new files with their intact batches, and with other batches in the place of holes.
+//!
+//! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and counts from
+//! the next checkpoint on, which also covers every journal entry that names the old file. A crash before that finds the old
+//! segment and its holes.
+
+use super::loss::fillers;
+use super::resync::read_remains;
+use super::{Boundary, Damage, Hole, Piece, View};
+use crate::checkpoint::orphaned_dir;
+use crate::disk::{DiskFile, OpenMode};
+use crate::error::RepairError;
+use crate::files::check_kept;
+use crate::index::{self, SparseIndex};
+use crate::log::{
+    Health, Inner, PartitionLog, StorageFault, index_path, open_segment, segment_path, store_index,
+};
+use crate::reclaim;
+use crate::segment::{Scanner, Segment, log_dir, log_dir_name, segment_name};
+use crate::shared::Shared;
+use std::io::{self, IoSlice};
+use std::ops::{ControlFlow, Range};
+use std::path::PathBuf;
+use std::sync::Arc;
+use strandline_record::{BatchHeader, Offset, ProducerId, TopicPartition};
+
+/// Bytes that are written or copied at once.
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// A file that the log does not list. It is removed when this is dropped, or else by the next start.
+#[derive(Debug)]
+struct Draft {
+    log: Arc<PartitionLog>,
+    segment: Segment,
+    /// `None` once it is synced.
+    file: Option<Arc<dyn DiskFile>>,
+    buffer: Vec<u8>,
+    is_listed: bool,
+}
+
+impl Draft {
+    fn create(log: &Arc<PartitionLog>, like: Segment) -> Result<Draft, RepairError> {
+        let (shared, tp) = (&log.shared, log.topic_partition());
+        let _directories = shared.directories.lock();
+        let number = log.lock_for_repair()?.take_compacted_number();
+        if shared.has_logs() {
+            shared.disk.create_dir_all(&log_dir(&shared.root, tp))?;
+        }
+        let segment = Segment { number, bytes: 0, end: like.base, max_timestamp: -1, closed: true, ..like };
+        let file = Some(shared.disk.open(&segment_path(shared, tp, &segment), OpenMode::CreateNew)?);
+        Ok(Draft { log: log.clone(), segment, file, buffer: Vec::new(), is_listed: false })
+    }
+
+    fn file(&self) -> &dyn DiskFile {
+        self.file.as_deref().expect("a synced draft is not used again")
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> Result<(), RepairError> {
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.flush()?;
+        }
+        self.buffer.extend_from_slice(bytes);
+        self.segment.bytes += bytes.len() as u64;
+        Ok(())
+    }
+
+    fn flush(&mut self) -> Result<(), RepairError> {
+        let bytes = self.buffer.len() as u64;
+        let position = self.segment.bytes - bytes;
+        check_room(&self.log.shared, bytes)?;
+        self.file().write_all_at(&[IoSlice::new(&self.buffer)], position)?;
+        // Otherwise the journal would wait for the sync of the whole file.
+        self.file().start_write_back(position, bytes).map_err(|error| self.log.sync_failed(error))?;
+        self.buffer.clear();
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<(), RepairError> {
+        self.flush()?;
+        let synced = self.file().sync_data().and_then(|()| check_kept(self.file(), 0..self.segment.bytes));
+        (self.file, self.buffer) = (None, Vec::new());
+        synced.map_err(|error| self.log.sync_failed(error))
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        let (shared, tp) = (&self.log.shared, self.log.topic_partition());
+        self.file = None;
+        if !self.is_listed && !shared.is_stopped() {
+            let _ = reclaim::remove_file(shared, &segment_path(shared, tp, &self.segment));
+            let _ = shared.disk.remove_file(&index_path(shared, tp, &self.segment));
+        }
+    }
+}
+
+/// Checks that `bytes` more leave the reserve, which is for the journal.
+fn check_room(shared: &Shared, bytes: u64) -> Result<(), RepairError> {
+    let needed = shared.config.reserved_bytes.saturating_add(bytes);
+    let has_room = || shared.volumes.space(&*shared.disk).map(|space| space.free_bytes >= needed);
+    if has_room()? {
+        return Ok(());
+    }
+    shared.reclaim.finish();
+    if has_room()? { Ok(()) } else { Err(RepairError::StorageFull) }
+}
+
+/// Consecutive batches for one hole, with their positions in the file of a [`Rewrite`].
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Patch {
+    pub from: Boundary,
+    pub to: Boundary,
+}
+
+impl Patch {
+    pub fn bytes(&self) -> u64 {
+        self.to.position - self.from.position
+    }
+}
+
+/// The plan for replacing segments. The new batches wait in a file.
+#[derive(Debug)]
+pub(super) struct Rewrite {
+    pub log: Arc<PartitionLog>,
+    pub view: View,
+    /// Closed and adjacent.
+    pub segments: Vec<Segment>,
+    /// In the order of their offsets.
+    pub patches: Vec<Patch>,
+    /// The transactional batches of these producers at these offsets become fillers.
+    pub removed: Vec<(ProducerId, Range<Offset>)>,
+    /// The new batches may belong to other transactions than the log has listed, or have keys that it has compacted.
+    pub changes_history: bool,
+    /// See [`Damage::purged_to`]; of the new batches.
+    pub purged_to: Offset,
+    spool: Option<Draft>,
+}
+
+/// A new segment.
+struct Output {
+    draft: Draft,
+    index: SparseIndex,
+    damage: Damage,
+    first_transactional: Option<Offset>,
+}
+
+impl Output {
+    fn end(&self) -> Boundary {
+        Boundary::end_of(&self.draft.segment)
+    }
+
+    fn put(&mut self, batch: &[u8]) -> Result<(), RepairError> {
+        let header = BatchHeader::parse(batch).expect("it was checked, or built, just before");
+        let segment = &mut self.draft.segment;
+        assert_eq!(header.base_offset(), segment.end, "batches are contiguous");
+        segment.end = header.next_offset();
+        segment.max_timestamp = segment.max_timestamp.max(header.max_timestamp());
+        if header.is_transactional() {
+            self.first_transactional.get_or_insert(header.base_offset());
+        }
+        self.index.append(&header);
+        self.damage.appended(&header);
+        self.draft.write(batch)
+    }
+
+    /// Copies a hole with the bytes that are left of it.
+    fn put_hole(&mut self, old: Option<&dyn DiskFile>, hole: Hole) -> Result<(), RepairError> {
+        let from = self.end();
+        for position in (hole.from.position..hole.to.position).step_by(BUFFER_BYTES) {
+            let len = (hole.to.position - position).min(BUFFER_BYTES as u64);
+            let bytes = old.map(|old| read_remains(old, position, len)).transpose()?;
+            self.draft.write(&bytes.unwrap_or_else(|| vec![0; len as usize]))?;
+        }
+        self.draft.segment.end = hole.to.offset;
+        self.index.skip_to(self.draft.segment.bytes);
+        self.damage.add(Hole { number: self.draft.segment.number, from, to: self.end(), ..hole });
+        Ok(())
+    }
+}
+
+impl Rewrite {
+    pub fn new(log: &Arc<PartitionLog>, view: View, segments: Vec<Segment>) -> Self {
+        Rewrite {
+            log: log.clone(),
+            view,
+            segments,
+            patches: Vec::new(),
+            removed: Vec::new(),
+            changes_history: false,
+            purged_to: Offset::ZERO,
+            spool: None,
+        }
+    }
+
+    /// Adds an intact batch that lies in `hole`, after all that were added before.
+    pub fn patch(&mut self, hole: &Hole, batch: &[u8]) -> Result<(), RepairError> {
+        let header = BatchHeader::parse(batch).expect("it was checked, or built, just before");
+        let spool = match &mut self.spool {
+            Some(spool) => spool,
+            None => self.spool.insert(Draft::create(&self.log, self.segments[0])?),
+        };
+        let from = Boundary { offset: header.base_offset(), position: spool.segment.bytes };
+        spool.write(batch)?;
+        match self.patches.last_mut() {
+            Some(last) if last.to == from && from.offset != hole.from.offset => last.to = from.after(&header),
+            _ => self.patches.push(Patch { from, to: from.after(&header) }),
+        }
+        Ok(())
+    }
+
+    pub fn patches_of(&self, hole: &Hole) -> &[Patch] {
+        let at = |offset| self.patches.partition_point(|patch| patch.from.offset < offset);
+        &self.patches[at(hole.from.offset)..at(hole.to.offset)]
+    }
+
+    /// Writes the new segments, and puts all of them into the log or none. With `keeps_old`, returns the directory that has
+    /// copies of the old files.
+    pub fn install(&mut self, keeps_old: bool) -> Result<Option<PathBuf>, RepairError> {
+        self.spool.as_mut().map_or(Ok(()), Draft::flush)?;
+        let (shared, tp) = (&self.log.shared, self.view.tp);
+        check_room(shared, self.segments.iter().map(|old| old.bytes).sum())?;
+        let mut outputs = self.segments.iter().map(|old| self.write(old)).collect::<Result<Vec<_>, _>>()?;
+        let kept = if keeps_old { keep_copies(&self.log, &self.segments)? } else { None };
+        let mut inner = self.log.lock_for_repair()?;
+        let is_listed = |old: &Segment| inner.segment_of(old.base).filter(|it| it.number == old.number);
+        let listed: Option<Vec<Segment>> = self.segments.iter().map(is_listed).collect();
+        let listed =
+            listed.filter(|_| inner.truncations == self.view.truncations).ok_or(RepairError::Changed)?;
+        let from = listed[0].base;
+        if self.changes_history {
+            inner.forget_history(shared, tp, from)?;
+        }
+        for (old, new) in listed.into_iter().zip(&mut outputs) {
+            let Segment { number, bytes, max_timestamp, .. } = new.draft.segment;
+            let segment = Segment { number, bytes, max_timestamp, ..old };
+            new.draft.is_listed = inner.replace_segments(shared, tp, &[old], segment);
+            assert!(new.draft.is_listed, "the old segment was just found");
+            new.damage.holes.iter().for_each(|hole| inner.damage.add(*hole));
+            inner.damage.lost_to = inner.damage.lost_to.max(new.damage.lost_to);
+            inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to.min(old.end));
+            inner.transactions.first =
+                inner.transactions.first.into_iter().chain(new.first_transactional).min();
+        }
+        inner.forget_incomplete_state(shared, tp, from);
+        inner.cache.gap = Default::default();
+        inner.check_invariants();
+        self.log.publish_transactions(&inner);
+        self.log.update_suspects(&inner);
+        shared.request_checkpoint();
+        Ok(kept)
+    }
+
+    fn write(&self, old: &Segment) -> Result<Output, RepairError> {
+        let (shared, tp) = (&self.log.shared, self.view.tp);
+        let index = SparseIndex::new(old.base, self.view.index_interval_bytes);
+        let draft = Draft::create(&self.log, *old)?;
+        let mut output = Output { draft, index, damage: Damage::default(), first_transactional: None };
+        let mut written = Ok(());
+        let walked = self.view.walk(shared, *old).run(Boundary::start_of(old), |piece| {
+            written = match piece {
+                Piece::Batch(header, batch) => self.keep(&mut output, header, batch),
+                Piece::Hole(hole) => self.fill(&mut output, old, hole),
+            };
+            if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        if let Err(StorageFault::Unreadable(from, error)) = &walked {
+            self.log.note_unreadable(&mut self.log.lock(), *from, error);
+        }
+        written.and(walked.map_err(RepairError::from))?;
+        let new = &mut output.draft.segment;
+        assert_eq!(new.end, old.end, "a new segment covers the offsets of the old one");
+        if !output.damage.holes.is_empty() {
+            new.max_timestamp = new.max_timestamp.max(old.max_timestamp);
+        }
+        output.draft.sync()?;
+        let is_outdated = self.changes_history && self.view.transactions.first.is_some();
+        let stored = index::read(&*shared.disk, &index_path(shared, tp, old), old);
+        let producers =
+            stored.filter(|file| file.end == old.end && !is_outdated).and_then(|file| file.producers);
+        let index = std::mem::replace(&mut output.index, SparseIndex::new(old.base, 0));
+        store_index(shared, tp, &output.draft.segment, &index, producers.as_ref());
+        Ok(output)
+    }
+
+    /// Copies an intact batch of the old segment.
+    fn keep(&self, output: &mut Output, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+        let producer = header.producer().filter(|_| header.is_transactional()).map(|stamp| stamp.id);
+        let base = header.base_offset();
+        if self.removed.iter().any(|(id, offsets)| producer == Some(*id) && offsets.contains(&base)) {
+            return fillers(&self.view, base..header.next_offset())
+                .try_for_each(|filler| output.put(&filler));
+        }
+        output.put(batch)
+    }
+
+    /// Writes the patches of a hole, and the remains between them. A patch is taken to have the size of the batches that it
+    /// replaces, so it shows where the next one begins in the old file.
+    fn fill(&self, output: &mut Output, old: &Segment, hole: Hole) -> Result<(), RepairError> {
+        let patches = self.patches_of(&hole);
+        let mut position = hole.from.position;
+        for patch in patches {
+            let is_last = patch.to.offset == hole.to.offset;
+            let end = if is_last { hole.to.position.saturating_sub(patch.bytes()) } else { hole.to.position };
+            self.salvage(output, old, hole, position, (end, patch.from.offset).into())?;
+            let spool = self.spool.as_ref().expect("it holds the patch").file();
+            let mut scanner =
+                Scanner::new(spool, patch.from.position, patch.to.position, patch.from.offset, true);
+            while let Some(next) = scanner.next_batch()? {
+                let changed = || RepairError::Failed("the disk has changed the fetched batches".to_owned());
+                let (at, header) =
+                    next.ok().filter(|(_, it)| self.view.has_epoch_of(it)).ok_or_else(changed)?;
+                output.put(scanner.batch_bytes(at, header.size_in_bytes()))?;
+            }
+            // After a gap the place is unknown, and the gap has got all remains.
+            position = if patch.from.offset == hole.from.offset { position + patch.bytes() } else { end };
+        }
+        self.salvage(output, old, hole, position, hole.to)
+    }
+
+    /// Copies a part of a hole that no patch covers. Batches that turn out to be intact leave the hole.
+    fn salvage(
+        &self,
+        output: &mut Output,
+        old: &Segment,
+        hole: Hole,
+        position: u64,
+        to: Boundary,
+    ) -> Result<(), RepairError> {
+        let from = Boundary { offset: output.end().offset, position };
+        if from.offset == to.offset || to.offset <= self.view.start {
+            return fillers(&self.view, from.offset..to.offset).try_for_each(|filler| output.put(&filler));
+        }
+        if !from.precedes(to) {
+            return output.put_hole(None, Hole { from, to: (position + 1, to.offset).into(), ..hole });
+        }
+        let walk = self.view.walk(&self.log.shared, *old).through_holes();
+        let walked = walk.between::<RepairError>(from, to, |piece| {
+            match piece {
+                Piece::Batch(header, batch) => self.keep(output, header, batch)?,
+                Piece::Hole(left) => output.put_hole(walk.file(from.offset)?, left)?,
+            }
+            Ok(ControlFlow::Continue(()))
+        });
+        walked.map(drop)
+    }
+}
+
+impl Inner {
+    /// Makes compaction and the lists of transactions start again at the segment that begins at `from`.
+    fn forget_history(&mut self, shared: &Shared, tp: TopicPartition, from: Offset) -> io::Result<()> {
+        self.compacted_to = self.compacted_to.min(from);
+        if self.transactions.first.is_none() {
+            return Ok(());
+        }
+        (self.loaded, self.indexed) = (None, 0);
+        for segment in self.segments.iter().filter(|segment| segment.base >= from) {
+            shared.aborted.forget((tp, segment.number));
+            match shared.disk.remove_file(&index_path(shared, tp, segment)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        // No checkpoint may list the new segments while a power loss can bring these files back.
+        let synced = shared.disk.sync_dir(&log_dir(&shared.root, tp));
+        synced.inspect_err(|error| shared.write_failed(tp, io::Error::other(error.to_string())))
+    }
+}
+
+impl PartitionLog {
+    pub(super) fn lock_for_repair(&self) -> Result<crate::lock::MutexGuard<'_, Inner>, RepairError> {
+        if self.shared.is_stopped() || self.shared.is_failed() {
+            return Err(RepairError::Failed("the store has stopped writing".to_owned()));
+        }
+        Some(self.lock()).filter(|inner| inner.health == Health::Good).ok_or(RepairError::Changed)
+    }
+
+    /// Ends the process, as after every failed sync.
+    pub(super) fn sync_failed(&self, error: io::Error) -> RepairError {
+        let reason = error.to_string();
+        self.shared.write_failed(self.topic_partition(), error);
+        RepairError::Failed(reason)
+    }
+
+    /// Writes the segment that holds `offset` to a new file. That saves the batches of a file that is open but has lost its
+    /// name, and removes holes below the log start.
+    pub(crate) fn rewrite_segment(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
+        let (mut inner, tp) = (self.lock_for_repair()?, self.topic_partition());
+        if inner.active().is_some_and(|active| active.base <= offset) {
+            inner.close_active(&self.shared, tp);
+        }
+        let (view, segment) = (inner.view(tp), inner.segment_of(offset).ok_or(RepairError::Changed)?);
+        drop(inner);
+        Rewrite::new(self, view, vec![segment]).install(false).map(drop)
+    }
+}
+
+/// Copies the files of segments durably into a new directory in `orphaned/`, and returns it. `None`: no file is left. They
+/// cannot be moved, because a crash must still find them in the log.
+pub(crate) fn keep_copies(log: &PartitionLog, segments: &[Segment]) -> Result<Option<PathBuf>, RepairError> {
+    let (shared, tp) = (&log.shared, log.topic_partition());
+    check_room(shared, segments.iter().map(|segment| segment.bytes).sum())?;
+    let directories = shared.directories.lock();
+    let (orphaned, dir) = orphaned_dir(shared, &log_dir_name(tp))?;
+    shared.disk.create_dir_all(&dir)?;
+    drop(directories);
+    let copied = segments.iter().try_fold(false, |has_files, segment| {
+        let old = match open_segment(shared, tp, segment) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(has_files),
+            opened => opened?,
+        };
+        let copy =
+            shared.disk.open(&dir.join(segment_name(segment.base, segment.number)), OpenMode::CreateNew)?;
+        let len = old.len()?.min(segment.bytes);
+        for position in (0..len).step_by(BUFFER_BYTES) {
+            let bytes = read_remains(&*old, position, (len - position).min(BUFFER_BYTES as u64))?;
+            copy.write_all_at(&[IoSlice::new(&bytes)], position)?;
+            copy.start_write_back(position, bytes.len() as u64).map_err(|error| log.sync_failed(error))?;
+        }
+        copy.sync_data().map(|()| true).map_err(|error| log.sync_failed(error))
+    });
+    if !matches!(copied, Ok(true)) {
+        let _ = shared.disk.remove_dir_all(&dir);
+        return copied.map(|_| None);
+    }
+    for dir in [&dir, &orphaned] {
+        shared.disk.sync_dir(dir).map_err(|error| log.sync_failed(error))?;
+    }
+    tracing::warn!(log = %tp, to = %dir.display(), "copies of the segments that the log gives up are kept here");
+    Ok(Some(dir))
+}
