@@ -275,7 +275,7 @@ impl fmt::Display for Place {
 pub enum Claim {
     /// It was running when this process started.
     Runs,
-    /// It has run since this copy of the data directory was made.
+    /// It has run elsewhere since this copy of the data directory was made, and may have the only copy of records.
     RanLater,
     /// It started while this process ran, and has taken its place.
     TookOver,
@@ -305,9 +305,9 @@ impl fmt::Display for Twin {
             Claim::RanLater => write!(
                 f,
                 "node {id} has moved to {other}. The data directory {data_dir} on {own} is an older copy, \
-                 which lacks what the node has acknowledged since, so this process ends. Start the node on \
-                 {other}. If that machine is lost, run `strandline cluster replace-node {id}` and start this \
-                 node with an empty data directory"
+                 which lacks the newer records of partitions with one replica, so this process ends. Start the node \
+                 on {other}. If that machine is lost, remove the file `runs` in {data_dir} and start this node \
+                 again: it continues without those records"
             ),
             Claim::TookOver => write!(
                 f,

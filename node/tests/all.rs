@@ -32,6 +32,7 @@ mod link_state;
 mod linked_clients;
 mod listener_config;
 mod listeners;
+mod metadata_damage;
 mod peer_listener;
 mod power_loss;
 mod queues;

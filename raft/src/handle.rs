@@ -1,5 +1,6 @@
 //! [`RaftHandle`], the interface between Raft and the rest of the node.
 
+use crate::comparison::Comparison;
 use crate::feed::{ImageFeed, ImageReceiver};
 use crate::join_barrier::JoinBarrier;
 use crate::log::{LogConfig, LogStore};
@@ -8,7 +9,7 @@ use crate::proposal_queue::{self, Dispatch, Outcome, ProposalState, QueuedPropos
 use crate::reads::ReadRounds;
 use crate::recover::Position;
 use crate::snapshots::SnapshotStore;
-use crate::state_machine::StateMachine;
+use crate::state_machine::{StateMachine, StateWorkerHandle};
 use crate::tasks::Tasks;
 use crate::types::TypeConfig;
 use bytes::Bytes;
@@ -22,8 +23,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_metadata::{Command, Image, MetadataVersion, ProposalOrder, Response};
+use strandline_storage::disk::Disk;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
+use uuid::Uuid;
 
 /// Configuration of Raft on one node.
 #[derive(Clone, Debug)]
@@ -31,6 +34,8 @@ pub struct RaftConfig {
     pub id: u64,
     /// Directory for log and snapshots, created when missing. Its parent directory must be durable already.
     pub dir: PathBuf,
+    /// The cluster of which this node has been a member. With it, an empty log has been lost, and is not a new one.
+    pub cluster: Option<Uuid>,
     pub heartbeat_ms: u64,
     /// A follower campaigns when it has heard nothing for `election_max_ms` plus a random time between these
     /// two values.
@@ -65,6 +70,7 @@ impl RaftConfig {
         RaftConfig {
             id,
             dir,
+            cluster: None,
             heartbeat_ms: 100,
             election_min_ms: 300,
             election_max_ms: 600,
@@ -145,6 +151,9 @@ pub struct Inner {
     /// Number of proposals that got a sequence number.
     pub ordered: AtomicU64,
     pub join_barrier: JoinBarrier,
+    pub comparison: Comparison,
+    pub disk: Arc<dyn Disk>,
+    pub state_worker: StateWorkerHandle,
     pub tasks: Tasks,
 }
 
@@ -268,7 +277,7 @@ impl RaftHandle {
 
     /// The newest term in which this node has voted or followed a leader.
     pub async fn term(&self) -> u64 {
-        self.inner.log.vote().map_or(0, |vote| vote.leader_id.term)
+        self.inner.log.term()
     }
 
     /// Completes when a leader offered metadata that was recovered from an older copy than this node's: with
@@ -281,12 +290,6 @@ impl RaftHandle {
     /// of that entry. A member has lost entries that it had acknowledged. The node does not follow, and must stop.
     pub async fn contradicted(&self) -> (u64, Position) {
         self.inner.join_barrier.contradicted().await
-    }
-
-    /// Keeps this node from starting elections, until called with `false`. It still follows a leader and
-    /// grants votes.
-    pub fn hold_elections(&self, held: bool) {
-        self.inner.raft.runtime_config().elect(!held);
     }
 
     /// Notes another address at which a member was found. It is used while nobody listens at the address in
@@ -315,7 +318,7 @@ impl RaftHandle {
             let mut vote = self.inner.raft.watch_vote_progress();
             tokio::select! {
                 biased;
-                name = self.inner.tasks.panicked() => return format!("the task '{name}' panicked"),
+                reason = self.inner.tasks.failed() => return reason,
                 () = async { while vote.changed().await.is_ok() {} } => {}
             }
             let metrics = self.inner.raft.metrics();

@@ -40,6 +40,11 @@ impl JoinBarrier {
         self.min_log_end.fetch_max(committed.saturating_add(1), Ordering::AcqRel);
     }
 
+    /// Refuses leaders and candidates of earlier terms.
+    pub fn refuse_before(&self, term: u64) {
+        self.min_term.fetch_max(term, Ordering::AcqRel);
+    }
+
     /// Notes the last entry of this node's log. Leaders from before the latest recovery in it are refused.
     pub fn note_log(&self, last: Option<LogId>) {
         let term = last.map_or(0, |id| **id.committed_leader_id());

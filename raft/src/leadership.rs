@@ -122,6 +122,9 @@ impl Inner {
             if self.raft.server_metrics().borrow_watched().vote != vote {
                 return;
             }
+            if candidate == self.id && self.comparison.check_candidate(self.log.last()).is_err() {
+                return;
+            }
             let request = TransferLeaderRequest::new(vote, candidate, None);
             // A refusal means that another vote has been granted meanwhile; that election continues without
             // help.
@@ -151,6 +154,7 @@ pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadersh
     let mut metrics = inner.raft.server_metrics();
     let mut delayed_vote = inner.log.delayed_vote();
     loop {
+        *inner.peers.own_address.lock() = inner.address(inner.id).unwrap_or_default();
         let now = leadership_of(&inner.raft, *delayed_vote.borrow_and_update());
         publish.send_if_modified(|known| {
             let changed = *known != now;

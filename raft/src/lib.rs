@@ -15,6 +15,8 @@
 //! * `commit_notices`: saves messages that only carry the commit index;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
+//! * `restore`, `scrub`: replace damaged files, at the start and while the node runs;
+//! * `loss`, `comparison`: keep a node that has lost entries or votes from electing a leader that lacks them;
 //! * `recover`: a new membership after a majority was lost for good;
 //! * `version`: agreement on the metadata version that all members support.
 //!
@@ -23,6 +25,7 @@
 
 mod change_kind;
 mod commit_notices;
+mod comparison;
 mod feed;
 mod handle;
 mod heartbeats;
@@ -30,6 +33,7 @@ pub mod io;
 mod join_barrier;
 mod leadership;
 mod log;
+mod loss;
 mod membership;
 mod messages;
 mod network;
@@ -38,6 +42,8 @@ mod proposal_queue;
 mod proposals;
 mod reads;
 pub mod recover;
+mod restore;
+mod scrub;
 mod service;
 mod snapshots;
 mod start;
@@ -53,13 +59,15 @@ mod proto {
     tonic::include_proto!("strandline.raft.v1");
 }
 
+pub use comparison::LossStatus;
 pub use feed::ImageReceiver;
 pub use handle::{Leadership, Metrics, ProposeError, RaftConfig, RaftHandle};
 pub use io::{BoxedIo, Connect, Io};
-pub use log::{LogConfig, LogError, LogStore};
+pub use log::{LogConfig, LogError, LogStore, crc32c};
 pub use membership::{Membership, MembershipError, MembershipVersion};
 pub use progress::MemberProgress;
 pub use recover::recovered_times;
+pub use scrub::DamagedFiles;
 pub use service::RaftService;
 pub use start::StartError;
 pub use state_store::{Applied, DEFERRED_ENTRIES, MemoryStateStore, SledStore, StateStore, StoredState};

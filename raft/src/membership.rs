@@ -67,6 +67,9 @@ impl RaftHandle {
     #[inline(never)]
     fn initialize_boxed(&self, members: BTreeMap<u64, String>) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
+            if self.inner().comparison.has_loss() {
+                return Err(MembershipError::Refused("this node has been a member of a cluster".to_owned()));
+            }
             let members: BTreeMap<u64, BasicNode> =
                 members.into_iter().map(|(id, address)| (id, BasicNode::new(address))).collect();
             match self.inner().raft.initialize(members).await {
@@ -77,7 +80,7 @@ impl RaftHandle {
         })
     }
 
-    /// Whether this node has a vote or a log, because it was initialized or added to a cluster before.
+    /// Whether this node has or had a vote or a log, because it was initialized or added to a cluster before.
     pub async fn is_initialized(&self) -> bool {
         self.is_initialized_boxed().await
     }
@@ -86,7 +89,7 @@ impl RaftHandle {
     fn is_initialized_boxed(&self) -> BoxFuture<'_, bool> {
         Box::pin(async move {
             // If Raft has stopped, it had been initialized.
-            self.inner().raft.is_initialized().await.unwrap_or(true)
+            self.inner().comparison.has_loss() || self.inner().raft.is_initialized().await.unwrap_or(true)
         })
     }
 

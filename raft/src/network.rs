@@ -67,6 +67,8 @@ pub enum TrafficClass {
 pub struct Peers {
     pub id: u64,
     pub proposers: Proposers,
+    /// This node's address in the membership.
+    pub own_address: Mutex<String>,
     connect: Connect,
     channels: Mutex<BTreeMap<(u64, TrafficClass), (String, Channel)>>,
     /// Alternative addresses, by which members find each other if all of them have moved: from the
@@ -77,7 +79,14 @@ pub struct Peers {
 impl Peers {
     pub fn new(id: u64, connect: Connect, fallback_addresses: BTreeMap<u64, String>) -> Self {
         let fallback_addresses = Arc::new(Mutex::new(fallback_addresses));
-        Peers { id, proposers: Proposers::default(), connect, channels: Mutex::default(), fallback_addresses }
+        Peers {
+            id,
+            proposers: Proposers::default(),
+            own_address: Mutex::default(),
+            connect,
+            channels: Mutex::default(),
+            fallback_addresses,
+        }
     }
 
     /// Returns a client for `target` at `address`.
@@ -94,9 +103,21 @@ impl Peers {
             .max_encoding_message_size(MAX_MESSAGE_BYTES)
     }
 
-    /// Drops the connections to `target`, because another node answered at its address.
-    fn close_connections(&self, target: u64) {
-        self.channels.lock().retain(|(id, _), _| *id != target);
+    pub fn message(&self, to: u64, body: Bytes) -> Message {
+        Message {
+            from: self.id,
+            to,
+            body,
+            from_address: self.own_address.lock().clone(),
+            ..Message::default()
+        }
+    }
+
+    /// Drops the connections to `target` if another node has answered at its address.
+    pub fn note_failure(&self, target: u64, status: &tonic::Status) {
+        if is_wrong_node(status) {
+            self.channels.lock().retain(|(id, _), _| *id != target);
+        }
     }
 
     /// Opens a separate connection, to find out whether a process listens.
@@ -201,10 +222,6 @@ impl Peer {
         self.peers.client(self.target, &self.address, class)
     }
 
-    fn message(&self, body: Bytes) -> Message {
-        Message { from: self.peers.id, to: self.target, body, ..Message::default() }
-    }
-
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> Rpc {
         let (id, target) = (self.peers.id, self.target);
         RPCError::Timeout(TimeoutError { action, id, target, timeout })
@@ -212,9 +229,7 @@ impl Peer {
 
     /// Converts a failure, and drops the connections if another node has answered.
     fn failure(&self, status: &tonic::Status) -> Rpc {
-        if is_wrong_node(status) {
-            self.peers.close_connections(self.target);
-        }
+        self.peers.note_failure(self.target, status);
         rpc_error(status)
     }
 
@@ -232,7 +247,7 @@ impl Peer {
         F: Future<Output = Result<tonic::Response<Message>, tonic::Status>>,
     {
         let deadline = option.soft_ttl().max(MIN_DEADLINE);
-        let call = call(self.message(encode(request)));
+        let call = call(self.peers.message(self.target, encode(request)));
         match tokio::time::timeout(deadline, call).await {
             Err(_) => Err(self.timed_out(action, deadline)),
             Ok(Err(status)) => Err(self.failure(&status)),
@@ -297,7 +312,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                     to,
                     body,
                     is_notice,
-                    takes_notices: false,
+                    ..Message::default()
                 }))
             });
             let mut client = self.client(TrafficClass::Bulk);

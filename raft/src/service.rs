@@ -17,7 +17,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
 use openraft::storage::RaftLogStorage;
 use parking_lot::Mutex;
 use serde::{Serialize, de::DeserializeOwned};
@@ -82,6 +82,9 @@ impl Service {
 
     fn open<T: DeserializeOwned>(&self, message: &Message) -> Result<T, Status> {
         self.check(message.to)?;
+        if !message.from_address.is_empty() && self.inner.comparison.has_loss() {
+            self.inner.peers.learn_address(message.from, &message.from_address);
+        }
         postcard::from_bytes(&message.body).map_err(|e| Status::invalid_argument(e.to_string()))
     }
 
@@ -92,6 +95,7 @@ impl Service {
     /// entries, or too many entries wait for this node's disk.
     fn open_append(&self, message: &Message) -> Result<Append, Status> {
         let request: Append = self.open(message)?;
+        self.inner.comparison.check_leader().map_err(Status::failed_precondition)?;
         self.inner.join_barrier.check_leader(&request.vote).map_err(Status::failed_precondition)?;
         let theirs = request.prev_log_id.into_iter().chain(request.entries.iter().map(|entry| entry.log_id));
         // openraft would cut the log, and continue with a state that the other nodes do not have.
@@ -112,6 +116,7 @@ impl Service {
         barrier
             .check_candidate(self.inner.log.end())
             .and_then(|()| barrier.check_candidates_log(&request.vote, request.last_log_id))
+            .and_then(|()| self.inner.comparison.check_candidate(request.last_log_id))
             .map_err(Status::failed_precondition)?;
         Ok(request)
     }
@@ -227,7 +232,15 @@ impl Raft for Service {
 
     async fn transfer_leader(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
-        let answer = self.inner.raft.handle_transfer_leader(self.open(&message)?).await;
+        let request: TransferLeaderRequest<TypeConfig> = self.open(&message)?;
+        // The successor campaigns even while its elections are disabled.
+        if *request.to_node_id() == self.inner.id && self.inner.comparison.has_loss() {
+            self.inner
+                .comparison
+                .check_candidate(self.inner.log.last())
+                .map_err(Status::failed_precondition)?;
+        }
+        let answer = self.inner.raft.handle_transfer_leader(request).await;
         self.answer(message.from, answer)
     }
 
@@ -240,6 +253,7 @@ impl Raft for Service {
         self.check(first.to)?;
         let (vote, meta, total): (Vote, SnapshotMeta, u64) =
             postcard::from_bytes(&first.header).map_err(|e| Status::invalid_argument(e.to_string()))?;
+        self.inner.comparison.check_leader().map_err(Status::failed_precondition)?;
         self.inner.join_barrier.check_leader(&vote).map_err(Status::failed_precondition)?;
         check_size(total).map_err(Status::resource_exhausted)?;
         // A snapshot that cannot be written would stop Raft for good. openraft skips one whose entries are
@@ -278,6 +292,22 @@ impl Raft for Service {
             self.inner.join_barrier.note_log(last);
         }
         self.answer(first.from, answer)
+    }
+
+    async fn report_log(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
+        let message = request.into_inner();
+        let theirs: Option<uuid::Uuid> = self.open(&message)?;
+        let own = self.inner.config.cluster.or(self.inner.feed.image().cluster_id);
+        if theirs.zip(own).is_some_and(|(theirs, own)| theirs != own) {
+            return Err(Status::failed_precondition("this node belongs to another cluster"));
+        }
+        self.answer(message.from, Ok::<_, Infallible>(self.inner.log_report()))
+    }
+
+    async fn offer_entries(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
+        let message = request.into_inner();
+        self.inner.comparison.offer(self.open(&message)?);
+        self.answer(message.from, Ok::<_, Infallible>(()))
     }
 
     async fn propose(&self, request: Request<Proposal>) -> Result<Response<ProposalReply>, Status> {

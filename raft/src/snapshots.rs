@@ -68,6 +68,20 @@ impl SnapshotStore {
         Ok(Some((meta, image)))
     }
 
+    /// Moves the newest snapshot into the new directory `to`.
+    pub fn move_newest(&self, to: &Path) -> io::Result<()> {
+        let Some((_, path)) = self.list()?.pop() else { return Ok(()) };
+        create_dir_durably(&*self.disk, to)?;
+        self.disk.rename(&path, &to.join(path.file_name().unwrap_or_default()))?;
+        self.disk.sync_dir(to)?;
+        self.disk.sync_dir(&self.dir)
+    }
+
+    /// Creates the directory again if it was deleted.
+    pub fn ensure_dir(&self) -> io::Result<()> {
+        if self.disk.exists(&self.dir)? { Ok(()) } else { create_dir_durably(&*self.disk, &self.dir) }
+    }
+
     /// Index of the newest snapshot, whether or not it can be read.
     pub fn newest(&self) -> io::Result<Option<u64>> {
         Ok(self.list()?.pop().map(|(index, _)| index))

@@ -1,19 +1,21 @@
 //! Start of Raft on a node: opens the log and the state, and spawns the tasks.
 
+use crate::comparison::{self, Comparison};
 use crate::feed::ImageFeed;
 use crate::handle::{Inner, RaftConfig, RaftHandle};
 use crate::io::Connect;
 use crate::join_barrier::JoinBarrier;
 use crate::leadership::{leadership_of, watch_leadership};
-use crate::log::{LogError, LogStore};
+use crate::log::LogError;
+use crate::loss::NOBODY;
 use crate::network::{Network, Peers};
 use crate::reads::{self, ReadRounds};
+use crate::restore::{self, Files};
 use crate::service::{self, RaftService};
-use crate::snapshots::SnapshotStore;
 use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::tasks::Tasks;
-use crate::types::scope;
+use crate::types::{Vote, scope};
 use crate::{proposal_queue, proposals, recover, version};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -58,23 +60,31 @@ impl RaftHandle {
         config: RaftConfig,
         disk: Arc<dyn Disk>,
         host: Arc<dyn WorkerHost>,
-        state_store: Box<dyn StateStore>,
+        mut state_store: Box<dyn StateStore>,
         connect: Connect,
     ) -> BoxFuture<'static, Result<RaftHandle, StartError>> {
         Box::pin(async move {
             recover::finish(&*disk, &config.dir)?;
-            let log =
-                LogStore::open(disk.clone(), &*host, &config.dir.join("log"), &config.log, config.seed)?;
-            let snapshots = SnapshotStore::open(disk, &config.dir.join("snapshots"))?;
+            let stored = state_store.load()?;
+            let Files { mut log, snapshots, loss } = restore::open(&config, &disk, &*host, stored.as_ref())?;
+            log.renew_end_note();
+            // The node has stopped in the middle of `comparison::merge`, whose term may have a real leader too.
+            if log.vote() == Some(Vote::new_committed(log.term(), NOBODY)) {
+                let next = Vote::new(log.term() + 1, NOBODY);
+                log.save_vote(&next).await?;
+            }
+            let comparison = Comparison::new(config.elections_held, log.last().is_some(), loss);
             let feed = ImageFeed::default();
             let machine = StateMachine::open(
                 state_store,
+                stored,
                 snapshots.clone(),
                 &log,
                 config.snapshot_bytes,
                 &*host,
                 feed.clone(),
             )?;
+            let state_worker = machine.worker();
             let peers = Arc::new(Peers::new(config.id, connect, config.fallback_addresses.clone()));
             let options = Arc::new(openraft_config(&config)?);
             let network = Network { peers: peers.clone() };
@@ -82,7 +92,7 @@ impl RaftHandle {
             let raft = scope(config.seed, starting).await.map_err(|e| StartError::Raft(e.to_string()))?;
 
             let join_barrier = JoinBarrier::default();
-            join_barrier.note_log(log.clone().get_log_state().await?.last_log_id);
+            join_barrier.note_log(log.last());
             let (queue, incoming) = mpsc::channel(proposal_queue::QUEUE);
             let (publish, leadership) = watch::channel(leadership_of(&raft, None));
             let seeds = AtomicU64::new(config.seed.rotate_left(32));
@@ -100,12 +110,16 @@ impl RaftHandle {
                 seeds,
                 ordered: AtomicU64::new(0),
                 join_barrier,
+                comparison,
+                disk,
+                state_worker,
                 tasks: Tasks::new(),
             };
             let inner = Arc::new(inner);
             inner.tasks.spawn("proposals", proposals::run(inner.clone(), incoming));
             inner.tasks.spawn("reads", reads::run(inner.clone()));
             inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
+            inner.tasks.spawn("comparison", scope(inner.next_seed(), comparison::run(inner.clone())));
             inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
             if inner.config.upgrade_automatic {
                 inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
@@ -150,7 +164,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         heartbeat_min_interval: Some(room_ms.min(config.heartbeat_ms * 3 / 2)),
         election_timeout_min: config.election_min_ms,
         election_timeout_max: config.election_max_ms,
-        enable_elect: !config.elections_held,
+        // `comparison` enables them.
+        enable_elect: false,
         install_snapshot_timeout: 60_000,
         max_payload_entries: 300,
         replication_lag_threshold: config.snapshot_entries.saturating_mul(2),
@@ -163,7 +178,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         enable_pre_vote: Some(true),
         // A restarted leader would campaign without a pre-vote, even while elections are held.
         enable_leader_restore: Some(false),
-        allow_log_reversion: Some(false),
+        // A follower may return with less than it had acknowledged (`restore`).
+        allow_log_reversion: Some(true),
         backoff: Some("50ms 100ms 200ms ..500ms".to_owned()),
         ..Config::default()
     };

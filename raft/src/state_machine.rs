@@ -50,17 +50,17 @@ pub struct StateMachine {
 }
 
 impl StateMachine {
-    /// Loads the state from the state store. openraft then applies the last snapshot and the log where
+    /// Begins with `stored`, the content of `store`. openraft then applies the last snapshot and the log where
     /// necessary.
     pub fn open(
         mut store: Box<dyn StateStore>,
+        mut stored: Option<StoredState>,
         snapshots: SnapshotStore,
         log: &LogStore,
         snapshot_bytes: u64,
         host: &dyn WorkerHost,
         feed: ImageFeed,
     ) -> io::Result<Self> {
-        let mut stored = store.load()?;
         if let Some(state) = &stored
             && is_ahead(state.applied.log_id, log, &snapshots)?
         {
@@ -70,7 +70,14 @@ impl StateMachine {
         }
         let jobs = Arc::new(Mutex::new(Jobs::default()));
         let files = snapshots.clone();
-        let worker = StateWorker { jobs: jobs.clone(), store, usable: true, snapshots: files, unflushed: 0 };
+        let worker = StateWorker {
+            jobs: jobs.clone(),
+            store,
+            usable: true,
+            snapshots: files,
+            has_snapshot: false,
+            unflushed: 0,
+        };
         let worker = StateWorkerHandle { jobs, waker: host.spawn(Box::new(worker)) };
         let (image, applied) = (Image::default(), Applied::default());
         let mut machine =
@@ -87,6 +94,10 @@ impl StateMachine {
         Ok(machine)
     }
 
+    pub fn worker(&self) -> StateWorkerHandle {
+        self.worker.clone()
+    }
+
     fn stored_state(&self) -> StoredState {
         StoredState { applied: self.applied.clone(), image: Arc::new(self.image.clone()) }
     }
@@ -100,7 +111,7 @@ impl StateMachine {
     /// Whether the log has grown enough for the next snapshot.
     fn is_snapshot_worthwhile(&self) -> bool {
         let last = self.snapshots.newest_bytes();
-        if last < CHEAP_SNAPSHOT_BYTES {
+        if last < CHEAP_SNAPSHOT_BYTES || self.log.has_damage() {
             return true;
         }
         let since = self.log.bytes_after(self.snapshots.newest().ok().flatten().unwrap_or(0));
@@ -129,8 +140,8 @@ fn is_ahead(applied: Option<LogId>, log: &LogStore, snapshots: &SnapshotStore) -
     }
 }
 
-/// Whether this error of reading a snapshot means that it must be replaced.
-fn is_damaged(error: &io::Error) -> bool {
+/// Whether this error of reading a file means that it must be replaced.
+pub fn is_damaged(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::InvalidData || is_device_error(error)
 }
 
@@ -258,6 +269,7 @@ async fn wait_for_worker<T>(done: oneshot::Receiver<T>) -> io::Result<T> {
 type BuiltSnapshot = (SnapshotMeta, Bytes);
 
 enum Task {
+    Flush,
     Build {
         state: StoredState,
         reply: oneshot::Sender<io::Result<BuiltSnapshot>>,
@@ -309,12 +321,19 @@ impl Jobs {
 }
 
 #[derive(Clone)]
-struct StateWorkerHandle {
+pub struct StateWorkerHandle {
     jobs: Arc<Mutex<Jobs>>,
     waker: Waker,
 }
 
 impl StateWorkerHandle {
+    /// Lets the worker make the applied state durable.
+    pub fn flush(&self) {
+        if self.jobs.lock().tasks.is_empty() {
+            self.push(Task::Flush);
+        }
+    }
+
     fn write(&self, state: StoredState, delta: Delta) {
         let is_due = self.jobs.lock().add(state, delta);
         if is_due {
@@ -335,6 +354,8 @@ struct StateWorker {
     /// False after a failed write: the store then stays empty until the next start.
     usable: bool,
     snapshots: SnapshotStore,
+    /// Whether openraft knows of a snapshot.
+    has_snapshot: bool,
     unflushed: u32,
 }
 
@@ -357,8 +378,10 @@ impl Worker for StateWorker {
             }
             match task {
                 None => {}
+                Some(Task::Flush) => self.flush(),
                 Some(Task::Build { state, reply }) => drop(reply.send(self.build(&state))),
                 Some(Task::Install { meta, bytes, reply }) => {
+                    self.has_snapshot = true;
                     drop(reply.send(self.snapshots.save(&meta, &bytes)));
                 }
                 Some(Task::Load { state, reply }) => drop(reply.send(self.load(&state))),
@@ -376,11 +399,12 @@ impl Worker for StateWorker {
 }
 
 impl StateWorker {
-    /// Reads the last snapshot. A damaged one is written again if the present state covers it.
+    /// Reads the last snapshot. A damaged or deleted one is written again if the present state covers it.
     fn load(&mut self, state: &StoredState) -> io::Result<Option<BuiltSnapshot>> {
         let damaged = match self.snapshots.load() {
             Err(error) if is_damaged(&error) => error,
-            result => return result,
+            Ok(None) if self.has_snapshot => io::ErrorKind::NotFound.into(),
+            result => return result.inspect(|found| self.has_snapshot = found.is_some()),
         };
         let covered = self.snapshots.newest()? <= state.applied.log_id.map(|id| id.index);
         if !covered {
@@ -395,6 +419,7 @@ impl StateWorker {
         let meta = SnapshotMeta { last_log_id: applied.log_id, last_membership: applied.membership.clone() };
         let bytes = Bytes::from(snapshot::encode(image));
         self.snapshots.save(&meta, &bytes)?;
+        self.has_snapshot = true;
         self.flush();
         Ok((meta, bytes))
     }

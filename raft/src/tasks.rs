@@ -12,20 +12,20 @@ use tokio::task::JoinHandle;
 pub struct Tasks {
     runtime: Handle,
     running: Mutex<Vec<JoinHandle<()>>>,
-    panicked: watch::Sender<Option<&'static str>>,
+    failure: watch::Sender<Option<String>>,
 }
 
 impl Tasks {
     /// All tasks will run on the runtime of the caller.
     pub fn new() -> Self {
-        Tasks { runtime: Handle::current(), running: Mutex::default(), panicked: watch::Sender::new(None) }
+        Tasks { runtime: Handle::current(), running: Mutex::default(), failure: watch::Sender::new(None) }
     }
 
     pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        let panicked = self.panicked.clone();
+        let failure = self.failure.clone();
         let task = AssertUnwindSafe(task).catch_unwind().map(move |ended| {
             if ended.is_err() {
-                panicked.send_replace(Some(name));
+                failure.send_replace(Some(format!("the task '{name}' panicked")));
             }
         });
         let mut running = self.running.lock();
@@ -33,11 +33,16 @@ impl Tasks {
         running.push(self.runtime.spawn(task));
     }
 
-    /// Waits until a task has panicked, and returns its name.
-    pub async fn panicked(&self) -> &'static str {
-        let mut panicked = self.panicked.subscribe();
-        let name = panicked.wait_for(Option::is_some).await.ok().and_then(|name| *name);
-        name.expect("the sender lives as long as this value")
+    /// Reports an error after which the node must stop.
+    pub fn fail(&self, reason: String) {
+        self.failure.send_replace(Some(reason));
+    }
+
+    /// Waits until a task has panicked or failed, and returns the reason.
+    pub async fn failed(&self) -> String {
+        let mut failure = self.failure.subscribe();
+        let reason = failure.wait_for(Option::is_some).await.ok().and_then(|reason| reason.clone());
+        reason.expect("the sender lives as long as this value")
     }
 
     pub fn abort_all(&self) {
@@ -57,9 +62,9 @@ mod tests {
         tokio::task::yield_now().await;
         tasks.abort_all();
         tokio::task::yield_now().await;
-        assert_eq!(tasks.panicked().now_or_never(), None);
+        assert_eq!(tasks.failed().now_or_never(), None);
 
         tasks.spawn("panics", async { panic!("planted") });
-        assert_eq!(tasks.panicked().await, "panics");
+        assert_eq!(tasks.failed().await, "the task 'panics' panicked");
     }
 }

@@ -3,6 +3,7 @@
 
 mod cluster;
 mod common;
+mod damage;
 mod disks;
 mod messages;
 mod recover;

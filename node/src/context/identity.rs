@@ -10,8 +10,10 @@
 //!   the registered run          means
 //!   is this process             all is well
 //!   is in this directory's list an earlier run of this directory, which is over: the directory was locked
-//!   is not in the list          another copy of the directory has been in use since this one was made
+//!   is not in the list          another copy of the directory has been in use since, or the list is damaged
 //! ```
+//!
+//! In the last case a starting process *adopts* the run, once it knows that the run is over (`claim::succeed`).
 //!
 //! A run that has never been unfenced has taken no role, so nothing was acknowledged in its copy, and its
 //! registration may be replaced. Clusters on metadata version 2 know no runs: there only the address tells
@@ -21,13 +23,14 @@ use crate::error::Twin;
 use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use strandline_metadata::BrokerProcess;
-use strandline_storage::disk::Disk;
+use strandline_storage::disk::{Disk, is_device_error};
 use tokio::sync::watch;
 use uuid::Uuid;
 
 /// File in the data directory with the runs that may have registered from it, one per line, the newest last.
+/// A line with their checksum follows, which earlier releases skip and do not write.
 const RUNS: &str = "runs";
 /// A late copy of a registration may be applied after the next ones, but not after this many.
 const RUNS_KEPT: usize = 64;
@@ -39,6 +42,10 @@ pub struct Identity {
     pub process: BrokerProcess,
     /// Runs in the data directory. `None` before they have been read.
     runs: Mutex<Option<Vec<Uuid>>>,
+    /// Whether the file was there and intact.
+    has_all_runs: AtomicBool,
+    /// Runs that are over and that the file does not list.
+    adopted: Mutex<Vec<Uuid>>,
     /// Whether too few nodes have said so far who runs as this node.
     pub unconfirmed: AtomicBool,
     /// Set when another node says that this process must end.
@@ -49,14 +56,23 @@ impl Identity {
     pub fn new(run: Uuid, host: &str) -> Self {
         let process = BrokerProcess { run, host: host.into() };
         let unconfirmed = AtomicBool::default();
-        Identity { process, runs: Mutex::default(), unconfirmed, twin: watch::Sender::new(None) }
+        Identity {
+            process,
+            runs: Mutex::default(),
+            has_all_runs: AtomicBool::default(),
+            adopted: Mutex::default(),
+            unconfirmed,
+            twin: watch::Sender::new(None),
+        }
     }
 
     /// Reads the runs of the data directory, and changes nothing.
     pub fn read_runs(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<()> {
         let mut runs = self.runs.lock();
         if runs.is_none() {
-            *runs = Some(read(disk, data_dir)?);
+            let (listed, is_intact) = read(disk, data_dir)?;
+            self.has_all_runs.store(is_intact, Ordering::Release);
+            *runs = Some(listed);
         }
         Ok(())
     }
@@ -69,8 +85,9 @@ impl Identity {
         let mut next = match &*runs {
             Some(known) if known.contains(&self.process.run) => return Ok(()),
             Some(known) => known.clone(),
-            None => read(disk, data_dir)?,
+            None => read(disk, data_dir)?.0,
         };
+        next.extend(self.adopted.lock().iter());
         next.push(self.process.run);
         let mut surplus = next.len().saturating_sub(RUNS_KEPT);
         next.retain(|run| {
@@ -78,10 +95,37 @@ impl Identity {
             surplus -= usize::from(removed);
             !removed
         });
-        let lines: String = next.iter().map(|run| format!("{run}\n")).collect();
-        disk.write_file_atomically(&data_dir.join(RUNS), lines.as_bytes())?;
+        disk.write_file_atomically(&data_dir.join(RUNS), encode(&next).as_bytes())?;
         *runs = Some(next);
         Ok(())
+    }
+
+    /// Writes the file again if it is damaged or missing. Returns whether it was.
+    pub fn repair_runs(&self, disk: &dyn Disk, data_dir: &Path) -> io::Result<bool> {
+        // With this run in it, the list is final and has no other writer.
+        let Some(runs) = self.runs.lock().clone().filter(|runs| runs.contains(&self.process.run)) else {
+            return Ok(false);
+        };
+        let (listed, is_intact) = read(disk, data_dir)?;
+        let is_damaged = !is_intact || listed != runs;
+        if is_damaged {
+            disk.write_file_atomically(&data_dir.join(RUNS), encode(&runs).as_bytes())?;
+        }
+        Ok(is_damaged)
+    }
+
+    /// Whether a run that is not this directory's own certainly used another copy of it.
+    pub fn has_all_runs(&self) -> bool {
+        self.has_all_runs.load(Ordering::Acquire)
+    }
+
+    /// Counts a run that is over as one of this data directory.
+    pub fn adopt(&self, run: Uuid) {
+        self.adopted.lock().push(run);
+    }
+
+    pub fn is_adopted(&self, run: Uuid) -> bool {
+        self.adopted.lock().contains(&run)
     }
 
     /// The process for its registration: without a run if that is not in the data directory.
@@ -92,7 +136,9 @@ impl Identity {
 
     /// Whether a run was one of this data directory. As long as its runs are not known, every one may be.
     pub fn is_own(&self, run: Uuid) -> bool {
-        run == self.process.run || self.runs.lock().as_ref().is_none_or(|runs| runs.contains(&run))
+        run == self.process.run
+            || self.is_adopted(run)
+            || self.runs.lock().as_ref().is_none_or(|runs| runs.contains(&run))
     }
 
     /// Ends this process in favour of another one.
@@ -114,14 +160,25 @@ impl Identity {
     }
 }
 
-fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<Vec<Uuid>> {
-    match disk.read_file(&data_dir.join(RUNS), RUNS_BYTES_MAX) {
-        Ok(bytes) => {
-            Ok(String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect())
+fn encode(runs: &[Uuid]) -> String {
+    let lines: String = runs.iter().map(|run| format!("{run}\n")).collect();
+    format!("{lines}crc32c {:08x}\n", strandline_raft::crc32c(&[lines.as_bytes()]))
+}
+
+/// Returns the readable runs, and whether the checksum confirms them.
+fn read(disk: &dyn Disk, data_dir: &Path) -> io::Result<(Vec<Uuid>, bool)> {
+    let bytes = match disk.read_file(&data_dir.join(RUNS), RUNS_BYTES_MAX) {
+        Ok(bytes) => bytes,
+        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
+            Vec::new()
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(error),
-    }
+        Err(error) if is_device_error(&error) => Vec::new(),
+        Err(error) => return Err(error),
+    };
+    let runs: Vec<Uuid> =
+        String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect();
+    let is_intact = encode(&runs).as_bytes() == bytes;
+    Ok((runs, is_intact))
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! How much of the metadata each node has had on its disk. A node that starts with less has an older copy of its data
-//! directory (`claim::older_copy`).
+//! directory (`claim::note_older_copy`).
 //!
 //! Only Raft's leader sees this. It tells every broker with the replies to their heartbeats, since the node that comes back
 //! with a copy may be the leader itself, or the leader may have restarted by then.

@@ -6,4 +6,5 @@ pub mod majority;
 pub mod recover;
 mod recover_tiers;
 pub mod removal;
+pub mod scrub;
 pub mod session;

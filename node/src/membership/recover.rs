@@ -113,14 +113,14 @@ impl StoppedNode {
         if lock.is_some() {
             recover::finish(&*disk, &raft_dir).map_err(|error| unreadable(error.to_string()))?;
         }
-        let copy = recover::read(&disk, &raft_dir, scratch).await;
+        let copy = recover::read_member(&disk, &raft_dir, scratch, meta.node.0, cluster).await;
         let copy = copy.map_err(|error| unreadable(error.to_string()))?;
         Ok(StoppedNode { id: meta.node, cluster, copy, disk, raft_dir, _lock: lock })
     }
 
-    /// Whether this node is the only voter already, so that there is nothing to recover.
+    /// Whether this node is the only voter already and has all its metadata, so that there is nothing to recover.
     pub fn is_only_voter(&self) -> bool {
-        self.copy.voters.len() == 1 && self.copy.voters.contains_key(&self.id.0)
+        !self.copy.is_incomplete && self.copy.voters.len() == 1 && self.copy.voters.contains_key(&self.id.0)
     }
 
     /// Asks the other nodes whether they run, and whether a majority works. `config` is needed if the nodes
@@ -175,7 +175,9 @@ impl StoppedNode {
         let copy = &self.copy;
         let registered = copy.image.broker(self.id).map(|broker| broker.endpoints.peer.to_string());
         let member = || copy.voters.get(&self.id.0).or_else(|| copy.learners.get(&self.id.0)).cloned();
-        let address = registered.or_else(member).ok_or(RecoverError::NotMember(self.id))?;
+        // The node registers its address at its start.
+        let unknown = copy.is_incomplete.then(String::new);
+        let address = registered.or_else(member).or(unknown).ok_or(RecoverError::NotMember(self.id))?;
         recover::become_only_voter(&self.disk, &self.raft_dir, self.id.0, &address, copy)
             .await
             .map_err(|error| RecoverError::Write(error.to_string()))

@@ -30,6 +30,7 @@ pub async fn wait_until_dismissed(context: &Arc<Context>, session: &Session) -> 
         biased;
         twin = lifecycle::wait_until_replaced(context) => RunError::Twin(Box::new(twin)),
         told = wait_until_told(context, session) => told,
+        lost = lifecycle::report_loss(context) => lost,
         (own, recovered) = context.raft.refused_recovery() => RunError::WrongDirectory(format!(
             "the cluster was recovered from metadata up to {recovered} (term/index), but the copy in {} has \
              {own}. It may have records that the other nodes lack, so this node does not follow and ends. To \
@@ -65,11 +66,14 @@ async fn wait_until_told(context: &Arc<Context>, session: &Session) -> RunError 
                 let data_dir = context.config.data_dir.display().to_string();
                 return RunError::Removed { id: context.id, cluster, data_dir };
             }
-            Some(Dismissal::Replaced(other)) => {
-                let claim = if context.broker_epoch().is_some() { Claim::TookOver } else { Claim::RanLater };
-                return RunError::Twin(Box::new(context.twin(claim, other)));
+            Some(Dismissal::Replaced(other, Some(run))) if context.broker_epoch().is_none() => {
+                if let Err(error) = lifecycle::succeed(context, &other, run).await {
+                    return error;
+                }
             }
-            Some(Dismissal::Outdated(error)) => return error,
+            Some(Dismissal::Replaced(other, _)) => {
+                return RunError::Twin(Box::new(context.twin(Claim::TookOver, other)));
+            }
             None => pause = (pause * 2).min(ASK_AGAIN_MAX),
         }
     }
@@ -84,10 +88,8 @@ pub async fn is_forgotten(context: &Arc<Context>) -> bool {
 enum Dismissal {
     /// The cluster has removed the node.
     Removed(Uuid),
-    /// Another process runs as this node.
-    Replaced(Place),
-    /// The data directory is older than the node.
-    Outdated(RunError),
+    /// Another process has registered as this node, with this run.
+    Replaced(Place, Option<Uuid>),
 }
 
 /// A node's knowledge about itself.
@@ -120,10 +122,11 @@ async fn ask(context: &Arc<Context>) -> Option<Dismissal> {
     }
     let is_own = |run: Uuid| context.identity.is_own(run);
     let Some(replaced) = replies.iter().flatten().find(|reply| says_replaced(reply, &own, is_own)) else {
-        return lifecycle::older_copy(context, replies.iter().flatten()).map(Dismissal::Outdated);
+        lifecycle::note_older_copy(context, replies.iter().flatten());
+        return None;
     };
     let other = Place { host: replaced.asker_host.clone(), address: replaced.asker_endpoint.clone() };
-    Some(Dismissal::Replaced(other))
+    Some(Dismissal::Replaced(other, replaced.asker_run.parse().ok()))
 }
 
 /// Addresses at which another node may answer. After a restart the image may be old or empty, and the Raft

@@ -125,7 +125,7 @@ async fn run_node(
     let (store, report) = Store::open(disk.clone(), &config.data_dir, store_config, &*workers, TIME_UNKNOWN)
         .map_err(|error| RunError::Storage(error.to_string()))?;
     log_recovery(&config, store.logs().len(), &report);
-    let raft = start_raft(&config, &env, connect.clone()).await?;
+    let raft = start_raft(&config, &env, store.cluster_id(), connect.clone()).await?;
     let has_state = raft.is_initialized().await;
 
     let stopping = CancellationToken::new();
@@ -333,10 +333,12 @@ fn store_config(config: &NodeConfig, env: &dyn Env) -> StoreConfig {
 async fn start_raft(
     config: &NodeConfig,
     env: &Arc<dyn Env>,
+    cluster: Option<uuid::Uuid>,
     connect: Connect,
 ) -> Result<RaftHandle, RunError> {
     let dir = config.data_dir.join("raft");
     let raft = RaftConfig {
+        cluster,
         heartbeat_ms: config.raft_heartbeat.as_millis() as u64,
         election_min_ms: config.raft_election_min.as_millis() as u64,
         election_max_ms: config.raft_election_max.as_millis() as u64,

@@ -14,6 +14,7 @@
 //! `Checkpoint`, so that the segments before it can be removed.
 
 use crate::types::{Entry, LogId, Vote};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::io;
 
@@ -77,10 +78,37 @@ impl SegmentHeader {
             other => Err(other),
         }
     }
+
+    /// Corrects and decodes a header that has one wrong bit.
+    pub fn correct(bytes: &mut [u8]) -> Option<Self> {
+        let decode = |bytes: &[u8]| Self::decode(bytes).ok().flatten();
+        try_flips(bytes, 0..SEGMENT_HEADER_BYTES * 8, |bytes| decode(bytes).is_some());
+        decode(bytes)
+    }
+}
+
+/// Derives a segment's salt from that of its writer, or the other way round.
+pub fn segment_salt(salt: u64, number: u64) -> u64 {
+    salt ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
+}
+
+/// Encodes the header and the first frame of a segment.
+pub fn encode_first_block(header: SegmentHeader, lsn: u64, checkpoint: &Record) -> Vec<u8> {
+    let checkpoint = encode_record(checkpoint);
+    let frame_header = encode_frame_header(header.salt, lsn, &[&checkpoint]);
+    let mut block = [&header.encode()[..], &frame_header[..], &checkpoint[..]].concat();
+    assert!(block.len() <= FIRST_BLOCK_BYTES, "the checkpoint has {} bytes", checkpoint.len());
+    block.resize(FIRST_BLOCK_BYTES, 0);
+    block
 }
 
 /// Encodes a record, preceded by its length and checksum.
 pub fn encode_record(record: &Record) -> Vec<u8> {
+    seal(record)
+}
+
+/// Encodes any value like a record.
+pub fn seal<T: Serialize>(record: &T) -> Vec<u8> {
     let header = vec![0; RECORD_HEADER_BYTES];
     let mut bytes =
         postcard::to_extend(record, header).expect("a record has no value that postcard cannot encode");
@@ -93,6 +121,15 @@ pub fn encode_record(record: &Record) -> Vec<u8> {
 
 /// Decodes the record at the start of `bytes`, and returns it with its length in bytes.
 pub fn decode_record(bytes: &[u8]) -> io::Result<(Record, usize)> {
+    decode_sealed(bytes)
+}
+
+/// Decodes the result of [`seal`]. `None` if it is damaged.
+pub fn unseal<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    decode_sealed(bytes).ok().map(|(value, _)| value)
+}
+
+fn decode_sealed<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<(T, usize)> {
     let bad = |what: &str| io::Error::new(io::ErrorKind::InvalidData, format!("raft log record: {what}"));
     let header = bytes.get(..RECORD_HEADER_BYTES).ok_or_else(|| bad("cut off"))?;
     let end = RECORD_HEADER_BYTES + u32_at(header, 0) as usize;
@@ -131,6 +168,41 @@ pub fn decode_frame(salt: u64, bytes: &[u8]) -> Option<(u64, &[u8])> {
     let payload = bytes.get(FRAME_HEADER_BYTES..FRAME_HEADER_BYTES + length)?;
     let checksum = crc32c(&[&salt.to_le_bytes(), &header[4..16], payload]);
     (checksum == u32_at(header, 16)).then(|| (u64_at(header, 8), payload))
+}
+
+/// Corrects the frame at the start of `bytes` if it has one wrong bit. Larger damage may look like that, so the
+/// checksums of its records must confirm the result.
+pub fn correct_frame(salt: u64, bytes: &mut [u8]) -> bool {
+    let bits = wrong_payload_bit(salt, bytes).into_iter().chain(0..FRAME_HEADER_BYTES * 8);
+    try_flips(bytes, bits, |bytes| decode_frame(salt, bytes).is_some())
+}
+
+/// Finds the bit of a frame's payload that explains its wrong checksum. A CRC is linear: a flip changes it by a value
+/// that depends only on the bit's distance from the end.
+fn wrong_payload_bit(salt: u64, bytes: &[u8]) -> Option<usize> {
+    const POLYNOMIAL: u32 = 0x82F6_3B78;
+    let header = bytes.get(..FRAME_HEADER_BYTES)?;
+    let end = FRAME_HEADER_BYTES + u32_at(header, 4) as usize;
+    let payload = bytes.get(FRAME_HEADER_BYTES..end)?;
+    let difference = crc32c(&[&salt.to_le_bytes(), &header[4..16], payload]) ^ u32_at(header, 16);
+    let mut change = 1_u32;
+    (FRAME_HEADER_BYTES * 8..end * 8).rev().find(|_| {
+        change = (change >> 1) ^ ((change & 1) * POLYNOMIAL);
+        change == difference
+    })
+}
+
+/// Flips the first of `bits` that makes the bytes right. Returns whether there is one.
+fn try_flips(bytes: &mut [u8], bits: impl Iterator<Item = usize>, is_right: impl Fn(&[u8]) -> bool) -> bool {
+    let end = bytes.len() * 8;
+    for bit in bits.filter(|bit| *bit < end) {
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        if is_right(bytes) {
+            return true;
+        }
+        bytes[bit / 8] ^= 1 << (bit % 8);
+    }
+    false
 }
 
 /// Finds a correct frame with at least this LSN, at any position in `bytes`.

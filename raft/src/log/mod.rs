@@ -6,20 +6,27 @@
 //!       └── entries ◄── memory (recent) or disk ◄───┘
 //! ```
 //! `frame` defines the format, `recovery` opens the log, `state` is the index in memory, and `worker` writes.
+//! `end_note` and `verify` reveal damage, and `salvage` and `fragments` keep what it has left.
 //!
 //! Invariants: appended entries can be read at once, and are durable when their callback reports so; a vote
 //! is durable when `save_vote` returns; operations reach the disk in the order of the calls; opening the log
 //! cuts a torn tail, but never a damaged part.
 
+mod end_note;
+mod fragments;
 mod frame;
 mod recovery;
+mod salvage;
 mod state;
+mod verify;
 mod worker;
 
+pub use fragments::Fragments;
 #[cfg(test)]
 pub use frame::Record as LogRecord;
-pub use frame::crc32c;
+pub use frame::{crc32c, seal, unseal};
 pub use recovery::LogError;
+pub use salvage::{NewLog, Salvage};
 
 use crate::types::{Entry, LogId, TypeConfig, Vote};
 use frame::Record;
@@ -112,7 +119,9 @@ impl LogStore {
             },
             roll_at: config.segment_bytes,
             stuck: Vec::new(),
+            end_note: None,
         };
+        worker.publish_segments();
         Ok(LogStore {
             shared,
             waker: host.spawn(Box::new(worker)),
@@ -130,6 +139,27 @@ impl LogStore {
     /// The newest vote, durable or not.
     pub fn vote(&self) -> Option<Vote> {
         self.shared.lock().state.vote
+    }
+
+    /// The term of the newest vote.
+    pub fn term(&self) -> u64 {
+        self.vote().map_or(0, |vote| vote.leader_id.term)
+    }
+
+    /// The last entry, purged or not.
+    pub fn last(&self) -> Option<LogId> {
+        self.shared.lock().state.last_log_id()
+    }
+
+    /// The last entry that is known to be committed.
+    pub fn committed(&self) -> Option<LogId> {
+        let shared = self.shared.lock();
+        shared.state.committed.max(shared.state.purged)
+    }
+
+    /// Whether this entry is in the log and not purged.
+    pub fn has(&self, id: LogId) -> bool {
+        self.shared.lock().state.slot(id.index).is_some_and(|slot| slot.log_id == id)
     }
 
     /// Whether the entry after `previous` has been purged.

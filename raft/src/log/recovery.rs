@@ -8,7 +8,7 @@
 //!   which was then repeated in the next segment. That segment begins with the LSN of the interrupted frame, so
 //!   no durable frame is missing, and the part is skipped.
 //! * Any other unreadable part had been durable, and may contain a granted vote or an acknowledged entry. The
-//!   log is refused without any change, and the node's copy must be rebuilt from its peers.
+//!   log is refused without any change, and `restore` replaces it.
 
 use super::frame::{self, FIRST_BLOCK_BYTES, Record, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::state::{Location, LogState};
@@ -24,10 +24,7 @@ use strandline_storage::disk::{Disk, DiskFile, OpenMode, PatientReads};
 pub enum LogError {
     #[error("raft log: {0}")]
     Io(#[from] io::Error),
-    #[error(
-        "raft log damaged: {path}, byte {position}: {what}. The damaged part had been durable, so the log \
-         was not changed: remove this node's data and let it rejoin the cluster"
-    )]
+    #[error("raft log damaged: {path}, byte {position}: {what}")]
     Damaged { path: PathBuf, position: u64, what: String },
     #[error("raft log {path} has version {version}; this build reads version {}", frame::VERSION)]
     Version { path: PathBuf, version: u32 },
@@ -61,9 +58,8 @@ pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:020}.raftlog"))
 }
 
-/// Opens the log in `dir`, which is created when missing.
-pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
-    create_dir_durably(disk, dir)?;
+/// Returns the numbers and paths of the segments, oldest first.
+pub fn list_segments(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<(u64, PathBuf)>> {
     let mut paths: Vec<(u64, PathBuf)> = disk
         .read_dir(dir)?
         .into_iter()
@@ -71,7 +67,13 @@ pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
         .filter_map(|e| Some((e.name.strip_suffix(".raftlog")?.parse().ok()?, e.path)))
         .collect();
     paths.sort();
+    Ok(paths)
+}
 
+/// Opens the log in `dir`, which is created when missing.
+pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
+    create_dir_durably(disk, dir)?;
+    let paths = list_segments(disk, dir)?;
     let mut recovered =
         Recovered { segments: Vec::new(), state: LogState::default(), next_lsn: 0, unreadable_end: None };
     let (files, reads) = (paths.len(), PatientReads::new(disk));

@@ -7,9 +7,11 @@
 //! but it still learns what the others agree on, such as the deletion of a topic, which makes room. The queue is
 //! bounded by [`LogConfig::queue_bytes`](super::LogConfig).
 
+use super::end_note::EndNote;
 use super::frame::{self, Record, SegmentHeader};
 use super::recovery::{Segment, segment_path};
 use super::state::{Location, LogState};
+use crate::io::create_dir_durably;
 use crate::types::{LogId, TypeConfig};
 use openraft::storage::IOFlushed;
 use parking_lot::Mutex;
@@ -18,7 +20,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_storage::disk::{Disk, OpenMode};
+use strandline_storage::disk::{Disk, DiskFile, OpenMode};
 use strandline_storage::worker::Worker;
 use tokio::sync::oneshot;
 
@@ -61,6 +63,12 @@ pub struct Shared {
     /// Whether `committed` has changed since it was last written.
     pub committed_dirty: bool,
     pub failed: Option<String>,
+    /// The segments, and the length of their durable frames.
+    pub durable: Vec<(SegmentHeader, u64)>,
+    /// The newest segment that was found damaged.
+    pub damaged: Option<u64>,
+    /// Whether the file `end` is to be opened and written.
+    pub is_end_note_due: bool,
 }
 
 impl Shared {
@@ -84,6 +92,7 @@ pub struct LogWorker {
     pub roll_at: u64,
     /// Operations that found no space.
     pub stuck: Vec<Op>,
+    pub end_note: Option<Arc<dyn DiskFile>>,
 }
 
 /// Pause before a write is repeated that found no space.
@@ -125,6 +134,10 @@ impl Worker for LogWorker {
 
     fn run(&mut self) -> io::Result<()> {
         loop {
+            if std::mem::take(&mut self.shared.lock().is_end_note_due) {
+                self.end_note = EndNote::open_file(&*self.disk, &self.dir).ok().or(self.end_note.take());
+                self.note_end();
+            }
             let stuck = std::mem::take(&mut self.stuck);
             let repeated = !stuck.is_empty();
             let ops = if repeated { stuck } else { self.take() };
@@ -185,6 +198,27 @@ impl Worker for LogWorker {
 }
 
 impl LogWorker {
+    pub fn publish_segments(&self) {
+        let durable = &mut self.shared.lock().durable;
+        durable.clear();
+        durable.extend(self.segments.iter().map(|segment| (segment.header, segment.len)));
+    }
+
+    /// Writes the file `end`. The log is complete without it, so a failure is no error.
+    fn note_end(&self) {
+        let (Some(file), Some(Segment { header, .. })) = (&self.end_note, self.segments.last()) else {
+            return;
+        };
+        let note = {
+            let state = &self.shared.lock().state;
+            let salt = frame::segment_salt(header.salt, header.number);
+            EndNote { next_lsn: self.next_lsn, salt, vote: state.vote, last: state.last_log_id() }
+        };
+        if let Err(error) = note.write(&**file) {
+            tracing::debug!(%error, "raft log: could not note its end");
+        }
+    }
+
     fn save_committed(&mut self) {
         let committed = {
             let mut shared = self.shared.lock();
@@ -245,7 +279,12 @@ impl LogWorker {
     /// record.
     fn write(&mut self, ops: &[Op]) -> io::Result<Vec<Location>> {
         let bytes: usize = ops.iter().map(|op| op.record.len()).sum();
-        if self.segments.is_empty() || self.active().len + bytes as u64 > self.roll_at {
+        let damaged = self.shared.lock().damaged;
+        let is_damaged = self.segments.last().is_some_and(|active| Some(active.header.number) == damaged);
+        if is_damaged {
+            create_dir_durably(&*self.disk, &self.dir)?;
+        }
+        if self.segments.is_empty() || is_damaged || self.active().len + bytes as u64 > self.roll_at {
             self.roll()?;
         }
         self.write_frame(ops)
@@ -273,6 +312,8 @@ impl LogWorker {
             segment.file.sync_data().map_err(never_repeated)?;
             segment.len = position;
             self.next_lsn += 1;
+            self.publish_segments();
+            self.note_end();
         }
         Ok(locations)
     }
@@ -321,17 +362,13 @@ impl LogWorker {
     fn create_segment(&mut self, number: u64, path: PathBuf) -> io::Result<Segment> {
         let file = self.disk.open(&path, OpenMode::CreateNew)?;
         file.allocate(self.limits.segment_bytes)?;
-        let header = SegmentHeader { number, salt: self.salt ^ number.wrapping_mul(0x9E37_79B9_7F4A_7C15) };
+        let header = SegmentHeader { number, salt: frame::segment_salt(self.salt, number) };
         let checkpoint = {
             let shared = self.shared.lock();
             let LogState { vote, purged, committed, .. } = &shared.state;
-            frame::encode_record(&Record::Checkpoint { vote: *vote, purged: *purged, committed: *committed })
+            Record::Checkpoint { vote: *vote, purged: *purged, committed: *committed }
         };
-        let header_bytes = header.encode();
-        let frame_header = frame::encode_frame_header(header.salt, self.next_lsn, &[&checkpoint]);
-        let mut block = [&header_bytes[..], &frame_header[..], &checkpoint[..]].concat();
-        assert!(block.len() <= frame::FIRST_BLOCK_BYTES, "the checkpoint has {} bytes", checkpoint.len());
-        block.resize(frame::FIRST_BLOCK_BYTES, 0);
+        let block = frame::encode_first_block(header, self.next_lsn, &checkpoint);
         file.write_all_at(&[io::IoSlice::new(&block)], 0)?;
         file.sync_data()?;
         self.disk.sync_dir(&self.dir)?;
@@ -344,7 +381,11 @@ impl LogWorker {
         let Some(purged) = purged else { return Ok(()) };
         while self.segments.len() > 1 && self.segments[0].max_index.is_none_or(|max| max <= purged.index) {
             let segment = self.segments.remove(0);
-            self.disk.remove_file(&segment.path)?;
+            self.publish_segments();
+            match self.disk.remove_file(&segment.path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                removed => removed?,
+            }
             self.disk.sync_dir(&self.dir)?;
         }
         Ok(())

@@ -2,7 +2,7 @@
 //! metadata.
 //!
 //! ```text
-//!   read     snapshot + every log entry, committed or not ──► image
+//!   read     snapshot + every readable log entry, committed or not ──► image
 //!   write    image, with all brokers fenced ──► DIR.recovering ──► DIR.recovered
 //!   swap     DIR ──► DIR.before-recovery-N,  DIR.recovered ──► DIR
 //! ```
@@ -35,10 +35,14 @@
 //! left the ISR: then acknowledged records are lost. So the recovery counts as an unclean election of every partition
 //! (`unclean_epoch`). A surviving replica may follow a leader that lacks records which it knows to be committed.
 
+use crate::handle::RaftConfig;
 use crate::io::create_dir_durably;
 use crate::log::{LogConfig, LogStore};
+use crate::loss::Certainty;
+use crate::restore::{self, Files};
 use crate::snapshots::{MAX_FILE_BYTES, SnapshotStore};
 use crate::start::StartError;
+use crate::state_store::{SledStore, StateStore, StoredState};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, Vote};
 use futures::future::BoxFuture;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -50,8 +54,9 @@ use std::sync::Arc;
 use strandline_metadata::registry::{ContextState, DEFAULT_CONTEXT, MAX_NUMBER};
 use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, Rejection, machine, snapshot};
 use strandline_record::{LeaderEpoch, PartitionEpoch};
-use strandline_storage::disk::Disk;
+use strandline_storage::disk::{Disk, OpenMode, PatientReads};
 use strandline_storage::worker::ThreadHost;
+use uuid::Uuid;
 
 /// Distance between the terms and indices of a cluster and those of its recovery: more than a cluster ever
 /// uses.
@@ -104,6 +109,8 @@ pub struct MetadataCopy {
     /// Voters with their peer addresses, in the newest configuration of this copy.
     pub voters: BTreeMap<u64, String>,
     pub learners: BTreeMap<u64, String>,
+    /// Whether damage has destroyed entries after `position`, or may have. The image has the readable later ones.
+    pub is_incomplete: bool,
     /// Highest term known to the node.
     term: u64,
 }
@@ -112,9 +119,21 @@ pub struct MetadataCopy {
 /// to `scratch` first.
 ///
 /// # Errors
-/// There is no copy, or it is damaged.
+/// There is no copy.
 pub async fn read(disk: &Arc<dyn Disk>, dir: &Path, scratch: &Path) -> Result<MetadataCopy, StartError> {
-    read_boxed(disk, dir, scratch).await
+    read_boxed(disk, dir, scratch, None).await
+}
+
+/// Like [`read`], for the node `id` of `cluster` on a real disk. It also uses the state store in `dir`, and returns empty
+/// metadata if nothing is readable.
+pub async fn read_member(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    scratch: &Path,
+    id: u64,
+    cluster: Uuid,
+) -> Result<MetadataCopy, StartError> {
+    read_boxed(disk, dir, scratch, Some((id, cluster))).await
 }
 
 #[inline(never)]
@@ -122,34 +141,53 @@ fn read_boxed<'a>(
     disk: &'a Arc<dyn Disk>,
     dir: &'a Path,
     scratch: &'a Path,
+    member: Option<(u64, Uuid)>,
 ) -> BoxFuture<'a, Result<MetadataCopy, StartError>> {
     Box::pin(async move {
-        for part in ["log", "snapshots"] {
-            copy_files(&**disk, &dir.join(part), &scratch.join(part))?;
+        for part in ["log", "log.recovered", "snapshots", "state", "state/blobs"] {
+            if disk.exists(&dir.join(part))? {
+                copy_files(&**disk, &dir.join(part), &scratch.join(part))?;
+            }
         }
+        let (id, cluster) = member.unzip();
+        let stored = if member.is_some() { SledStore::new(&scratch.join("state")).load()? } else { None };
+        let config = RaftConfig { cluster, ..RaftConfig::new(id.unwrap_or(0), scratch.to_owned(), 0) };
         let host = host();
-        let log = LogStore::open(disk.clone(), &host, &scratch.join("log"), &LogConfig::default(), 0)?;
-        let snapshots = SnapshotStore::open(disk.clone(), &scratch.join("snapshots"))?;
-        let copy = read_state(log, &snapshots).await;
+        let files = restore::open(&config, disk, &host, stored.as_ref())?;
+        let copy = read_state(files, stored, cluster).await;
         host.stop();
         copy
     })
 }
 
-async fn read_state(mut log: LogStore, snapshots: &SnapshotStore) -> Result<MetadataCopy, StartError> {
+async fn read_state(
+    files: Files,
+    stored: Option<StoredState>,
+    cluster: Option<Uuid>,
+) -> Result<MetadataCopy, StartError> {
+    let Files { mut log, snapshots, loss } = files;
     let (mut image, mut last, mut membership) = (Image::default(), None, StoredMembership::default());
     if let Some((meta, bytes)) = snapshots.load()? {
         image = snapshot::decode(&bytes).map_err(|error| StartError::Raft(error.to_string()))?;
         (last, membership) = (meta.last_log_id, meta.last_membership);
     }
-    let purged = log.get_log_state().await?.last_purged_log_id.map_or(0, |id| id.index + 1);
-    let next = last.map_or(0, |id: LogId| id.index + 1);
-    if purged > next {
-        let missing = format!("entries {next} to {} are neither in the log nor in a snapshot", purged - 1);
-        return Err(StartError::Raft(missing));
+    if let Some(state) = stored.filter(|_| log.has_purged_after(last.as_ref())) {
+        (image, last, membership) = ((*state.image).clone(), state.applied.log_id, state.applied.membership);
     }
-    for entry in log.try_get_log_entries(next..).await? {
+    let entries = log.try_get_log_entries(last.map_or(0, |id: LogId| id.index + 1)..).await?;
+    let complete = entries.last().map(|entry| entry.log_id).or(last);
+    if complete.is_none() && cluster.is_none() {
+        return Err(StartError::Raft("this node has no metadata".to_owned()));
+    }
+    let later = loss.iter().flat_map(|loss| loss.fragments.entries().cloned());
+    for entry in entries.into_iter().chain(later) {
         let index = entry.log_id.index;
+        if last.is_some_and(|last| entry.log_id <= last || index <= last.index) {
+            continue;
+        }
+        if Some(entry.log_id) > complete {
+            form_if_lost(&mut image, cluster);
+        }
         match entry.payload {
             EntryPayload::Normal(proposal) => {
                 let command = Command::decode(&proposal.0)
@@ -164,25 +202,33 @@ async fn read_state(mut log: LogStore, snapshots: &SnapshotStore) -> Result<Meta
         image.index = index;
         last = Some(entry.log_id);
     }
-    let Some(last) = last else {
-        return Err(StartError::Raft("this node has no metadata".to_owned()));
-    };
+    form_if_lost(&mut image, cluster);
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
     let (voters, learners) = membership
         .nodes()
         .map(|(id, node)| (*id, node.addr.clone()))
         .partition(|(id, _): &(u64, String)| voters.contains(id));
-    let position = Position::of(Some(last));
+    let position = Position::of(complete);
     let vote = log.read_vote().await?;
     let committed = log.read_committed().await?.map_or(0, |id| id.index);
     Ok(MetadataCopy {
         committed: committed.min(position.index),
+        is_incomplete: loss
+            .is_some_and(|loss| loss.end.certainty == Certainty::Unknown || loss.end.last > complete),
         term: vote.map_or(0, |vote| vote.leader_id.term).max(position.term),
         image,
         position,
         voters,
         learners,
     })
+}
+
+/// Replaces the first command of a cluster, without which the others are rejected.
+fn form_if_lost(image: &mut Image, cluster: Option<Uuid>) {
+    if let (None, Some(cluster_id)) = (image.cluster_id, cluster) {
+        let form = Command::FormCluster { cluster_id, now_ms: 0, metadata_version: MetadataVersion::LATEST };
+        machine::apply(image, image.index + 1, &form, &mut Delta::default());
+    }
 }
 
 /// Replaces the Raft directory `dir` of the stopped node `id` by one in which it is the only voter, with the
@@ -214,7 +260,7 @@ fn become_only_voter_boxed<'a>(
         }
         let next = |value: u64| (value / GAP + 1) * GAP;
         // A term of the old cluster may have begun after the last entry of this copy.
-        let (term, index) = (next(copy.term), next(copy.position.index));
+        let (term, index) = (next(copy.term), next(copy.position.index.max(copy.image.index)));
         let last = LogId::new(term.into(), index);
         let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
         let membership = Membership::new(vec![BTreeSet::from([id])], nodes)
@@ -242,6 +288,7 @@ fn become_only_voter_boxed<'a>(
         voted.and(purged)?;
 
         let parent = dir.parent().unwrap_or(Path::new("."));
+        create_dir_durably(&**disk, dir)?;
         disk.rename(&building, &built)?;
         disk.sync_dir(parent)?;
         let mut number = 1;
@@ -309,7 +356,7 @@ fn take_over(mut image: Image, from: Position, index: u64) -> Result<Image, Reje
     Ok(image)
 }
 
-fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {
+pub(crate) fn with_suffix(dir: &Path, suffix: &str) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{suffix}"));
     dir.with_file_name(name)
@@ -322,8 +369,12 @@ fn host() -> ThreadHost {
 
 fn copy_files(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     disk.create_dir_all(to)?;
+    let reads = PatientReads::new(disk);
     for file in disk.read_dir(from)?.into_iter().filter(|entry| !entry.is_dir) {
-        disk.write_file_atomically(&to.join(&file.name), &disk.read_file(&file.path, MAX_FILE_BYTES)?)?;
+        // Unreadable blocks become zeros, which count as damage.
+        let mut bytes = vec![0; file.len.min(MAX_FILE_BYTES) as usize];
+        reads.read_around(&*disk.open(&file.path, OpenMode::Read)?, &mut bytes, 0)?;
+        disk.write_file_atomically(&to.join(&file.name), &bytes)?;
     }
     Ok(())
 }

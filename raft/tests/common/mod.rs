@@ -65,12 +65,14 @@ pub struct TestNode {
     pub place: Place,
     pub address: String,
     pub tune: fn(&mut RaftConfig),
+    /// The cluster to which its data directory is bound.
+    pub cluster: Option<Uuid>,
     running: Option<(Process, RaftHandle)>,
 }
 
 impl TestNode {
     pub fn new(id: u64, place: Place, tune: fn(&mut RaftConfig)) -> Self {
-        TestNode { id, place, address: format!("node-{id}"), tune, running: None }
+        TestNode { id, place, address: format!("node-{id}"), tune, cluster: None, running: None }
     }
 
     pub fn handle(&self) -> &RaftHandle {
@@ -89,6 +91,7 @@ impl TestNode {
         assert!(self.running.is_none());
         let process = Process::with_test_clock();
         let mut config = RaftConfig::new(self.id, self.place.dir(), 7 + self.id);
+        config.cluster = self.cluster;
         (self.tune)(&mut config);
         let (disk, store, workers) = (self.place.disk(), self.place.state_store(), process.workers());
         let starting = process.spawn(RaftHandle::start(config, disk, workers, store, connect()));

@@ -23,7 +23,9 @@ pub async fn report_address(context: Arc<Context>) {
             return;
         }
         let members = context.raft.membership().addresses;
-        match members.get(&context.id.0) {
+        // The cluster may know another address than an outdated copy of the metadata.
+        let is_outdated = context.raft.loss().is_some();
+        match members.get(&context.id.0).filter(|_| !is_outdated) {
             Some(known) if *known == mine => {
                 if let Some(old) = moved_from {
                     tracing::info!("the cluster knows the new address of this node: {mine} instead of {old}");
@@ -34,7 +36,7 @@ pub async fn report_address(context: Arc<Context>) {
             None => {}
         }
         // The membership is empty until the log has been read. An old copy of the node must not move it.
-        if !members.is_empty() && !context.identity.unconfirmed.load(Ordering::Acquire) {
+        if (is_outdated || !members.is_empty()) && !context.identity.unconfirmed.load(Ordering::Acquire) {
             report(&context, &mine).await;
         }
         tokio::time::sleep(ASK_AGAIN_MAX).await;

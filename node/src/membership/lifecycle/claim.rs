@@ -5,6 +5,9 @@
 //! the other copy has given. The questions go to all known nodes at once, so that they cost a restart a few
 //! milliseconds. If a voter is silent, a majority is enough after a fraction of a second. A process that did not
 //! answer here, because it was frozen or cut off, finds itself replaced later (`registration`).
+//!
+//! An older copy of the directory continues as the node if no other process does. Raft then treats it as a member that
+//! has lost entries and votes.
 
 use super::{ASK_AGAIN_MAX, PROBE_DEADLINE};
 use crate::context::Context;
@@ -75,16 +78,37 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
         .max_by_key(|reply| reply.metadata_index);
     match newest.map_or(Verdict::Free, |newest| judge(context, newest)) {
         Verdict::Free => {}
-        Verdict::Older(other) => {
-            let claim = match contact(context, &other).await {
-                Contact::Other(_) => Claim::Runs,
-                Contact::Gone | Contact::Silent => Claim::RanLater,
-            };
-            return Err(RunError::Twin(Box::new(context.twin(claim, other))));
-        }
+        Verdict::Older(other, run) => succeed(context, &other, run).await?,
         Verdict::Ask(other) => wait_until_gone(context, &other).await?,
     }
-    older_copy(context, ours.iter().map(|answer| &answer.reply)).map_or(Ok(()), Err)
+    note_older_copy(context, ours.iter().map(|answer| &answer.reply));
+    if context.raft.loss().is_some() {
+        for answer in &ours {
+            context.raft.learn_address(answer.reply.broker_id, &answer.address);
+        }
+    }
+    Ok(())
+}
+
+/// Lets this process take the place of `run`, which has served as this node and is not listed in the data directory.
+///
+/// # Errors
+/// That process still runs, or its machine may have the only copy of some records.
+pub async fn succeed(context: &Arc<Context>, other: &Place, run: Uuid) -> Result<(), RunError> {
+    wait_until_gone(context, other).await?;
+    let has_moved = context.identity.has_all_runs()
+        && is_elsewhere(other, &context.advertised_peer(), &context.identity.process.host);
+    if has_moved
+        && context
+            .image()
+            .partitions
+            .values()
+            .any(|partition| partition.replicas.iter().all(|id| *id == context.id))
+    {
+        return Err(RunError::Twin(Box::new(context.twin(Claim::RanLater, other.clone()))));
+    }
+    context.identity.adopt(run);
+    Ok(())
 }
 
 struct Answer {
@@ -106,7 +130,7 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
     let is_member = |address: &String| members.values().any(|member| member == address);
     let mut unheard: BTreeSet<String> =
         joined.iter().filter(|address| !is_member(address)).cloned().collect();
-    // The leader knows best how much metadata this node has had (`older_copy`), and it fails if that is gone.
+    // The leader knows best how much metadata this node has had (`note_older_copy`).
     unheard.extend(members.iter().filter(|(id, _)| voters.contains(id)).map(|(_, address)| address.clone()));
     unheard.remove(&context.advertised_peer());
     let addresses = removal::known_addresses(context, &context.image());
@@ -210,7 +234,7 @@ async fn follow_recovery(context: &Context, ours: &[&Answer]) {
 /// only voter that it knows, and takes no part yet.
 async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), RunError> {
     let is_alone = context.raft.voters().into_keys().eq([context.id.0]);
-    if !is_alone || recovered_times(context.raft.term().await) == 0 {
+    if !is_alone || context.raft.loss().is_some() || recovered_times(context.raft.term().await) == 0 {
         return Ok(());
     }
     let confirmed = ours.iter().map(|answer| async move {
@@ -228,35 +252,35 @@ async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), 
     )))
 }
 
-/// The error of a process whose data directory lacks metadata that the node has had on its disk: it is a snapshot of a
-/// running node, or an older copy. Such a node has forgotten votes and records that others rely on. Its own run is still
-/// registered, so that nothing else tells it apart.
-pub fn older_copy<'a>(
-    context: &Context,
-    replies: impl IntoIterator<Item = &'a ProbeReply>,
-) -> Option<RunError> {
+/// Tells Raft if the data directory lacks metadata that the node has had on its disk: it is a snapshot of the volume,
+/// or an older copy. Such a node has forgotten votes and entries that others rely on. It registers as not cleanly
+/// stopped, because it has no clean stop under the node's latest epoch.
+pub fn note_older_copy<'a>(context: &Context, replies: impl IntoIterator<Item = &'a ProbeReply>) {
     let directory = context.store.directory_id().to_string();
     let known = replies.into_iter().filter(|reply| reply.asker_directory == directory);
-    let had = known.map(|reply| reply.asker_log_end).max()?;
-    // Read after the answers, which may count what this process has received since its start.
-    let has = context.raft.last_log_index();
-    (has < had).then(|| {
-        let (id, path) = (context.id, context.config.data_dir.display());
-        RunError::WrongDirectory(format!(
-            "the data directory {path} is an older copy of node {id}: its metadata ends at index {has}, and the node has had \
-             index {had} on its disk. It lacks records that the node has acknowledged since, so this process ends. Run \
-             `strandline cluster replace-node {id}` and start the node with an empty data directory: it copies its replicas \
-             from the others"
-        ))
-    })
+    let had = known.map(|reply| {
+        // A process serves only after it has received its registration, whose index is its epoch.
+        let ran_later =
+            reply.asker_served && reply.asker_run.parse().is_ok_and(|run| context.identity.is_adopted(run));
+        reply.asker_log_end.max(if ran_later { reply.asker_epoch } else { 0 })
+    });
+    let had = had.max().unwrap_or(0);
+    if context.raft.note_former_index(had) {
+        tracing::warn!(
+            "the data directory {} is an older copy of node {}, which has had the metadata up to index {had}; the node \
+             copies what it lacks from the others",
+            context.config.data_dir.display(),
+            context.id
+        );
+    }
 }
 
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     /// This directory was the last one in use, at this address.
     Free,
-    /// Another copy of this directory has been in use since.
-    Older(Place),
+    /// Another copy of this directory has been in use since, by this run.
+    Older(Place, Uuid),
     /// A process that may still run registered from this directory, or from one with the same history.
     Ask(Place),
 }
@@ -272,12 +296,16 @@ fn verdict(reply: &ProbeReply, own_address: &str, own_host: &str, is_own: impl F
         return Verdict::Free; // A node of an earlier release answered.
     }
     let place = Place { host: reply.asker_host.clone(), address: reply.asker_endpoint.clone() };
-    if reply.asker_served && reply.asker_run.parse().is_ok_and(|run| !is_own(run)) {
-        return Verdict::Older(place);
+    if let Some(run) = reply.asker_run.parse().ok().filter(|run| reply.asker_served && !is_own(*run)) {
+        return Verdict::Older(place, run);
     }
+    if is_elsewhere(&place, own_address, own_host) { Verdict::Ask(place) } else { Verdict::Free }
+}
+
+fn is_elsewhere(place: &Place, own_address: &str, own_host: &str) -> bool {
     // Two machines may be given one name, of which only the address changes.
     let other_host = !place.host.is_empty() && !own_host.is_empty() && place.host != own_host;
-    if place.address != own_address || other_host { Verdict::Ask(place) } else { Verdict::Free }
+    place.address != own_address || other_host
 }
 
 enum Contact {
@@ -364,7 +392,7 @@ mod tests {
         let renamed = ProbeReply { asker_host: "beta".into(), ..restart.clone() };
         assert_eq!(verdict(&renamed), Verdict::Ask(place("beta", "a:1")), "one name for two machines");
         let older = ProbeReply { asker_run: copied.to_string(), ..moved.clone() };
-        assert_eq!(verdict(&older), Verdict::Older(place("alpha", "b:1")));
+        assert_eq!(verdict(&older), Verdict::Older(place("alpha", "b:1"), copied));
         let never_served = ProbeReply { asker_served: false, ..older };
         assert_eq!(verdict(&never_served), Verdict::Ask(place("alpha", "b:1")));
         // Metadata version 2, and a node of an earlier release.

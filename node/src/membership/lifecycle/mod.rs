@@ -17,6 +17,7 @@
 //! * `claim`, `standing`: is another process this node, or another copy of its directory newer?
 //! * `forming`, `joining`: the two ways into a cluster;
 //! * `registration`: this process as the current incarnation of its node, until another one takes its place;
+//! * `lost_metadata`: a member whose Raft files are damaged, missing or old;
 //! * `listeners`: its named listeners;
 //! * `address`: a member that has moved.
 //!
@@ -29,19 +30,21 @@
 //! this id from getting anything from the new one (hazard 21).
 //!
 //! Until this is decided, the node takes no part in Raft ([`RaftGate`]). A node whose disk was wiped has
-//! forgotten its votes, and must be replaced (hazard 21).
+//! lost its identity too, and must be replaced (hazard 21).
 
 mod address;
 mod claim;
 mod forming;
 mod joining;
 mod listeners;
+mod lost_metadata;
 mod registration;
 mod standing;
 
 pub use address::report_address;
-pub use claim::older_copy;
+pub use claim::{note_older_copy, succeed};
 pub use listeners::publish_listeners;
+pub use lost_metadata::report_loss;
 pub use registration::{holds_registration, register, wait_until_replaced};
 
 use crate::context::Context;
@@ -82,8 +85,6 @@ impl RaftGate {
 enum Entry {
     /// Starts as the member that it was.
     Member,
-    /// The directory is bound to a cluster, but its Raft state is gone.
-    Wiped(Uuid),
     Form(BTreeMap<u64, String>),
     Join(Vec<String>),
     /// The directory is empty, and the configuration names no cluster.
@@ -106,10 +107,9 @@ struct Start {
 
 impl Start {
     fn entry(self) -> Entry {
-        match (self.cluster, self.has_state) {
-            (Some(_), true) => return Entry::Member,
-            (Some(cluster), false) => return Entry::Wiped(cluster),
-            (None, _) => {}
+        // If its Raft state is gone, it gets that from the others.
+        if self.cluster.is_some() {
+            return Entry::Member;
         }
         // The Raft state of a joining node does not make it a member, whatever the flags say.
         if self.has_state && self.joining.is_empty() && (self.form.is_some() || self.join.is_empty()) {
@@ -146,7 +146,6 @@ pub async fn enter(context: &Arc<Context>, gate: &RaftGate, has_state: bool) -> 
             context.raft.hold_elections(false);
             Ok(())
         }
-        Entry::Wiped(cluster) => Err(RunError::WipedNode { id: context.id, cluster: cluster.to_string() }),
         Entry::Form(members) => {
             if !members.contains_key(&context.id.0) {
                 return Err(RunError::Config(format!(
@@ -232,7 +231,7 @@ mod tests {
 
         let cluster = Some(Uuid::from_u128(1));
         assert_eq!(Start { cluster, ..crashed.clone() }.entry(), Entry::Member, "it was admitted");
-        assert_eq!(Start { cluster, has_state: false, ..crashed }.entry(), Entry::Wiped(Uuid::from_u128(1)));
+        assert_eq!(Start { cluster, has_state: false, ..crashed }.entry(), Entry::Member);
 
         let formed = Start { has_state: true, ..Start::default() };
         assert_eq!(formed.clone().entry(), Entry::Member, "a node of a new cluster that has no leader yet");

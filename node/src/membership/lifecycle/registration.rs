@@ -39,8 +39,9 @@ pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Broker
         if context.stopping.is_cancelled() {
             return Err(RunError::Stopped);
         }
-        // The watcher ends the node if another copy of its data directory has served.
-        if !matches!(standing_of(context, &context.image()), Standing::Taken { served: true, .. })
+        // If another copy of the data directory has served, the watcher decides first whether this one may follow it.
+        if context.raft.loss().is_none()
+            && !matches!(standing_of(context, &context.image()), Standing::Taken { served: true, .. })
             && let Some(epoch) = try_register(context, cluster_id).await?
         {
             return Ok(epoch);
@@ -141,7 +142,8 @@ pub async fn wait_until_replaced(context: &Arc<Context>) -> Twin {
             _ = images.changed() => {}
             () = tokio::time::sleep(ASK_AGAIN_MAX), if displaced.is_some() || context.broker_epoch().is_none() => {}
         }
-        let standing = standing_of(context, &context.image());
+        let image = context.image();
+        let standing = standing_of(context, &image);
         let since = match &standing {
             Standing::Current | Standing::Repeated(_) => {
                 displaced = None;
@@ -151,8 +153,15 @@ pub async fn wait_until_replaced(context: &Arc<Context>) -> Twin {
         };
         match standing {
             Standing::Taken { by, served: true } => {
-                let claim = if context.broker_epoch().is_some() { Claim::TookOver } else { Claim::RanLater };
-                return context.twin(claim, by);
+                let Some(other) =
+                    image.processes.get(&context.id).filter(|_| context.broker_epoch().is_none())
+                else {
+                    return context.twin(Claim::TookOver, by);
+                };
+                if let Err(RunError::Twin(twin)) = claim::succeed(context, &by, other.run).await {
+                    return *twin;
+                }
+                continue;
             }
             Standing::Taken { .. } if since.elapsed() < TAKE_BACK_AFTER => continue,
             _ => {}

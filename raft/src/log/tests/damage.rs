@@ -143,7 +143,7 @@ fn a_read_error_that_lasts_is_damage_and_changes_nothing() {
         let (path, len) = disk.files().pop().unwrap();
         disk.spoil(&path, len - 1, None).unwrap();
         let error = open(&disk).expect_err("entries may be missing").to_string();
-        assert!(error.contains("the disk does not return it") && error.contains("rejoin"), "{error}");
+        assert!(error.contains("the disk does not return it"), "{error}");
         disk.heal();
         assert_eq!(content(&mut open(&disk).unwrap()).await.entries.len(), 3);
     });

@@ -446,7 +446,8 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine> for Stores {
         let snapshots = SnapshotStore::open(Arc::new(disk), Path::new("/data/raft/snapshots")).unwrap();
         let store = Box::new(MemoryStateStore::default());
         let machine =
-            StateMachine::open(store, snapshots, &log, u64::MAX, &InlineHost, ImageFeed::default()).unwrap();
+            StateMachine::open(store, None, snapshots, &log, u64::MAX, &InlineHost, ImageFeed::default())
+                .unwrap();
         Ok(((), log, machine))
     }
 }

@@ -261,7 +261,7 @@ fn document(own: &Copy, compared: &[Copy], others: &[OtherNode], partitions: &Pa
         let position = copy.node.copy.position;
         json!({
             "node": copy.node.id.0, "data_dir": copy.dir, "term": position.term, "index": position.index,
-            "last_written_ms": copy.written_ms,
+            "last_written_ms": copy.written_ms, "incomplete": copy.node.copy.is_incomplete,
         })
     };
     let node = |other: &OtherNode| {
@@ -302,6 +302,11 @@ fn page(own: &Copy, compared: &[Copy], others: &[OtherNode]) -> String {
         [id.to_string(), address.clone(), state.to_owned()]
     });
     let mut text = format!("{summary}\n{}\n", table(["voter", "peer", "state"], voters));
+    if own.node.copy.is_incomplete {
+        text += "\nThis copy is damaged after its position. A recovery keeps the readable later changes and gives up the\n\
+                 others, so check topics, users and ACLs afterwards. The records of a topic that the copy lacks are moved\n\
+                 to orphaned/.\n";
+    }
     let rows = others.iter().filter(|other| !other.votes);
     let rows: Vec<_> =
         rows.map(|other| [other.id.to_string(), other.address.clone(), other.state.clone()]).collect();
@@ -323,6 +328,14 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
     let ids: Vec<String> =
         others.iter().filter(|other| other.votes).map(|other| other.id.to_string()).collect();
     let (id, since) = (own.node.id, time_of_ms(own.written_ms));
+    let votes = match ids.is_empty() {
+        true => String::new(),
+        false => format!(
+            "- The votes of node {}. Nodes that still have their data rejoin when they are started. Never start\n\
+             \x20 them while this node is down: they could continue the old cluster.\n",
+            ids.join(", ")
+        ),
+    };
     let mut text = format!(
         "With --yes, node {id} becomes the only voter, and only its copies of metadata and records count. Given up for \
          good:\n\
@@ -330,11 +343,9 @@ fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String
          \x20 A node that dies does not learn whether the others continued, so this copy cannot tell.\n\
          - Every change of topics, settings, users and group offsets that this copy lacks. If the other voters went\n\
          \x20 on without this node after {since}, that is everything since then.\n\
-         - The votes of node {}. Nodes that still have their data rejoin when they are started. Never start\n\
-         \x20 them while this node is down: they could continue the old cluster.\n\
+         {votes}\
          - A rollback to releases without this command, which cannot read the recovered metadata. Install this\n\
-         \x20 release on the other nodes before you start them.\n",
-        ids.join(", ")
+         \x20 release on the other nodes before you start them.\n"
     );
     text += &format!(
         "Partitions: when its copy was written, this node was in sync for {} of {}. It can lead them at once, with the\n\
