@@ -95,7 +95,7 @@ fn a_copy_of_a_running_node_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_snapshot_of_a_running_node_does_not_pass_for_the_node() {
+fn a_snapshot_of_a_running_node_is_noticed_and_catches_up() {
     let mut cluster = Cluster::start();
     let cli = cluster.cli();
     let leader = cli.json(&["cluster", "status"])["raft"]["leader"].as_u64().unwrap() as usize;
@@ -109,14 +109,13 @@ fn a_snapshot_of_a_running_node_does_not_pass_for_the_node() {
     cluster.kill(id);
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&snapshot, &dir).unwrap();
-    cluster.flags[id - 1].refused(2, &["an older copy of node", &format!("replace-node {id}")]);
-    // Nothing was changed: the node can still be replaced.
-    std::fs::remove_dir_all(&dir).unwrap();
-    cli.ok(&["cluster", "replace-node", &id.to_string()]);
+    cluster.restart(id);
+    wait_for("the node to catch up", || cluster.log(id).contains("has all committed metadata again"));
+    cli.ok(&["cluster", "status", "--wait=2m"]);
 }
 
 #[test]
-fn a_snapshot_of_the_metadata_leader_does_not_pass_for_it() {
+fn a_snapshot_of_the_metadata_leader_waits_for_the_third_voter() {
     let mut cluster = Cluster::start();
     let cli = cluster.cli();
     let id = cli.json(&["cluster", "status"])["raft"]["leader"].as_u64().unwrap() as usize;
@@ -132,7 +131,11 @@ fn a_snapshot_of_the_metadata_leader_does_not_pass_for_it() {
     cluster.kill(id);
     std::fs::remove_dir_all(&dir).unwrap();
     std::fs::rename(&snapshot, &dir).unwrap();
-    cluster.flags[id - 1].refused(2, &["an older copy of node", &format!("replace-node {id}")]);
+    cluster.restart(id);
+    wait_for("the node to name the third", || cluster.log(id).contains(&format!("waits for node {stays}")));
+    cluster.restart(stays);
+    cli.ok(&["cluster", "status", "--wait=2m"]);
+    cli.ok(&["topic", "describe", "a"]);
 }
 
 #[test]
@@ -180,9 +183,10 @@ fn the_only_node_with_committed_changes_keeps_them_if_a_snapshot_has_elected_ano
 }
 
 #[test]
-fn an_old_machine_that_boots_after_its_node_has_moved_is_refused_for_good() {
+fn an_old_machine_that_boots_after_its_node_has_moved_does_not_replace_the_only_copy_of_a_partition() {
     let mut cluster = Cluster::start();
-    cluster.kill(2);
+    cluster.cli().ok(&["topic", "create", "single", "--partitions", "3", "--replication", "1"]);
+    assert_eq!(cluster.nodes[1].take().unwrap().stop(), Some(0));
     let old = cluster.flags[1].clone();
     let moved = NodeFlags::new(2, copy(&old.dir, cluster.dir.path().join("moved")), &[]);
     cluster.flags[1] = moved.clone();
@@ -192,10 +196,17 @@ fn an_old_machine_that_boots_after_its_node_has_moved_is_refused_for_good() {
     old.refused(2, &["node 2 already runs on", &new_place]);
     // Also while the new one is down: it has what was acknowledged since.
     cluster.kill(2);
-    old.refused(2, &["node 2 has moved to", &new_place, "older copy", "replace-node 2"]);
+    old.refused(2, &["node 2 has moved to", &new_place, "older copy", "remove the file `runs`"]);
     // The right one comes back.
     cluster.restart(2);
     cluster.wait_at(2, moved.peer);
+
+    // As the message says, after the loss of the new machine.
+    cluster.kill(2);
+    std::fs::remove_file(old.dir.join("runs")).unwrap();
+    cluster.flags[1] = old.clone();
+    cluster.restart(2);
+    cluster.wait_at(2, old.peer);
 }
 
 #[test]

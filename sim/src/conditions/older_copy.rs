@@ -1,10 +1,10 @@
 //! A node's data directory comes back as an older copy: a snapshot of its volume, or files that were copied while it
-//! ran or was stopped. The node must end and say so. The operator then replaces it, as the error advises.
+//! ran or was stopped. The node must get back in sync without an operator.
 //!
-//! The usual faults happen before and after, but not from the loss of the disk until the node has ended. That avoids a
-//! known limitation (operating.md): a copy that reaches no node with newer metadata takes part in Raft and may help to
-//! elect a leader without committed entries. This is detected later, not prevented. So one voter that has run without a
-//! break always answers the copy, and the metadata has always changed since.
+//! The usual faults happen before and after, but not from the loss of the disk until the node is back. That avoids a
+//! known limitation (recovering.md): a copy that reaches no node with newer metadata for seconds may help to elect a
+//! leader without committed entries. So one voter that has run without a break always answers the copy, and the metadata
+//! has always changed since.
 
 use super::Condition;
 use crate::faults::FaultKind;
@@ -12,7 +12,7 @@ use crate::harness::Harness;
 use crate::harness::controls::host;
 use crate::seeds::Seed;
 use crate::workload::admin::AdminCommand;
-use crate::world::{Failure, NodeState};
+use crate::world::Failure;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
@@ -28,8 +28,6 @@ pub const OLDER_COPY: Condition = Condition {
     ..Condition::NONE
 };
 
-/// Time for a node to end, once it is started from the copy.
-const ENDS_WITHIN: Duration = Duration::from_secs(10);
 /// Time for all nodes to learn from their heartbeats how much metadata each has.
 const HEARTBEATS: Duration = Duration::from_secs(2);
 
@@ -61,10 +59,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         harness.run_for(HEARTBEATS)?;
         harness.converge()?;
         restore(harness, &snapshot, &mut rng)
-    })?;
-    harness.world.wipe(snapshot.node);
-    harness.injector.replace_lost_node(snapshot.node);
-    Ok(())
+    })
 }
 
 /// Copies the disk of the metadata leader or of any node. `None` if that node did not run for a long time.
@@ -112,7 +107,7 @@ fn outdate(harness: &mut Harness<'_>, snapshot: &Snapshot) -> Result<(), Failure
     })
 }
 
-/// Replaces the node's disk by the copy, and starts the node until it is clear that it refuses to run.
+/// Replaces the node's disk by the copy, starts the node, and waits until it is in sync.
 fn restore(harness: &mut Harness<'_>, snapshot: &Snapshot, rng: &mut StdRng) -> Result<(), Failure> {
     let node = snapshot.node;
     let voters = snapshot.voters & harness.world.views()[&node].raft.voters;
@@ -147,20 +142,16 @@ fn restore(harness: &mut Harness<'_>, snapshot: &Snapshot, rng: &mut StdRng) -> 
         }
         harness.run_for(Duration::from_millis(rng.random_range(0..1_000)))?;
     }
-    // A supervisor may try again.
-    for _ in 0..rng.random_range(1..=2) {
-        harness.world.start(node);
-        harness.until(
-            ENDS_WITHIN,
-            "a node that was started from an older copy did not say so",
-            |harness| match harness.world.node(node).state() {
-                NodeState::Ended(Some(error)) if error.contains("an older copy") => Ok(()),
-                state => Err(format!("node {node} is {state:?}")),
-            },
-        )?;
+    harness.start(node);
+    // The node must not forget what it has learnt about its copy.
+    if rng.random_bool(0.5) {
+        harness.run_for(Duration::from_millis(rng.random_range(0..1_000)))?;
+        harness.crash(node);
+        harness.start(node);
     }
+    harness.run_for(Duration::from_millis(rng.random_range(0..8_000)))?;
     cuts.into_iter().for_each(|cut| harness.repair(cut));
-    Ok(())
+    harness.converge()
 }
 
 fn copy(from: &SimDisk, to: &SimDisk, directory: &Path) -> io::Result<()> {

@@ -259,9 +259,9 @@ fn former_majority(harness: &mut Harness<'_>) -> Result<bool, Failure> {
 pub const RAFT_BIT_ROT: Scenario = Scenario {
     name: "raft-bit-rot",
     hazard: 24,
-    about: "bits flip in the middle of a voter's Raft log, which it must not repair as a torn end",
+    about: "a voter's Raft log is damaged, beside a leader and when only a lagging voter runs",
     setup: |plan| {
-        small_cluster(plan, 4, 1);
+        small_cluster(plan, 3, 1);
         plan.overrides.node = |config| {
             super::common::no_auto_rebalance(config);
             // Larger segments get zeros ahead of their frames, where most of the flips would land.
@@ -272,21 +272,46 @@ pub const RAFT_BIT_ROT: Scenario = Scenario {
 };
 
 fn raft_bit_rot(harness: &mut Harness<'_>) -> Result<(), Failure> {
-    for _ in 0..5 {
+    for distance in [10, 200] {
         harness.settle()?;
-        let controller = harness.controller().ok_or_else(|| not_provoked("a leader of Raft"))?;
-        let id = *nodes_except(harness, &[controller])
-            .iter()
-            .find(|id| **id <= 3)
-            .expect("three nodes formed the cluster");
-        harness.crash(id);
-        harness.rot(id, "/raft/", 12);
-        harness.start(id);
-        if harness.wait(seconds(8), |harness| has_refused(harness, id, "damaged"))? {
-            return replace(harness, id);
+        let leader = harness.controller().ok_or_else(|| not_provoked("a leader of Raft"))?;
+        let [damaged, lagging] = nodes_except(harness, &[leader])[..] else {
+            unreachable!("there are three nodes")
+        };
+        harness.crash(damaged);
+        harness.rot(damaged, "/raft/", 12);
+        harness.start(damaged);
+        harness.settle()?;
+
+        harness.crash(lagging);
+        let topic = &harness.plan.topics[0];
+        let change = AdminCommand::AlterTopic { name: topic.name.clone(), set: topic.configs.clone() };
+        for _ in 0..3 {
+            harness.carry_out(change.clone())?;
         }
+        harness.crash(leader);
+        harness.crash(damaged);
+        destroy_raft_frame(harness, damaged, distance);
+        harness.start(damaged);
+        harness.start(lagging);
+        // Longer than intact voters wait for a silent one.
+        harness.run_for(seconds(9))?;
+        harness.start(leader);
     }
-    Err(not_provoked("no voter noticed the damage"))
+    harness.settle()
+}
+
+/// Flips more bits than a checksum corrects, `distance` bytes before the end of a node's Raft log.
+fn destroy_raft_frame(harness: &mut Harness<'_>, id: u64, distance: u64) {
+    let disk = &harness.world.node(id).machine().disk;
+    let paths = disk.files().into_iter().map(|(path, _)| path);
+    let segments = paths
+        .filter(|path| path.starts_with("/data/raft/log") && path.extension() == Some("raftlog".as_ref()));
+    let Some(path) = segments.max() else { return };
+    let bytes = disk.read_durable(&path).unwrap_or_default();
+    let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
+    let at = (last as u64).saturating_sub(distance);
+    harness.rot_places(id, &path, &[at, at + 1, at + 2]);
 }
 
 pub const CLOCK_JUMP: Scenario = Scenario {
