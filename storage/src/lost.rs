@@ -146,8 +146,17 @@ impl PartitionLog {
         let Some(mut copy) = self.begin_lost(epoch, spare_until, &offsets, 0)? else { return Ok(()) };
         let (mut next, end) = (offsets.start.max(self.log_start()), offsets.end);
         while next < end {
-            let (read, aborted) = self.read_with_aborted(|| self.read(next, FILE_BYTES, true, end))?;
-            next = copy.add(next, &read.bytes, &aborted)?;
+            let read = || self.read(next, FILE_BYTES, true, end);
+            let found = self.read_with_aborted(read).or_else(|error| match error {
+                // Records whose outcome is damaged are kept too.
+                ReadError::DamagedRange { .. } => Ok((read()?, Vec::new())),
+                error => Err(error),
+            });
+            next = match found {
+                Ok((read, aborted)) => copy.add(next, &read.bytes, &aborted)?,
+                Err(ReadError::DamagedRange { to, .. }) => to,
+                Err(error) => return Err(error),
+            };
         }
         copy.finish()
     }

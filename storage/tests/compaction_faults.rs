@@ -9,7 +9,7 @@ use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_storage::{LogConfig, PartitionLog};
 
 #[test]
-fn damage_found_by_a_pass_marks_the_log_and_drops_nothing() {
+fn damage_found_by_a_pass_is_a_range_and_drops_nothing() {
     for damage in ["bit", "epoch", "missing"] {
         let mut it = keyed();
         rounds(&mut it, 0..5, 20);
@@ -22,6 +22,7 @@ fn damage_found_by_a_pass_marks_the_log_and_drops_nothing() {
             .filter(|(path, _)| path.extension().is_some_and(|e| e == "log"))
             .nth(1)
             .expect("there are several segments");
+        let peer = crate::common::Node::open(&disk.fork(1));
         let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
         match damage {
             "bit" => file.write_all_at(&[std::io::IoSlice::new(b"?")], 200).unwrap(),
@@ -31,13 +32,15 @@ fn damage_found_by_a_pass_marks_the_log_and_drops_nothing() {
         }
         it.compact().unwrap();
         let log = it.log();
-        let from = log.damaged().expect("it was found");
+        let from = log.damaged_ranges().first().expect("it was found").start;
         assert!(Offset::ZERO < from && from < log.log_end(), "{damage}: {from}");
         assert_eq!(it.node.store.compaction_stats().passes, 0);
         assert!(before.iter().all(|name| files(&disk, "log").contains(name)), "{damage}: the bytes are kept");
-        // The log is truncated there like any damaged log, and the rest can be compacted.
-        assert!(log.repair().unwrap() <= from);
-        it.written.retain(|record| record.offset < log.log_end().get());
+        it.compact().unwrap();
+        assert_eq!(it.node.store.compaction_stats().passes, 0, "compaction waits for the repair");
+        crate::mending::mend(&log, &peer.log(0), false).unwrap();
+        it.compact().unwrap();
+        assert!(it.node.store.compaction_stats().passes > 0);
         it.check();
     }
 }

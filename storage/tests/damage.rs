@@ -2,12 +2,13 @@
 //! served.
 
 use crate::common::*;
+use crate::mending::{find_damage, mend, ranges};
 use proptest::prelude::*;
 use std::path::Path;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
-use strandline_storage::{AppendError, CommitMode, OpenError, ReadError, RecoveryReport, ScrubCursor};
+use strandline_storage::{CommitMode, OpenError, ReadError, RecoveryReport, ScrubCursor};
 
 /// Returns a store with a checkpoint and one log: ten batches of two records in several closed segments and
 /// an active one.
@@ -27,6 +28,7 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
     let disk = it.node.kill();
     let segments = files(&disk, ".log");
     assert!(segments.len() > 2);
+    let peer = Node::open(&disk.fork(1));
     disk.flip_bit(&segments[1].0, segments[1].1 / 2 + 40, 3).unwrap();
 
     let node = Node::open(&disk);
@@ -36,30 +38,24 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
     let damaged_from = loop {
         match log.read(from, 4000, true, end) {
             Ok(read) => from = read.next_offset,
-            Err(ReadError::Damaged { from }) => break from,
+            Err(ReadError::DamagedRange { from, .. }) => break from,
             Err(error) => panic!("{error}"),
         }
     };
     assert_eq!(damaged_from, from, "everything before the damage was served");
     assert!(Offset(0) < from && from < end);
-    assert!(matches!(log.read(Offset(0), 100, true, end), Err(ReadError::Damaged { .. })), "nothing more is");
-    let append = log.check_and_append(&batch(99, 1, 1), LeaderEpoch(9), NOW);
-    assert!(matches!(append, Err(AppendError::Damaged { .. })), "{append:?}");
+    assert_eq!(log.read(from.plus(2), 1, true, end).unwrap().base_offset, from.plus(2), "and so is the rest");
+    for log in [&log, &peer.log(0)] {
+        log.check_and_append(&batch(99, 1, 1), LeaderEpoch(9), NOW).unwrap();
+    }
 
     node.run();
     let node = Node::open(&node.power_loss());
-    assert_eq!(node.report.damaged.iter().map(|d| (d.tp, d.from)).collect::<Vec<_>>(), vec![(tp(0), from)]);
-    let log = node.log(0);
-    assert_eq!(log.damaged(), Some(from));
-    assert_eq!(log.repair().unwrap(), from);
-    assert_eq!(log.damaged(), None);
-    let refetched = stamped(&batch(50, 4, 10), from.get(), 3);
-    log.append_as_follower(&refetched, NOW, &[]).unwrap();
+    assert_eq!((node.log(0).damaged(), ranges(&node.log(0))), (None, vec![(6, 8)]));
+    assert_eq!(node.store.suspect_logs(), [tp(0)]);
+    assert_eq!(mend(&node.log(0), &peer.log(0), false).unwrap().offsets, 2);
     node.run();
-    let node = Node::open(&node.power_loss());
-    let state = check_consistent(&node.log(0));
-    assert_eq!(state.end, from.get() + 4);
-    assert_eq!(state.batches.last().map(|last| last.id), Some(50));
+    assert_eq!(check_consistent(&Node::open(&node.power_loss()).log(0)), see(&peer.log(0)));
 }
 
 #[test]
@@ -79,7 +75,7 @@ fn the_scrub_finds_damage_in_closed_segments_within_its_budget() {
     }
     assert!(calls > 2, "one call reads no more than it may");
     assert_eq!(found[0].tp, tp(0));
-    assert_eq!(node.log(0).damaged(), Some(found[0].from));
+    assert_eq!(ranges(&node.log(0)), [(found[0].from.get(), found[0].to.get())]);
 }
 
 #[test]
@@ -91,7 +87,7 @@ fn the_scrub_advances_with_a_budget_below_the_interval_of_the_index() {
         log.check_and_append(&batch(id, 1, 300), LeaderEpoch(1), NOW).unwrap();
     }
     let mut cursor = ScrubCursor::default();
-    let calls = (1..=20).find(|_| {
+    let calls = (1..=21).find(|_| {
         assert_eq!(node.store.scrub(&mut cursor, 1), []);
         assert!(cursor.last_bytes() <= batch(19, 1, 300).len() as u64, "no batch is read twice");
         cursor.is_at_start()
@@ -406,25 +402,10 @@ proptest! {
         };
         for (n, history) in &logs {
             let Some(log) = node.store.get(tp(*n)) else { continue };
-            // Reads until the damage is found and repaired; there may be more than one.
-            for _ in 0..20 {
-                if log.damaged().is_some() {
-                    log.repair().unwrap();
-                }
-                let (mut from, end) = (log.log_start(), log.log_end());
-                while from < end {
-                    match log.read(from, 1000, true, end) {
-                        Ok(read) => {
-                            prop_assert!(read.next_offset > from, "reading gets on");
-                            from = read.next_offset;
-                        }
-                        Err(ReadError::Damaged { .. }) => break,
-                        Err(error) => panic!("{error}"),
-                    }
-                }
-                if log.damaged().is_none() {
-                    break;
-                }
+            log.repair().unwrap();
+            // The records before the first range must be the written ones; `ranges_model` checks those after it.
+            if let Some((from, _)) = find_damage(&log).first() {
+                log.truncate_to(Offset(*from)).unwrap();
             }
             let found = check_consistent(&log);
             prop_assert!(history.had_all_of(&found), "log {n} came back as {found:#?}");

@@ -220,10 +220,11 @@ fn a_damaged_marker_is_never_taken_for_a_missing_one() {
     it.node.disk.write_file_atomically(&path, &bytes).unwrap();
     let it = it.restart(Node::kill, u64::MAX);
     let log = it.log();
-    assert!(matches!(log.try_stable_end(Offset(4)), Err(ReadError::Damaged { .. })));
-    assert_eq!(log.stable_end(Offset(4)), Offset(0));
-    assert_eq!(log.repair().unwrap(), Offset(marker));
-    assert_eq!(log.open_transactions().unwrap()[0].first_offset, Offset(0));
+    assert!(matches!(log.aborted(Offset(0)..Offset(1)), Err(ReadError::DamagedRange { .. })));
+    assert_eq!(crate::mending::ranges(&log), [(marker, marker + 1)]);
+    assert_eq!(log.accept_loss(Offset(0)..Offset(4)).unwrap().aborted.len(), 1);
+    assert_eq!(log.stable_end(Offset(4)), Offset(4));
+    assert_eq!(Vec::from_iter(crate::transactional::read_committed(&log, 4, 1 << 20).into_keys()), [2]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //! stays unreadable counts as damaged.
 
 use crate::common::*;
+use crate::mending::{ALL, find_damage, mend, ranges};
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -57,6 +58,7 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
     for (index, _) in files(&disk, ".index") {
         disk.remove_file(&index).unwrap();
     }
+    let peer = Node::open(&disk.fork(1));
     disk.spoil(&path, len - 1, None).unwrap();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged, []);
@@ -65,21 +67,21 @@ fn an_unreadable_end_of_one_log_ends_no_node_and_is_damage_after_some_time() {
         assert!(matches!(refused, Err(AppendError::Unreadable(_))), "{refused:?}");
         pass(&node, second..second + 1);
         append(&node, 1, 200 + second).expect("other logs continue");
-        assert!(node.log(0).damaged().is_none() && !node.store.is_failed());
+        assert!(ranges(&node.log(0)).is_empty() && !node.store.is_failed());
     }
     pass(&node, 10..12);
-    let from = node.log(0).damaged().expect("it lasts");
-    assert!(matches!(append(&node, 0, 50), Err(AppendError::Damaged { .. })));
+    assert_eq!(ranges(&node.log(0)), [(16, 20)]);
+    append(&node, 0, 50).expect("the log continues in a new file");
     node.run();
     assert!(!node.store.is_failed());
 
     // It is repaired where it cannot be read, and the next start finds a good log.
-    assert_eq!(node.log(0).repair().unwrap(), from);
+    mend(&node.log(0), &peer.log(0), false).unwrap();
     append(&node, 0, 51).unwrap();
     node.run();
     let node = Node::open(&node.power_loss());
     assert_eq!(node.report.damaged, []);
-    assert_eq!(check_consistent(&node.log(0)).end, from.get() + 1);
+    assert_eq!(check_consistent(&node.log(0)).end, 22);
 }
 
 #[test]
@@ -114,7 +116,7 @@ fn what_comes_back_within_seconds_is_no_damage() {
         pass(&node, 0..seconds);
         disk.clear_faults();
         pass(&node, seconds..seconds + 200);
-        assert_eq!(node.log(0).damaged(), None);
+        assert_eq!(ranges(&node.log(0)), []);
         assert_eq!(read_all(&node, 0).unwrap(), node.log(0).log_end());
     }
     node.run();
@@ -125,7 +127,7 @@ fn what_comes_back_within_seconds_is_no_damage() {
 type Change<'a> = dyn Fn(&SimDisk) + 'a;
 
 #[test]
-fn a_mark_is_taken_back_when_the_bytes_are_good_again() {
+fn a_range_is_taken_back_when_the_bytes_are_good_again() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
     let (path, expected) = (&segments[1].0, see(&Node::open(&disk.fork(1)).log(0)));
@@ -149,8 +151,7 @@ fn a_mark_is_taken_back_when_the_bytes_are_good_again() {
                 let _ = read_all(&node, 0);
                 pass(&node, second..second + 1);
             }
-            let from = node.log(0).damaged().expect("it lasted");
-            assert!(from > Offset(0));
+            assert_eq!(ranges(&node.log(0)), [(4, 8)]);
             mend_it(&disk);
             if restarts {
                 node.run();
@@ -159,7 +160,7 @@ fn a_mark_is_taken_back_when_the_bytes_are_good_again() {
             } else {
                 pass(&node, 13..80);
             }
-            assert_eq!(node.log(0).damaged(), None);
+            assert_eq!(ranges(&node.log(0)), []);
             assert_eq!(check_consistent(&node.log(0)), expected);
             append(&node, 0, 50).unwrap();
             node.run();
@@ -170,23 +171,18 @@ fn a_mark_is_taken_back_when_the_bytes_are_good_again() {
 }
 
 #[test]
-fn a_repair_cuts_no_record_that_is_intact_by_then() {
+fn no_record_is_given_up_that_is_intact_by_then() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
     let node = Node::open(&disk);
     let (first, second) = (&segments[1], &segments[3]);
     disk.flip_bit(&first.0, first.1 / 2, 1).unwrap();
     disk.flip_bit(&second.0, second.1 / 2, 1).unwrap();
-    assert!(read_all(&node, 0).is_err());
-    let from = node.log(0).damaged().unwrap();
+    assert_eq!(find_damage(&node.log(0)), [(6, 8), (14, 16)]);
     disk.flip_bit(&first.0, first.1 / 2, 1).unwrap();
-    // The first place is good again. The second one is found next.
-    assert_eq!(node.log(0).repair().unwrap(), node.log(0).log_end());
-    assert!(read_all(&node, 0).is_err());
-    let second_from = node.log(0).damaged().unwrap();
-    assert!(second_from > from);
-    assert_eq!(node.log(0).repair().unwrap(), second_from);
-    assert_eq!(check_consistent(&node.log(0)).end, second_from.get());
+    let lost = node.log(0).accept_loss(ALL).unwrap().lost;
+    assert_eq!((lost.len(), &lost[0]), (1, &(Offset(14)..Offset(16))));
+    assert_eq!(read_all(&node, 0).unwrap(), Offset(20));
 }
 
 #[test]
@@ -199,13 +195,13 @@ fn a_lack_of_memory_does_not_count_towards_the_time_for_which_the_device_has_fai
     disk.clear_faults();
     disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
     pass(&node, 60..65);
-    assert_eq!(node.log(0).damaged(), None);
+    assert_eq!(ranges(&node.log(0)), []);
     pass(&node, 65..75);
-    assert_eq!(node.log(0).damaged(), Some(Offset(0)));
+    assert_eq!(ranges(&node.log(0)), [(0, 4)]);
 }
 
 #[test]
-fn a_mark_stays_when_another_place_can_be_read_again() {
+fn a_range_stays_when_another_place_can_be_read_again() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
     disk.flip_bit(&segments[3].0, segments[3].1 / 2, 1).unwrap();
@@ -213,9 +209,9 @@ fn a_mark_stays_when_another_place_can_be_read_again() {
     disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
     assert!(matches!(read_all(&node, 0), Err(ReadError::Failed(_))));
     disk.clear_faults();
-    let Err(ReadError::Damaged { from }) = read_all(&node, 0) else { panic!("the flipped bit is found") };
-    assert_eq!(node.log(0).repair().unwrap(), from);
-    assert_eq!(check_consistent(&node.log(0)).end, from.get());
+    assert!(matches!(read_all(&node, 0), Err(ReadError::DamagedRange { .. })));
+    pass(&node, 0..100);
+    assert_eq!(ranges(&node.log(0)), [(14, 16)]);
 }
 
 #[test]
@@ -244,35 +240,31 @@ fn a_log_that_has_lost_its_end_stays_damaged_wherever_its_mark_moves() {
 }
 
 #[test]
-fn a_new_leader_keeps_the_segments_behind_the_damage() {
+fn a_cut_at_a_mark_keeps_the_intact_batches_behind_it() {
     let disk = checkpointed();
-    let segments = files(&disk, ".log");
-    for crash_after in [u64::MAX, 0, 1, 2, 3, 4, 5, 6, 7] {
+    let segments: Vec<_> = files(&disk, "-0/").into_iter().filter(|(path, _)| is_segment(path)).collect();
+    for crash_after in (0..80).chain([10_000]) {
         let disk = disk.fork(crash_after);
-        disk.flip_bit(&segments[1].0, segments[1].1 / 2, 1).unwrap();
         let node = Node::open(&disk);
-        assert!(read_all(&node, 0).is_err());
-        let from = node.log(0).damaged().unwrap();
+        node.log(0).mark_damaged(Offset(6));
+        pass(&node, 0..2);
         node.run();
-        if crash_after < u64::MAX {
-            disk.set_crash_at_op(disk.op_count() + crash_after);
-        }
-        let repaired = node.log(0).repair_as_leader();
+        disk.set_crash_at_op(disk.op_count() + crash_after);
+        let _ = node.log(0).repair();
         let _ = node.host.run_all();
         let node = Node::open(&node.power_loss());
-        if node.log(0).damaged().is_some() {
-            assert!(crash_after < u64::MAX);
-            node.log(0).repair_as_leader().unwrap();
-        } else {
-            assert_eq!(repaired.unwrap(), from);
+        if node.log(0).log_end() > Offset(6) {
+            assert!(crash_after < 10_000);
+            node.log(0).mark_damaged(Offset(6));
+            node.log(0).repair().unwrap();
         }
-        assert_eq!(check_consistent(&node.log(0)).end, from.get());
+        assert_eq!(check_consistent(&node.log(0)).end, 6);
         node.checkpoint();
-        for (path, len) in &segments[2..segments.len() - 1] {
-            let name = path.file_name().unwrap().to_str().unwrap();
+        let kept = files(&disk, "/orphaned/");
+        for (path, len) in &segments[1..] {
             assert!(
-                files(&disk, "/orphaned/").iter().any(|(kept, size)| kept.ends_with(name) && size == len),
-                "{name}"
+                kept.iter().any(|(kept, size)| kept.file_name() == path.file_name() && size == len),
+                "{path:?}"
             );
         }
     }
@@ -282,6 +274,7 @@ fn a_new_leader_keeps_the_segments_behind_the_damage() {
 fn a_closed_segment_with_an_unreadable_part_is_found_by_the_scrub_and_repaired() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
+    let peer = Node::open(&disk.fork(1));
     for (at, place) in [(1, 0), (1, segments[1].1 - 1)] {
         let disk = disk.fork(at as u64);
         disk.spoil(&segments[at].0, place, None).unwrap();
@@ -291,15 +284,14 @@ fn a_closed_segment_with_an_unreadable_part_is_found_by_the_scrub_and_repaired()
             assert_eq!(node.store.scrub(&mut cursor, 1 << 20), []);
             pass(&node, second..second + 1);
         }
-        let from = node.log(0).damaged().expect("it lasts");
         node.run();
         let node = Node::open(&node.kill());
-        assert_eq!(node.report.damaged.iter().map(|damaged| damaged.from).collect::<Vec<_>>(), [from]);
-        assert_eq!(node.log(0).repair().unwrap(), from);
+        assert_eq!(ranges(&node.log(0)), [(4, 8)]);
+        mend(&node.log(0), &peer.log(0), false).unwrap();
         append(&node, 0, 50).unwrap();
         node.run();
         assert!(!node.store.is_failed());
-        assert_eq!(check_consistent(&Node::open(&node.kill()).log(0)).end, from.get() + 1);
+        assert_eq!(check_consistent(&Node::open(&node.kill()).log(0)).end, 21);
     }
 }
 
@@ -480,6 +472,7 @@ proptest! {
                 }
                 match read_all(&node, *n) {
                     Ok(_) => break,
+                    Err(ReadError::DamagedRange { from, .. }) => drop(log.truncate_to(from)),
                     Err(ReadError::Damaged { .. } | ReadError::Failed(_)) => {}
                     Err(error) => panic!("{error}"),
                 }

@@ -185,7 +185,10 @@ impl Rewrite {
                 if is_committed && !ends_later {
                     endings.markers.push(marker(producer, Committed));
                 }
-            } else if next.is_none_or(|(next, _)| next.number != last_number(producer).next()) {
+            } else if next
+                .zip(before.transactions.of(producer).last_ended)
+                .is_none_or(|((next, _), (last, _))| next.number != last.next())
+            {
                 endings.markers.push(marker(producer, Aborted));
                 endings.unknown.push((producer, first));
             }

@@ -8,16 +8,22 @@
 //!   source   ·      ·   k was deleted    source   k=1    k deleted
 //! ```
 //!
-//! In both cases a copy of the hole alone would revive `k`. So if either log has removed one in or after the hole, and the
-//! source's batches differ in size from the lost ones, the repair takes all segments up to the last such removal from that
-//! one source.
+//! In both cases a copy of the hole alone would revive `k`. It is safe if one of these holds:
+//! * The remains of the hole show that the source's batches are the lost ones.
+//! * Neither log has removed a tombstone or marker in or after the hole.
+//! * The log has no transactions, and each replica has compacted as far as the other has removed tombstones.
+//!
+//! Otherwise the repair takes all segments up to the last such removal from that one source.
 
 use super::loss::{filler_like, replaces_lost_records};
+use super::resync::{is_same_batch, read_remains};
 use super::rewrite::Rewrite;
 use super::{Hole, Piece, joined, lacks_records};
 use crate::error::{ReadError, RepairError};
-use crate::log::{Health, PartitionLog};
+use crate::log::{Health, PartitionLog, open_segment};
+use crate::numbers;
 use bytes::Bytes;
+use std::collections::BTreeSet;
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 use strandline_record::{BatchHeader, BatchIter, BatchLimits, Offset, validate_batch};
@@ -40,6 +46,13 @@ pub struct RangeRepair {
     /// Offsets that the source has given up.
     lost: Vec<Range<Offset>>,
     is_compacted: bool,
+    compacted_to: Offset,
+    /// The source has sent a transactional batch.
+    has_transactions: bool,
+    /// The lowest that the source has reported.
+    source_compacted_to: Option<Offset>,
+    /// First offsets of the holes that have got a batch which may differ from the lost one.
+    unproven: BTreeSet<Offset>,
     /// The source replaces all segments of the rewrite, and not only holes.
     takes_prefix: bool,
 }
@@ -64,6 +77,10 @@ impl PartitionLog {
             takes_loss,
             lost: Vec::new(),
             is_compacted: inner.may_be_compacted(),
+            compacted_to: inner.compacted_to,
+            has_transactions: false,
+            source_compacted_to: None,
+            unproven: BTreeSet::new(),
             takes_prefix: false,
         }))
     }
@@ -147,6 +164,12 @@ impl RangeRepair {
         self.widen_if_needed();
     }
 
+    /// Notes the source's [`PartitionLog::compacted_to`] from before it read the next batches. Without it, more of a
+    /// compacted log may be wanted.
+    pub fn source_compacted_to(&mut self, offset: Offset) {
+        self.source_compacted_to = Some(self.source_compacted_to.map_or(offset, |known| known.min(offset)));
+    }
+
     /// Takes whole batches of the source, of which one holds the first wanted offset. Those that are not wanted are ignored.
     /// `purged_to` is the source's [`PartitionLog::purged_to`].
     ///
@@ -203,32 +226,69 @@ impl RangeRepair {
             self.lost = joined(self.lost.drain(..).chain([wanted..part.end]));
         }
         if !header.is_filler() {
-            self.rewrite.patch(hole, batch)?;
+            self.patch(hole, header, batch)?;
         } else if !is_loss || self.takes_prefix {
-            self.rewrite.patch(hole, &filler_like(header, part.clone()))?;
+            self.patch(hole, header, &filler_like(header, part.clone()))?;
         }
         self.next = part.end;
         Ok(())
     }
 
+    fn patch(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+        self.has_transactions |= header.is_transactional();
+        let may_differ = !self.takes_prefix && (self.is_compacted || self.rewrite.purged_to > Offset::ZERO);
+        if may_differ
+            && !self.unproven.contains(&hole.from.offset)
+            && !self.is_lost_batch(hole, header, batch)
+        {
+            self.unproven.insert(hole.from.offset);
+        }
+        self.rewrite.patch(hole, batch)
+    }
+
+    /// Whether the next batch for a hole is known to have the records of the lost one. Equal sizes do not prove that.
+    fn is_lost_batch(&self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> bool {
+        let Rewrite { log, view, segments, .. } = &self.rewrite;
+        if !numbers::is_compacted(hole.number) && view.damage.purged_to <= hole.from.offset {
+            return !lacks_records(header);
+        }
+        // Only an unbroken run from the start of the hole has a known position.
+        let position = match self.rewrite.patches_of(hole) {
+            [] if header.base_offset() <= hole.from.offset => hole.from.position,
+            [run] if run.to.offset == header.base_offset() => hole.from.position + run.bytes(),
+            _ => return false,
+        };
+        let file = open_segment(&log.shared, view.tp, &segments[0]);
+        let remains = file.and_then(|file| read_remains(&*file, position, batch.len() as u64));
+        remains.is_ok_and(|remains| is_same_batch(&remains, batch))
+    }
+
     /// The holes whose patches may not be the lost batches, because compaction has changed either.
     fn differing_holes(&self) -> impl Iterator<Item = &Hole> {
-        self.rewrite.view.damage.holes.iter().filter(|hole| match self.rewrite.patches_of(hole) {
-            [] => false,
-            [patch]
-                if (patch.from.offset..patch.to.offset, patch.bytes()) == (hole.offsets(), hole.bytes()) =>
-            {
-                false
-            }
-            _ => self.is_compacted || self.rewrite.purged_to > Offset::ZERO,
+        let holes = self.rewrite.view.damage.holes.iter();
+        holes.filter(|hole| {
+            self.unproven.contains(&hole.from.offset) && !self.rewrite.patches_of(hole).is_empty()
         })
+    }
+
+    /// The offsets up to which this log and the source have no record that a tombstone deletes. With transactions that is not
+    /// enough: a commit marker goes when its records are superseded, by records at any offset.
+    fn cleaned_to(&self) -> (Offset, Offset) {
+        match self.rewrite.view.transactions.first.is_some() || self.has_transactions {
+            true => (Offset::ZERO, Offset::ZERO),
+            false => (self.compacted_to, self.source_compacted_to.unwrap_or_default()),
+        }
     }
 
     /// Drops the patches that could revive a record. Returns whether there were any.
     fn drop_unsafe_patches(&mut self) -> bool {
         let Rewrite { view, purged_to, .. } = &self.rewrite;
-        let purged_to = view.damage.purged_to.max(*purged_to);
-        let holes = self.differing_holes().filter(|hole| hole.from.offset.max(view.start) < purged_to);
+        let (cleaned_here, cleaned_there) = self.cleaned_to();
+        let holes = self.differing_holes().filter(|hole| {
+            let from = hole.from.offset.max(view.start);
+            view.damage.purged_to > from.max(cleaned_there)
+                || hole.to.offset.min(*purged_to) > from.max(cleaned_here)
+        });
         let holes: Vec<_> = holes.map(Hole::offsets).collect();
         self.rewrite.patches.retain(|patch| !holes.iter().any(|hole| hole.contains(&patch.from.offset)));
         !holes.is_empty()
@@ -268,6 +328,7 @@ impl RangeRepair {
         if !self.rewrite.patches.is_empty() {
             let differs = self.takes_prefix || self.differing_holes().next().is_some();
             self.rewrite.changes_history = differs;
+            self.rewrite.compacted_to = self.cleaned_to().1;
             self.rewrite.install(!self.lost.is_empty())?;
         }
         // This log decides for itself about its transactions, because it may have records that the source has removed.

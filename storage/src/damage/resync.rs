@@ -13,7 +13,7 @@ use super::{Boundary, Hole, View};
 use crate::disk::{BLOCK, DiskFile, is_device_error};
 use crate::segment::Scanner;
 use std::io;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use strandline_record::{BatchHeader, HEADER_BYTES, LENGTH_PREFIX_BYTES, MAGIC, Offset, crc32c};
 
 /// Positions of fields in the header of a batch.
@@ -52,6 +52,12 @@ pub(super) fn read_remains(file: &dyn DiskFile, position: u64, len: u64) -> io::
     Ok(bytes)
 }
 
+/// Whether `remains`, of the same size, were `batch`: the fields up to the checksum agree, or all bytes after it.
+pub(super) fn is_same_batch(remains: &[u8], batch: &[u8]) -> bool {
+    let agree = |part: Range<usize>| remains[part.clone()] == batch[part];
+    agree(0..CHECKED_FROM) || agree(CHECKED_FROM..batch.len())
+}
+
 /// A search in `hole`, which begins with a damaged batch and ends at a known boundary.
 pub(super) struct Search<'a> {
     pub file: &'a dyn DiskFile,
@@ -63,7 +69,8 @@ impl Search<'_> {
     /// Returns the hole up to the first boundary for which there is evidence.
     pub fn narrow(&self) -> io::Result<Hole> {
         let hole = self.hole;
-        let len = hole.bytes().min(self.batch_bytes_max() + HEADER_BYTES as u64);
+        let in_file = self.file.len()?.saturating_sub(hole.from.position);
+        let len = hole.bytes().min(in_file).min(self.batch_bytes_max() + HEADER_BYTES as u64);
         let mut bytes = read_remains(self.file, hole.from.position, len)?;
         let Some(to) = self.end_of_first(&mut bytes) else {
             return Ok(Hole { to: self.end_of_long_run()?.unwrap_or(hole.to), ..hole });

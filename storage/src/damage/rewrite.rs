@@ -133,6 +133,8 @@ pub(super) struct Rewrite {
     pub changes_history: bool,
     /// See [`Damage::purged_to`]; of the new batches.
     pub purged_to: Offset,
+    /// No record below this offset supersedes one of the new batches.
+    pub compacted_to: Offset,
     spool: Option<Draft>,
 }
 
@@ -188,6 +190,7 @@ impl Rewrite {
             removed: Vec::new(),
             changes_history: false,
             purged_to: Offset::ZERO,
+            compacted_to: Offset::ZERO,
             spool: None,
         }
     }
@@ -227,8 +230,15 @@ impl Rewrite {
         let listed =
             listed.filter(|_| inner.truncations == self.view.truncations).ok_or(RepairError::Changed)?;
         let from = listed[0].base;
-        if self.changes_history {
-            inner.forget_history(shared, tp, from)?;
+        // A replica that has copied only compacted batches may see its first transaction here.
+        let first = outputs.iter().find_map(|new| new.first_transactional);
+        let has_earlier = first.is_some_and(|first| !inner.transactions.begin_below(first.plus(1)));
+        if has_earlier {
+            inner.transactions.first = first;
+        }
+        if self.changes_history || has_earlier {
+            inner.compacted_to = inner.compacted_to.min(from.max(self.compacted_to));
+            inner.forget_transactions(shared, tp, from)?;
         }
         for (old, new) in listed.into_iter().zip(&mut outputs) {
             let Segment { number, bytes, max_timestamp, .. } = new.draft.segment;
@@ -238,8 +248,6 @@ impl Rewrite {
             new.damage.holes.iter().for_each(|hole| inner.damage.add(*hole));
             inner.damage.lost_to = inner.damage.lost_to.max(new.damage.lost_to);
             inner.damage.purged_to = inner.damage.purged_to.max(self.purged_to.min(old.end));
-            inner.transactions.first =
-                inner.transactions.first.into_iter().chain(new.first_transactional).min();
         }
         inner.forget_incomplete_state(shared, tp, from);
         inner.cache.gap = Default::default();
@@ -273,7 +281,10 @@ impl Rewrite {
             new.max_timestamp = new.max_timestamp.max(old.max_timestamp);
         }
         output.draft.sync()?;
-        let is_outdated = self.changes_history && self.view.transactions.first.is_some();
+        let is_outdated = match self.view.transactions.first {
+            Some(first) => self.changes_history || output.first_transactional.is_some_and(|new| new < first),
+            None => output.first_transactional.is_some(),
+        };
         let stored = index::read(&*shared.disk, &index_path(shared, tp, old), old);
         let producers =
             stored.filter(|file| file.end == old.end && !is_outdated).and_then(|file| file.producers);
@@ -346,9 +357,8 @@ impl Rewrite {
 }
 
 impl Inner {
-    /// Makes compaction and the lists of transactions start again at the segment that begins at `from`.
-    fn forget_history(&mut self, shared: &Shared, tp: TopicPartition, from: Offset) -> io::Result<()> {
-        self.compacted_to = self.compacted_to.min(from);
+    /// Drops the lists of transactions of the segments from `from` on, so that they are built again.
+    fn forget_transactions(&mut self, shared: &Shared, tp: TopicPartition, from: Offset) -> io::Result<()> {
         if self.transactions.first.is_none() {
             return Ok(());
         }

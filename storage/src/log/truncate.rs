@@ -5,7 +5,6 @@
 //! and files that are no longer needed are removed after the next checkpoint.
 
 use super::{Health, Inner, PartitionLog, StorageFault};
-use crate::checkpoint;
 use crate::damage::{Piece, keep_copies};
 use crate::error::LogError;
 use crate::journal::Op;
@@ -106,14 +105,9 @@ impl PartitionLog {
     /// `orphaned/`. Call it only after the controller's image shows that the damage was reported. Returns the new log end.
     pub fn repair(self: &Arc<Self>) -> Result<Offset, LogError> {
         if let Some(from) = self.damaged() {
-            let (split, behind): (Vec<Segment>, Vec<Segment>) =
-                self.lock().segments.iter().filter(|it| it.end > from).partition(|it| it.base < from);
-            if !split.is_empty() {
-                keep_copies(self, &split).map_err(|error| LogError::Failed(error.to_string()))?;
-            }
-            if !behind.is_empty() {
-                checkpoint::set_aside(&self.shared, self.tp, &behind)
-                    .map_err(|error| LogError::Failed(error.to_string()))?;
+            let cut: Vec<Segment> = self.lock().segments.iter().filter(|it| it.end > from).copied().collect();
+            if !cut.is_empty() {
+                keep_copies(self, &cut).map_err(|error| LogError::Failed(error.to_string()))?;
             }
         }
         self.cut_damage()
