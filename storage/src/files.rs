@@ -195,6 +195,8 @@ impl FileCache {
 pub fn check_kept(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
     match file.is_allocated(range.clone())? {
         true => Ok(()),
+        // Somebody has shortened the file. Reads and the scrub report that.
+        false if file.len()? < range.end => Ok(()),
         false => Err(io::Error::other(format!(
             "the file system has reported bytes {} to {} of a file as written, and has no place for them: check it (fsck), \
              and mount it with errors=remount-ro",

@@ -17,6 +17,7 @@
 
 use crate::disk::{Disk, OpenMode};
 use crate::shared::Shared;
+use crate::small_files::{Fingerprint, report_damage};
 use crate::store::Store;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -105,6 +106,19 @@ impl Store {
         write(&*shared.disk, &shared.root, &mut bytes)?;
         *written = bytes;
         Ok(())
+    }
+}
+
+/// Has the next save write the file if it is damaged or gone.
+pub(crate) fn check(shared: &Shared) {
+    let (path, written) = (shared.root.join(FILE), &shared.high_watermarks.written);
+    let expected = written.lock().clone();
+    if !expected.is_empty() && Fingerprint::of(&expected).differs(&*shared.disk, &path) {
+        let mut written = written.lock();
+        if *written == expected {
+            report_damage(&path);
+            written.clear();
+        }
     }
 }
 

@@ -50,8 +50,10 @@ mod record_reads;
 mod recovery;
 mod retention;
 mod scrub;
+mod scrub_progress;
 mod segment;
 mod shared;
+mod small_files;
 mod space;
 mod store;
 mod time;
@@ -67,6 +69,7 @@ pub use deletion::{Deletion, RecordSpan, RetentionRule};
 pub use due::DueScan;
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError, RepairError};
 pub use high_watermarks::KnownHighWatermark;
+pub use journal::JournalCursor;
 pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
     FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches, first_at_least,
@@ -79,6 +82,7 @@ pub use outline::{KeptFrom, Uploadable};
 pub use producers::KnownProducer;
 pub use recovery::{DamagedLog, RecoveryReport};
 pub use scrub::{DamageReport, ScrubCursor};
+pub use scrub_progress::ScrubProgress;
 pub use space::{DiskState, StoreSpace};
 pub use store::Store;
 pub use strandline_record::{CompactionConfig, DedupConfig, DedupKey, FlushMode, LogConfig};

@@ -8,14 +8,19 @@
 //! clean-epoch <epoch>        broker epoch of the last run, if it ended cleanly; cleared at the next open
 //! crc <hex>                  CRC-32C of the lines before
 //! ```
+//!
+//! `meta.copy` counts only if `meta` is damaged or missing. It never has `clean-epoch`: a release that knows no copy would
+//! not clear the line there, and a crash could pass for a clean stop. The other lines never change once they are written.
 
-use crate::disk::{Disk, PatientReads};
+use crate::disk::{Disk, PatientReads, is_device_error};
+use crate::small_files::Fingerprint;
 use std::io;
 use std::path::{Path, PathBuf};
 use strandline_record::{BrokerEpoch, BrokerId, crc32c};
 use uuid::Uuid;
 
 const FILE: &str = "meta";
+const COPY: &str = "meta.copy";
 const HEAD: &str = "strandline-storage 1";
 /// Beginning of the first line in every version.
 const NAME: &str = "strandline-storage ";
@@ -44,19 +49,42 @@ fn checked(text: &str) -> Result<&str, String> {
     Ok(body)
 }
 
-/// Returns the version of the directory if it is newer than this release. A damaged file is not newer.
-pub fn newer_version(disk: &dyn Disk, root: &Path) -> io::Result<Option<u32>> {
-    let bytes = match PatientReads::new(disk).repeat(|| disk.read_file(&path(root), BYTES_MAX)) {
-        Ok(bytes) => bytes,
-        // `Meta::read` reports it.
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::InvalidData) => {
-            return Ok(None);
-        }
-        Err(error) => return Err(error),
-    };
-    let version =
-        || checked(std::str::from_utf8(&bytes).ok()?).ok()?.lines().next()?.strip_prefix(NAME)?.parse().ok();
-    Ok(version().filter(|version| *version > VERSION))
+/// Returns the version of a file if it is newer than this release. A damaged file is not newer.
+fn newer_version(bytes: &[u8]) -> Option<u32> {
+    let head = checked(std::str::from_utf8(bytes).ok()?).ok()?.lines().next()?;
+    head.strip_prefix(NAME)?.parse().ok().filter(|version| *version > VERSION)
+}
+
+/// The identity as it was found on disk.
+pub enum StoredMeta {
+    Missing,
+    Known(Meta),
+    /// A newer release has written it, with this version.
+    Newer(u32),
+    /// Neither file is usable, for this reason.
+    Damaged(String),
+}
+
+/// Reads the file, or its copy if necessary.
+pub fn find(disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<StoredMeta> {
+    let mut damage = None;
+    for name in [FILE, COPY] {
+        let reason = match reads.repeat(|| disk.read_file(&root.join(name), BYTES_MAX)) {
+            Ok(bytes) => match (Meta::decode(&bytes), newer_version(&bytes)) {
+                (Ok(meta), _) => return Ok(StoredMeta::Known(meta)),
+                (_, Some(version)) => return Ok(StoredMeta::Newer(version)),
+                (Err(reason), None) => reason,
+            },
+            Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_device_error(&error) => {
+                error.to_string()
+            }
+            Err(error) => return Err(error),
+        };
+        tracing::error!(name, reason, "an identity file is unreadable");
+        damage.get_or_insert(reason);
+    }
+    Ok(damage.map_or(StoredMeta::Missing, StoredMeta::Damaged))
 }
 
 impl Meta {
@@ -94,19 +122,49 @@ impl Meta {
         Ok(Meta { directory, node: node.ok_or("no node id")?, cluster, clean_epoch })
     }
 
-    pub fn write(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
-        disk.write_file_atomically(&path(root), self.encode().as_bytes())
+    /// Paths and contents of the file and its copy.
+    fn files(&self, root: &Path) -> [(PathBuf, String); 2] {
+        [(path(root), self.encode()), (root.join(COPY), Meta { clean_epoch: None, ..*self }.encode())]
     }
 
-    /// Reads the file. `None`: it is missing. `InvalidData`: it is unreadable.
-    pub fn read(disk: &dyn Disk, root: &Path) -> io::Result<Option<Meta>> {
-        match PatientReads::new(disk).repeat(|| disk.read_file(&path(root), BYTES_MAX)) {
-            Ok(bytes) => {
-                Meta::decode(&bytes).map(Some).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
+    /// Writes the file, and the copy unless that is up to date. On a full disk the copy is left to the scrub.
+    pub fn write(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
+        disk.write_file_atomically(&path(root), self.encode().as_bytes())?;
+        self.mend(disk, root)
+    }
+
+    /// Writes those of the two files that have other contents.
+    pub(crate) fn mend(&self, disk: &dyn Disk, root: &Path) -> io::Result<()> {
+        for (path, text) in self.files(root) {
+            if !disk.read_file(&path, BYTES_MAX).is_ok_and(|found| found == text.as_bytes()) {
+                match disk.write_file_atomically(&path, text.as_bytes()) {
+                    Err(error) if error.kind() == io::ErrorKind::StorageFull && path.ends_with(COPY) => {}
+                    written => written?,
+                }
             }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error),
         }
+        Ok(())
+    }
+
+    /// Returns one of the two files that the device no longer has.
+    pub(crate) fn damaged_file(&self, disk: &dyn Disk, root: &Path) -> Option<PathBuf> {
+        let mut files = self.files(root).into_iter();
+        files.find(|(path, text)| Fingerprint::of(text.as_bytes()).differs(disk, path)).map(|(path, _)| path)
+    }
+
+    pub(crate) fn exists(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
+        Ok(disk.exists(&path(root))? || disk.exists(&root.join(COPY))?)
+    }
+
+    /// Reads the file or its copy. `None`: both are missing. `InvalidData`: neither is usable.
+    pub fn read(disk: &dyn Disk, root: &Path) -> io::Result<Option<Meta>> {
+        let reason = match find(disk, &PatientReads::new(disk), root)? {
+            StoredMeta::Missing => return Ok(None),
+            StoredMeta::Known(meta) => return Ok(Some(meta)),
+            StoredMeta::Newer(version) => format!("it has version {version}, this release reads {VERSION}"),
+            StoredMeta::Damaged(reason) => reason,
+        };
+        Err(io::Error::new(io::ErrorKind::InvalidData, reason))
     }
 }
 

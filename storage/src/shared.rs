@@ -8,7 +8,7 @@ use crate::disk::{Disk, DiskLock};
 use crate::files::{FileCache, FileKey};
 use crate::high_watermarks::SavedHighWatermarks;
 use crate::index::{IndexCache, SparseIndex};
-use crate::journal::{Journal, JournalFiles};
+use crate::journal::{JOURNAL, Journal, JournalFiles};
 use crate::log::PartitionLog;
 use crate::reclaim::{self, Reclaim};
 use crate::segment::{LOGS, log_dir};
@@ -25,6 +25,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_record::{FlushMode, Offset, TopicPartition};
 use uuid::Uuid;
+
+/// Longest time for which written bytes wait for a checkpoint, in ms. Until then they depend on the journal.
+const CHECKPOINT_EVERY_MS: i64 = 180_000;
 
 /// Files that the logs no longer need. They are removed once a checkpoint without them is durable.
 #[derive(Debug)]
@@ -121,6 +124,8 @@ pub(crate) struct Shared {
     garbage: Mutex<Vec<Garbage>>,
     /// Bytes appended without the journal since the last checkpoint.
     unjournaled: AtomicU64,
+    /// Uptime at which the last checkpoint began, in ms.
+    checkpoint_began_ms: AtomicI64,
     requested: RequestFlags,
     pub background: OnceLock<Waker>,
     /// See [`crate::Store::after_flush_listeners`].
@@ -181,6 +186,7 @@ impl Shared {
             suspects: Mutex::default(),
             garbage: Mutex::default(),
             unjournaled: AtomicU64::new(0),
+            checkpoint_began_ms: AtomicI64::new(0),
             requested: RequestFlags::default(),
             background: OnceLock::new(),
             after_listeners: OnceLock::new(),
@@ -227,6 +233,11 @@ impl Shared {
     /// append waits for that.
     pub fn write_failed(&self, tp: TopicPartition, error: io::Error) {
         tracing::error!(log = %tp, %error, "cannot write to a log: this process must end");
+        self.end_process(error);
+    }
+
+    /// Stops all writing, and has the journal's worker pass the error to the host.
+    pub fn end_process(&self, error: io::Error) {
         self.fail();
         self.write_failure.lock().get_or_insert(error);
         self.journal.wake();
@@ -239,6 +250,11 @@ impl Shared {
     /// Whether the volume with the logs is there.
     pub fn has_logs(&self) -> bool {
         self.disk.exists(&self.root.join(LOGS).join(IDENTITY)).unwrap_or(false)
+    }
+
+    /// Whether the volume with the journal is there.
+    pub fn has_journal(&self) -> bool {
+        self.disk.exists(&self.root.join(JOURNAL).join(IDENTITY)).unwrap_or(false)
     }
 
     /// Ends a series of calls of flush listeners.
@@ -273,6 +289,16 @@ impl Shared {
         self.wake_background(&self.requested.checkpoint);
     }
 
+    /// Asks for a checkpoint if the last one is old and anything was written since.
+    pub fn request_checkpoint_if_due(&self) {
+        let age_ms = self.uptime_ms() - self.checkpoint_began_ms.load(Ordering::Relaxed);
+        if age_ms >= CHECKPOINT_EVERY_MS
+            && (self.journal.has_new_entries() || self.unjournaled.load(Ordering::Relaxed) > 0)
+        {
+            self.request_routine_checkpoint();
+        }
+    }
+
     pub fn request_prepare(&self) {
         self.wake_background(&self.requested.prepare);
     }
@@ -304,6 +330,7 @@ impl Shared {
     /// Resets the requests that the checkpoint now beginning covers; later ones are for the next checkpoint.
     /// Returns whether one of them was urgent.
     pub fn checkpoint_begins(&self) -> bool {
+        self.checkpoint_began_ms.store(self.uptime_ms(), Ordering::Relaxed);
         self.unjournaled.store(0, Ordering::Relaxed);
         self.requested.checkpoint.store(false, Ordering::Release);
         self.requested.urgent.swap(false, Ordering::AcqRel)

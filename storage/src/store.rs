@@ -10,8 +10,10 @@ use crate::log::{Health, LogRecord, PartitionLog};
 use crate::meta::Meta;
 use crate::reclaim::Reclaim;
 use crate::recovery::{self, RecoveryReport};
+use crate::scrub_progress::{self, ScrubProgress};
 use crate::segment::log_dir_name;
 use crate::shared::{Garbage, Logs, Shared};
+use crate::small_files::report_damage;
 use crate::space::{DiskState, StoreSpace};
 use crate::worker::{Waker, WorkerHost};
 use parking_lot::Mutex;
@@ -29,6 +31,7 @@ pub struct Store {
     shared: Arc<Shared>,
     meta: Mutex<Meta>,
     clean_epoch: Option<BrokerEpoch>,
+    pub(crate) scrub_progress: Mutex<ScrubProgress>,
 }
 
 impl std::fmt::Debug for Store {
@@ -49,7 +52,7 @@ impl Store {
     /// # Errors
     /// If the directory cannot be read.
     pub fn is_new(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
-        disk.exists(&crate::meta::path(root)).map(|exists| !exists)
+        Meta::exists(disk, root).map(|exists| !exists)
     }
 
     /// Opens the directory, or creates it, and recovers its logs. `now_ms` becomes the append time of batches
@@ -69,7 +72,8 @@ impl Store {
         for log in shared.all_logs() {
             log.update_suspects(&log.lock());
         }
-        let store = Store { shared: shared.clone(), meta: Mutex::new(meta), clean_epoch };
+        let scrub_progress = Mutex::new(scrub_progress::read(&*shared.disk, dir).unwrap_or_default());
+        let store = Store { shared: shared.clone(), meta: Mutex::new(meta), clean_epoch, scrub_progress };
         let sync = SegmentSync::start(&shared, host);
         let write_back = WriteBack::start(&shared, host);
         let journal = host.spawn(Box::new(JournalWriter::new(shared.clone(), next_group, sync, write_back)));
@@ -105,6 +109,18 @@ impl Store {
         }
     }
 
+    /// Writes `meta` and its copy again if they are damaged or gone.
+    pub(crate) fn check_meta(&self) -> io::Result<()> {
+        let (disk, root, seen) = (&*self.shared.disk, &self.shared.root, *self.meta.lock());
+        let Some(path) = seen.damaged_file(disk, root) else { return Ok(()) };
+        let meta = self.meta.lock();
+        if *meta != seen || self.shared.is_stopped() {
+            return Ok(());
+        }
+        report_damage(&path);
+        meta.write(disk, root)
+    }
+
     /// The broker epoch of the previous run, if that ended with [`Store::close_clean`]. It is already cleared
     /// on disk.
     pub fn clean_epoch(&self) -> Option<BrokerEpoch> {
@@ -128,6 +144,7 @@ impl Store {
                 tracing::debug!(log = %log.topic_partition(), %error, "cannot save idempotency keys");
             }
         }
+        self.save_scrub_progress();
         if let (true, Some(epoch)) = (complete, broker_epoch) {
             let mut meta = self.meta.lock();
             meta.clean_epoch = Some(epoch);
@@ -321,10 +338,11 @@ impl Store {
     }
 
     /// Sets how long the process has been running, by a monotonic clock; call it about every second. Idle
-    /// producers are forgotten by this time, which no change of the wall clock affects.
+    /// producers are forgotten and checkpoints become due by this time, which no change of the wall clock affects.
     pub fn set_uptime(&self, uptime: Duration) {
         let uptime_ms = i64::try_from(uptime.as_millis()).unwrap_or(i64::MAX);
         self.shared.uptime_ms.fetch_max(uptime_ms, Ordering::Relaxed);
+        self.shared.request_checkpoint_if_due();
     }
 
     /// Permits that bulk is synced in its segments and not copied into the journal. Releases before metadata

@@ -5,13 +5,16 @@
 //! or is another one. Without it, all segments would seem lost, and new ones would be written to the disk below the
 //! mount point.
 //!
+//! If the file is missing but the directory has other contents, only the file was lost, and it is written again.
+//!
 //! Releases without these files leave existing ones alone and remove the mark from the checkpoint. A checkpoint
-//! without the mark allows the files to be missing, unless everything else in the directory is missing too.
+//! without the mark allows a directory to be empty if it relies on nothing in it.
 
 use crate::disk::{Disk, DiskSpace, OpenMode, PatientReads, is_device_error};
 use crate::error::OpenError;
-use crate::journal::JOURNAL;
-use crate::segment::{LOGS, ORPHANED};
+use crate::journal::{self, JOURNAL, JournalEnd};
+use crate::segment::{LOGS, ORPHANED, parse_log_dir};
+use crate::small_files::{Fingerprint, report_damage};
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use strandline_record::crc32c;
@@ -64,9 +67,7 @@ impl Volumes {
 /// The last checkpoint's record of a part of the directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expected {
-    /// It has the identity file.
-    Marked,
-    /// It holds files, and an older release may have written them.
+    /// It holds the identity file, or data.
     Files,
     /// It may be empty.
     Nothing,
@@ -91,8 +92,7 @@ pub fn check(
             _ => false,
         },
         Err(error) if error.kind() == io::ErrorKind::NotFound => match expected {
-            Expected::Marked => true,
-            Expected::Files => !holds_files().map_err(failed)?,
+            Expected::Files => !disk.exists(part).map_err(failed)? || !holds_files().map_err(failed)?,
             Expected::Nothing => false,
         },
         // A damaged file, which is written again.
@@ -117,6 +117,33 @@ pub fn mark(disk: &dyn Disk, root: &Path, directory: Uuid) -> io::Result<()> {
     Ok(())
 }
 
+/// Writes the identity of a running store's part again if it is damaged or gone, unless the whole volume is.
+pub fn mend(
+    disk: &dyn Disk,
+    part: &Path,
+    directory: Uuid,
+    holds_files: impl FnOnce() -> io::Result<bool>,
+) -> io::Result<()> {
+    let (path, content) = (part.join(IDENTITY), encode(directory));
+    if !Fingerprint::of(content.as_bytes()).differs(disk, &path)
+        || check(disk, &PatientReads::new(disk), part, directory, Expected::Files, holds_files).is_err()
+    {
+        return Ok(());
+    }
+    report_damage(&path);
+    disk.write_file_atomically(&path, content.as_bytes())
+}
+
+/// Whether `logs/` has the directory of any log.
+pub fn holds_logs(disk: &dyn Disk, root: &Path) -> io::Result<bool> {
+    Ok(disk.read_dir(&root.join(LOGS))?.iter().any(|entry| parse_log_dir(&entry.name).is_some()))
+}
+
+/// Whether `journal/` has any file of the journal.
+pub fn holds_journal(disk: &dyn Disk, root: &Path, directory: Uuid) -> io::Result<bool> {
+    Ok(JournalEnd::read(disk, root, directory).is_some() || !journal::list(disk, root)?.is_empty())
+}
+
 fn encode(directory: Uuid) -> String {
     let id = directory.to_string();
     format!("{HEAD}\n{id} {:08x}\n", crc32c(id.as_bytes()))
@@ -131,7 +158,7 @@ fn parse(bytes: &[u8]) -> Option<Uuid> {
 
 /// Whether an entry of `logs/` or `journal/` is neither a log nor a journal file, but belongs there.
 pub fn is_beside_data(name: &str) -> bool {
-    name == IDENTITY || name == ORPHANED
+    name.starts_with(IDENTITY) || name == ORPHANED
 }
 
 #[cfg(test)]
@@ -158,11 +185,10 @@ mod tests {
     #[test]
     fn a_part_that_is_missing_or_of_another_directory_is_refused() {
         let disk = empty();
-        assert!(matches!(look(&disk, 1, Expected::Marked, true), Err(OpenError::NotMounted { .. })));
         assert!(matches!(look(&disk, 1, Expected::Files, false), Err(OpenError::NotMounted { .. })));
         look(&disk, 1, Expected::Files, true).unwrap();
         mark(&disk, Path::new(ROOT), Uuid::from_u128(1)).unwrap();
-        look(&disk, 1, Expected::Marked, false).unwrap();
+        look(&disk, 1, Expected::Files, false).unwrap();
         let other = look(&disk, 2, Expected::Files, true).unwrap_err();
         assert!(other.to_string().contains(&Uuid::from_u128(1).to_string()), "{other}");
     }
@@ -179,7 +205,7 @@ mod tests {
                 None => disk.flip_bit(&path, at, (at % 8) as u8).unwrap(),
                 Some(_) => disk.spoil(&path, 0, None).unwrap(),
             }
-            look(&disk, 1, Expected::Marked, false).unwrap();
+            look(&disk, 1, Expected::Files, false).unwrap();
             mark();
             assert_eq!(disk.read_file(&path, BYTES_MAX).unwrap(), content);
         }

@@ -335,10 +335,11 @@ fn one_damaged_checkpoint_file_is_replaced_and_two_prevent_the_start() {
 }
 
 #[test]
-fn a_damaged_meta_file_prevents_the_start() {
+fn damage_of_both_meta_files_prevents_the_start() {
     let it = checkpointed();
     let disk = it.node.kill();
     disk.flip_bit(Path::new("/data/meta"), 30, 2).unwrap();
+    disk.flip_bit(Path::new("/data/meta.copy"), 30, 2).unwrap();
     let error = Node::try_open(&disk).map(|_| ()).unwrap_err();
     assert!(matches!(&error, OpenError::Unreadable { path, .. } if path.ends_with("meta")), "{error}");
 }
@@ -368,6 +369,7 @@ fn a_directory_of_a_newer_release_is_refused_with_both_versions() {
     for (name, newer, change) in changes {
         let disk = disk.fork(1);
         rewrite(&disk, name, change);
+        rewrite(&disk, &format!("{name}.copy"), change);
         let error = Node::try_open(&disk).map(|_| ()).unwrap_err();
         assert!(
             matches!(&error, OpenError::NewerVersion { found, known, .. } if (*found, *known) == (newer, newer - 1)),

@@ -328,7 +328,7 @@ node_config! {
         /// Time that a disk operation may take before the process ends. Its exit code is 70 then. Syncs of the
         /// whole file system and deletions get ten times as long. The node recovers at its next start.
         disk_hang_timeout: Duration = ms(20_000), "disk.hang.timeout.ms", "20000" [500];
-        /// Rate at which segments are read back to find damage; 0 disables the check.
+        /// Rate at which segments and journal are read back to find damage; 0 disables the check of all files.
         scrub_bytes_per_second: u64 = 4 * MIB, "scrub.bytes.per.second", "4MiB";
     }
     "Requests" {

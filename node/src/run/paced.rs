@@ -8,8 +8,8 @@ use crate::context::Context;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_storage::ScrubCursor;
-use tokio::time::{Instant, sleep_until};
+use strandline_storage::{JournalCursor, ScrubCursor, ScrubProgress};
+use tokio::time::{Instant, sleep, sleep_until};
 
 /// Usual size of a step. A sync of the journal may have to wait for it.
 const STEP_BYTES: u64 = 256 << 10;
@@ -19,8 +19,14 @@ const STEPS_PER_SECOND_MAX: u64 = 128;
 const TIMER_SLACK: Duration = Duration::from_millis(2);
 /// Pause while there is nothing to do.
 const IDLE: Duration = Duration::from_secs(1);
-/// Further pause after a round of the scrub, for each log: a round visits them all, even if none has a closed segment.
+/// Further pause after a round of the scrub, for each log: a round visits them all, even if they are empty.
 const IDLE_PER_LOG: Duration = Duration::from_millis(10);
+/// Interval between checks of the store's small files. They do not wait for the end of a round, which may take days.
+const SMALL_FILES_EVERY: Duration = Duration::from_secs(10);
+/// Interval between two saves of the scrub's progress. A crash repeats at most this much.
+const SAVE_EVERY: Duration = Duration::from_secs(60);
+/// Shortest interval between checks of the journal and of Raft's files, which precede a round over the segments.
+const JOURNAL_EVERY: Duration = Duration::from_secs(60);
 
 /// Spaces steps of work evenly. Time that was not used is not saved up.
 #[derive(Debug)]
@@ -56,15 +62,60 @@ impl Pace {
     }
 }
 
-/// Reads the closed segments again and again to find damage, until the node stops.
+/// Whether it is time for periodic work. If so, sets the next time.
+fn is_due(at: &mut Instant, every: Duration) -> bool {
+    let is_due = *at <= Instant::now();
+    if is_due {
+        *at = Instant::now() + every;
+    }
+    is_due
+}
+
+/// Reads the node's files again and again to find damage, until the node stops.
 pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
-    let Some(mut pace) = Pace::new(context.config.scrub_bytes_per_second) else {
+    let Some(pace) = Pace::new(context.config.scrub_bytes_per_second) else {
         return context.stopping.cancelled().await;
     };
-    let mut cursor = ScrubCursor::default();
+    tokio::join!(scrub_rounds(&context, &broker, pace), scrub_small_files(&context));
+}
+
+async fn scrub_small_files(context: &Context) {
+    let mut save_at = Instant::now();
+    while context.unless_stopping(sleep(SMALL_FILES_EVERY)).await.is_some() {
+        let (store, saves) = (context.store.clone(), is_due(&mut save_at, SAVE_EVERY));
+        let check = move || {
+            store.scrub_small_files();
+            if saves {
+                store.save_scrub_progress();
+            }
+        };
+        read_until_stopped(context, check).await;
+    }
+}
+
+/// Makes one pass over the journal.
+async fn scrub_journal(context: &Context, pace: &mut Pace) {
+    let mut cursor = JournalCursor::default();
     while context.unless_stopping(pace.wait()).await.is_some() {
         let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
-        let step = read_until_stopped(&context, move || (store.scrub(&mut next, step_bytes), next));
+        let step = read_until_stopped(context, move || (store.scrub_journal(&mut next, step_bytes), next));
+        let Some((Some(bytes), next)) = step.await else { return };
+        cursor = next;
+        pace.spent(bytes);
+    }
+}
+
+async fn scrub_rounds(context: &Arc<Context>, broker: &Broker, mut pace: Pace) {
+    let ScrubProgress { position, mut completed_ms } = context.store.scrub_progress();
+    let mut cursor = position.map_or_else(ScrubCursor::default, |(tp, offset)| ScrubCursor::at(tp, offset));
+    // The start has just read these files.
+    let mut journal_at = Instant::now() + SMALL_FILES_EVERY;
+    while context.unless_stopping(pace.wait()).await.is_some() {
+        if cursor.is_at_start() && is_due(&mut journal_at, JOURNAL_EVERY) {
+            scrub_journal(context, &mut pace).await;
+        }
+        let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
+        let step = read_until_stopped(context, move || (store.scrub(&mut next, step_bytes), next));
         let Some((damaged, next)) = step.await else {
             pace.rest();
             continue;
@@ -75,6 +126,10 @@ pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
             pace.rest();
             pace.due += IDLE_PER_LOG * broker.partition_count() as u32;
         }
+        if cursor.is_at_start() || completed_ms.is_none() {
+            completed_ms = Some(context.clock.wall_ms());
+        }
+        context.store.set_scrub_progress(ScrubProgress { position: cursor.position(), completed_ms });
         for partition in damaged.into_iter().filter_map(|damage| broker.partition(damage.tp)) {
             partition.check_for_damage();
         }

@@ -34,6 +34,7 @@ use crate::segment::{
     LOGS, ORPHANED, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, segment_name,
 };
 use crate::shared::{Garbage, Shared};
+use crate::small_files::Fingerprint;
 use crate::worker::Worker;
 use std::io;
 use std::ops::Range;
@@ -110,12 +111,14 @@ pub struct Progress {
     /// unsynced.
     pub first: bool,
     pub kept_pages: KeptPages,
+    /// Contents of both checkpoint files, if this process has written them.
+    pub(crate) written: Option<Fingerprint>,
 }
 
 impl Progress {
     /// For a store that was just opened; `sequence` is that of the checkpoint it was opened with.
     pub fn new(sequence: u64) -> Progress {
-        Progress { sequence, first: true, kept_pages: KeptPages::default() }
+        Progress { sequence, first: true, kept_pages: KeptPages::default(), written: None }
     }
 }
 
@@ -148,7 +151,7 @@ fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
 fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::Result<bool> {
     let is_urgent = shared.checkpoint_begins();
     let mut pauses = if is_urgent { Pauses::none(shared) } else { Pauses::begin(shared) };
-    let position = shared.journal.position();
+    let position = shared.journal.begin_checkpoint();
     let garbage = shared.take_garbage();
     let Some(logs) = shared.logs_to_list() else { return Ok(true) };
     let mut notes = Notes::default();
@@ -181,6 +184,7 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
         marked: true,
     };
     let bytes = manifest.encode()?;
+    progress.written = None;
     for name in FILES {
         let path = shared.root.join(name);
         let mut written = shared.disk.write_file_atomically(&path, &bytes);
@@ -204,6 +208,7 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
         progress.sequence = manifest.sequence;
         pauses.step();
     }
+    progress.written = Some(Fingerprint::of(&bytes));
 
     shared.journal_files.recycle_before(generation);
     for noted in noted {
@@ -292,7 +297,7 @@ fn sync_one_by_one(shared: &Shared, unsynced: &UnsyncedFiles, pauses: &mut Pause
     }
     // Before any pause, in which a repair could move them.
     for (tp, segment, _) in closed {
-        open_segment(shared, *tp, segment)?.sync_data()?;
+        ignore_deleted(shared, open_segment(shared, *tp, segment).and_then(|file| file.sync_data()))?;
     }
     for (done, (file, _)) in files.iter().enumerate() {
         if too_many(files.len() + dirs.len() - done, pauses) {
@@ -305,7 +310,7 @@ fn sync_one_by_one(shared: &Shared, unsynced: &UnsyncedFiles, pauses: &mut Pause
         if too_many(dirs.len() - done, pauses) {
             return Ok(false);
         }
-        shared.disk.sync_dir(&log_dir(&shared.root, *tp))?;
+        ignore_deleted(shared, shared.disk.sync_dir(&log_dir(&shared.root, *tp)))?;
         pauses.step();
     }
     if !dirs.is_empty() {
@@ -354,6 +359,11 @@ fn remove(shared: &Shared, garbage: Garbage) {
     if let Err(error) = removed {
         tracing::warn!(%error, "cannot remove the files of a log");
     }
+}
+
+/// Ignores that somebody has deleted a file, which reads and the scrub report. A volume that has gone stays an error.
+fn ignore_deleted(shared: &Shared, result: io::Result<()>) -> io::Result<()> {
+    if result.is_err() && shared.has_logs() { ignore_missing(result) } else { result }
 }
 
 fn ignore_missing(result: io::Result<()>) -> io::Result<()> {

@@ -62,6 +62,7 @@ pub struct JournalFiles {
 /// A journal file that the writer has started to use.
 #[derive(Debug)]
 pub struct StartedFile {
+    pub id: u32,
     pub file: Arc<dyn DiskFile>,
     pub generation: u64,
     pub prepared: bool,
@@ -131,6 +132,17 @@ impl JournalFiles {
         !self.files.lock().ready.is_empty()
     }
 
+    /// Asserts that no file is free while recovery needs it, and that the writer's is the newest one in use.
+    pub(super) fn check_invariants(&self, generation: u64, id: u32) {
+        let files = self.files.lock();
+        let newest = files.used.last_key_value().map(|(generation, (id, _))| (*generation, *id));
+        assert_eq!(newest, Some((generation, id)), "the file that is written is not recycled");
+        let mut seen = BTreeSet::new();
+        for id in files.used.values().map(|(id, _)| id).chain(&files.ready).chain(&files.raw) {
+            assert!(seen.insert(*id), "journal file {id} has one use at a time");
+        }
+    }
+
     /// Opens the next file to write to.
     pub fn begin(&self, disk: &dyn Disk) -> io::Result<StartedFile> {
         let (id, prepared) = {
@@ -147,14 +159,14 @@ impl JournalFiles {
         let (path, mode) = (self.dir.join(file_name(id)), OpenMode::ReadWriteCreate);
         // A file that still grows is better off in the page cache.
         let opened = if prepared { disk.open_direct(&path, mode) } else { disk.open(&path, mode) };
-        let opened = opened.and_then(|file| self.sync_name(disk, id).map(|()| file));
+        let opened = opened.and_then(|file| self.sync_name(disk, id, &*file).map(|()| file));
         let mut files = self.files.lock();
         match opened {
             Ok(file) => {
                 let generation = files.next_generation;
                 files.next_generation += 1;
                 files.used.insert(generation, (id, prepared));
-                Ok(StartedFile { file, generation, prepared })
+                Ok(StartedFile { id, file, generation, prepared })
             }
             Err(error) => {
                 if prepared { &mut files.ready } else { &mut files.raw }.push(id);
@@ -164,8 +176,9 @@ impl JournalFiles {
     }
 
     /// Makes the name of a file durable that was just created. If that fails, the next attempt to use it does it.
-    fn sync_name(&self, disk: &dyn Disk, id: u32) -> io::Result<()> {
-        if self.files.lock().unnamed.contains(&id) {
+    fn sync_name(&self, disk: &dyn Disk, id: u32, file: &dyn DiskFile) -> io::Result<()> {
+        // A known file is empty if it was deleted, and opening it has created it again.
+        if file.is_empty()? || self.files.lock().unnamed.contains(&id) {
             disk.sync_dir(&self.dir)?;
             self.files.lock().unnamed.remove(&id);
         }
@@ -212,7 +225,7 @@ impl JournalFiles {
 
     fn fill(&self, disk: &dyn Disk, id: u32, piece: Range<u64>) -> io::Result<()> {
         let file = disk.open_direct(&self.dir.join(file_name(id)), OpenMode::ReadWriteCreate)?;
-        self.sync_name(disk, id)?;
+        self.sync_name(disk, id, &*file)?;
         let mut buffer = BlockBuffer::default();
         let zeros = buffer.bytes((piece.end - piece.start) as usize);
         zeros.fill(0);

@@ -145,8 +145,6 @@ pub struct GroupHeader {
     pub generation: u64,
     pub number: u64,
     pub payload_bytes: u64,
-    /// The group may have references.
-    pub has_references: bool,
     crc: u32,
 }
 
@@ -290,16 +288,14 @@ pub fn parse_header(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option
         generation: u64::from_le_bytes(field(bytes, 16)),
         number: u64::from_le_bytes(field(bytes, 24)),
         payload_bytes,
-        has_references: u32::from_le_bytes(field(bytes, 8)) >= WITH_REFERENCES,
         crc: u32::from_le_bytes(field(bytes, 4)),
     })
 }
 
-/// Returns version and generation of a group of this directory that has another format version.
+/// Returns version and generation of a group of this directory that has a newer format version.
 pub fn other_version(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option<(u32, u64)> {
     let version = u32::from_le_bytes(field(bytes, 8));
-    let known = (WITHOUT_REFERENCES..=VERSION).contains(&version);
-    let other = bytes.starts_with(MAGIC) && !known && bytes[40..56] == *directory.as_bytes();
+    let other = bytes.starts_with(MAGIC) && version > VERSION && bytes[40..56] == *directory.as_bytes();
     other.then(|| (version, u64::from_le_bytes(field(bytes, 16))))
 }
 

@@ -16,11 +16,15 @@
 //! * The bytes of an append are durable, in the journal or in their segment, before the group that names them
 //!   can be read.
 //! * A file is reused only after a checkpoint that covers all of it is durable.
+//!
+//! In builds with assertions, `JournalWriter::check_invariants` checks them after each group.
 
 mod choice;
+mod end;
 mod files;
 pub mod format;
 pub mod reader;
+mod scrub;
 mod segment_sync;
 mod write_back;
 mod writer;
@@ -28,8 +32,12 @@ mod writer;
 use crate::lock::Mutex;
 use crate::log::{FlushedEnd, PartitionLog};
 use crate::worker::Waker;
+use end::EndFile;
+pub use end::JournalEnd;
 pub use files::{JOURNAL, JournalFiles, list};
 pub use format::{Entry, Op};
+use scrub::LiveFile;
+pub use scrub::{JournalCursor, check_live_file};
 pub use segment_sync::SegmentSync;
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
@@ -61,18 +69,32 @@ struct State {
     /// Payload bytes of the entries that are queued or being written.
     bytes: usize,
     position: JournalPosition,
+    /// First sequence number that the last checkpoint does not cover. That checkpoint may still be running.
+    checkpointed_seq: u64,
+    live: Option<LiveFile>,
+    /// Generation of the last file that the scrub found damaged.
+    given_up: Option<u64>,
 }
 
 #[derive(Debug)]
 pub struct Journal {
     state: Mutex<State>,
     waker: OnceLock<Waker>,
+    pub end: parking_lot::Mutex<EndFile>,
 }
 
 impl Journal {
     pub fn new(position: JournalPosition) -> Self {
         Journal {
-            state: Mutex::new(State { queue: VecDeque::new(), bytes: 0, position }),
+            state: Mutex::new(State {
+                queue: VecDeque::new(),
+                bytes: 0,
+                position,
+                checkpointed_seq: position.next_seq,
+                live: None,
+                given_up: None,
+            }),
+            end: Default::default(),
             waker: OnceLock::new(),
         }
     }
@@ -119,6 +141,39 @@ impl Journal {
         self.state.lock().position
     }
 
+    /// Returns the position for a checkpoint that begins now.
+    pub fn begin_checkpoint(&self) -> JournalPosition {
+        let mut state = self.state.lock();
+        state.checkpointed_seq = state.position.next_seq;
+        state.position
+    }
+
+    fn checkpointed_seq(&self) -> u64 {
+        self.state.lock().checkpointed_seq
+    }
+
+    /// Whether entries were pushed since the last checkpoint began.
+    pub fn has_new_entries(&self) -> bool {
+        let state = self.state.lock();
+        state.position.next_seq > state.checkpointed_seq
+    }
+
+    fn live_file(&self) -> Option<LiveFile> {
+        let state = self.state.lock();
+        state.live.filter(|live| state.given_up != Some(live.generation))
+    }
+
+    /// Sends the next group to another file. `false`: the writer has already left this one.
+    fn give_up_file(&self, generation: u64) -> bool {
+        let mut state = self.state.lock();
+        state.given_up = Some(generation);
+        state.position.generation == generation
+    }
+
+    fn is_given_up(&self, generation: u64) -> bool {
+        self.state.lock().given_up == Some(generation)
+    }
+
     /// Takes queued entries up to these bounds, but at least one if there is any.
     fn take(&self, bytes_max: usize, entries_max: usize) -> Vec<Pending> {
         let mut state = self.state.lock();
@@ -139,10 +194,11 @@ impl Journal {
     }
 
     /// Records that entries returned by `take` are durable.
-    fn done(&self, group: &[Pending]) {
+    fn done(&self, group: &[Pending], live: LiveFile) {
         let bytes: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
         let mut state = self.state.lock();
         state.bytes = state.bytes.saturating_sub(bytes);
+        state.live = Some(live);
     }
 
     /// Drops the queued entries, because the store is closed.

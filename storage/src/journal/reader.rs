@@ -2,7 +2,7 @@
 //!
 //! A group is written only after the previous one is durable. So all groups before the highest one that is
 //! found were once complete, and a missing or unreadable one among them is damage. Only the highest group may
-//! be torn. Nothing in it was acknowledged in that case, so it is dropped. Blocks that the disk cannot return are
+//! be torn, unless [`super::JournalEnd`] says that it was durable. Blocks that the disk cannot return are
 //! judged like blocks with other bytes, except where the next group would begin: more than one block may hide several
 //! groups, and then acknowledged ones ([`JournalScan::may_hide_groups`]).
 
@@ -10,12 +10,12 @@ use super::files::{FoundFile, JOURNAL, file_name, list, path};
 use super::format::{self, BLOCK, Entry, GROUP_HEADER_BYTES, GroupHeader, Op, TableEntry};
 use crate::disk::{Disk, DiskFile, OpenMode, PatientReads};
 use bytes::Bytes;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_record::{TopicPartition, crc32c};
+use strandline_record::crc32c;
 use uuid::Uuid;
 
 /// Bytes read at once while searching for groups.
@@ -53,6 +53,9 @@ pub struct JournalScan {
 pub struct ReadEntry {
     pub entry: Entry,
     pub intact: bool,
+    /// Length and checksum of the payload, as the table has them.
+    pub payload_bytes: usize,
+    pub payload_crc: u32,
 }
 
 /// Finds every group of generation `from_generation` or later.
@@ -200,6 +203,28 @@ fn read_table(
     Ok(format::decode_table(header, &head))
 }
 
+/// Returns the header of the group at a position if all its checksums match.
+pub(super) fn verify_group(
+    file: &dyn DiskFile,
+    position: u64,
+    directory: Uuid,
+) -> io::Result<Option<GroupHeader>> {
+    let mut head = [0; GROUP_HEADER_BYTES];
+    file.read_exact_at(&mut head, position)?;
+    let Some(header) = format::parse_header(&head, directory) else { return Ok(None) };
+    let head = file.read_vec_at(GROUP_HEADER_BYTES + header.table_bytes(), position)?;
+    let Some(table) = format::decode_table(&header, &head) else { return Ok(None) };
+    if position + header.size() > file.len()? {
+        return Ok(None);
+    }
+    let payloads = file.read_vec_at(header.payload_bytes as usize, position + head.len() as u64)?;
+    let mut rest = payloads.as_slice();
+    let is_intact = table.iter().filter(|entry| entry.payload_bytes > 0).all(|entry| {
+        rest.split_off(..entry.payload_bytes).is_some_and(|payload| crc32c(payload) == entry.payload_crc)
+    });
+    Ok(is_intact.then_some(header))
+}
+
 impl JournalScan {
     /// The scan after a clean stop, when the journal holds nothing to replay.
     pub fn of_clean(files: Vec<FoundFile>) -> Self {
@@ -276,31 +301,7 @@ impl JournalScan {
         })
     }
 
-    /// Returns the files to whose bytes those entries of a range refer that `counts` accepts: their numbers, by
-    /// log.
-    pub fn referenced(
-        &self,
-        reads: &PatientReads,
-        range: Range<u64>,
-        counts: impl Fn(&Entry) -> bool,
-    ) -> io::Result<BTreeMap<TopicPartition, BTreeSet<u64>>> {
-        let mut files = BTreeMap::<_, BTreeSet<u64>>::new();
-        for group in self.groups.range(range).map(|(_, group)| group).filter(|g| g.header.has_references) {
-            // An unreadable table is reported when the group is replayed.
-            let table = read_table(&*group.file, reads, group.position, &group.header)?;
-            for found in table.into_iter().flatten() {
-                if let Op::Reference(reference) = found.entry.op
-                    && counts(&found.entry)
-                {
-                    files.entry(found.entry.tp).or_default().insert(reference.number);
-                }
-            }
-        }
-        Ok(files)
-    }
-
-    /// Reads the entries of a group, in order. `None`: the group is missing or unreadable. If an entry of the
-    /// highest group is not intact, that group is torn rather than damaged.
+    /// Reads the entries of a group, in order. `None`: the group is missing or unreadable.
     pub fn read(&self, reads: &PatientReads, number: u64) -> io::Result<Option<Vec<ReadEntry>>> {
         let Some(group) = self.groups.get(&number) else { return Ok(None) };
         let table = read_table(&*group.file, reads, group.position, &group.header)?;
@@ -322,7 +323,7 @@ impl JournalScan {
                 }
                 at += payload_bytes as u64;
             }
-            entries.push(ReadEntry { entry, intact });
+            entries.push(ReadEntry { entry, intact, payload_bytes, payload_crc });
         }
         Ok(Some(entries))
     }

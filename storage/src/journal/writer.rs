@@ -5,7 +5,7 @@ use super::files::PIECE_BYTES;
 use super::format::{self, Op, Place};
 use super::segment_sync::SegmentSync;
 use super::write_back::WriteBack;
-use super::{Pending, cost};
+use super::{JournalEnd, LiveFile, Pending, cost};
 use crate::checkpoint;
 use crate::disk::{BlockBuffer, DiskFile};
 use crate::files::{FileKey, check_kept};
@@ -35,6 +35,7 @@ const FULL_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
 struct Current {
+    id: u32,
     file: Arc<dyn DiskFile>,
     generation: u64,
     prepared: bool,
@@ -46,6 +47,8 @@ pub struct JournalWriter {
     shared: Arc<Shared>,
     current: Option<Current>,
     next_group: u64,
+    /// Number of the last group that this writer made durable, and sequence number of its last entry.
+    durable: Option<(u64, u64)>,
     /// Entries taken from the queue but not written: the disk is full, or `begin` has fixed them for the next
     /// run.
     stuck: Vec<Pending>,
@@ -77,6 +80,7 @@ impl JournalWriter {
             shared,
             current: None,
             next_group,
+            durable: None,
             stuck: Vec::new(),
             refused: false,
             begun: false,
@@ -91,7 +95,7 @@ impl JournalWriter {
         let stay = self.current.as_ref().is_some_and(|current| {
             let full = current.position > 0 && current.position + bytes > files.file_bytes();
             let better = !current.prepared && current.position >= PREPARE_AFTER && files.has_ready();
-            !full && !better
+            !full && !better && !self.shared.journal.is_given_up(current.generation)
         });
         if !stay {
             if files.used() >= files.max() {
@@ -102,6 +106,7 @@ impl JournalWriter {
             let begun = files.begin(&*self.shared.disk)?;
             self.shared.journal.begin_file(begun.generation, self.next_group);
             self.current = Some(Current {
+                id: begun.id,
                 file: begun.file,
                 generation: begun.generation,
                 prepared: begun.prepared,
@@ -167,6 +172,7 @@ impl JournalWriter {
             }
         }
         self.write(group, place)?;
+        self.record_durable(group).map_err(Fatal::wrap)?;
         self.prepare_after(load);
         match place {
             Place::Journal => self.write_back.journaled(group),
@@ -203,6 +209,50 @@ impl JournalWriter {
         self.next_group += 1;
         self.current.as_mut().expect("it was written to").position += size;
         Ok(())
+    }
+
+    /// Publishes that a group is durable, before any log learns of it.
+    fn record_durable(&mut self, group: &[Pending]) -> io::Result<()> {
+        let current = self.current.as_ref().expect("it was written to");
+        if cfg!(debug_assertions) {
+            self.check_invariants(current, group);
+        }
+        let (generation, seq) = (current.generation, group[group.len() - 1].entry.seq);
+        self.durable = Some((self.next_group - 1, seq));
+        let journal = &self.shared.journal;
+        journal.done(group, LiveFile { id: current.id, generation, bytes: current.position });
+        journal.end.lock().advance(&self.shared, JournalEnd { generation, seq })
+    }
+
+    /// Asserts the invariants in the head of [`super`] for a group that has just become durable.
+    fn check_invariants(&self, current: &Current, group: &[Pending]) {
+        let (number, position) = (self.next_group - 1, self.shared.journal.position());
+        assert!(self.durable.is_none_or(|(last, _)| last + 1 == number), "a group follows a durable one");
+        assert!(current.position.is_multiple_of(format::BLOCK as u64), "no durable block is written again");
+        assert!(
+            position.generation == current.generation && position.first_group <= number,
+            "a checkpoint taken now would lead recovery to this group"
+        );
+        self.shared.journal_files.check_invariants(current.generation, current.id);
+        let mut last_seq = self.durable.map(|(_, seq)| seq);
+        let mut newest = BTreeMap::new();
+        for Pending { entry, notify } in group {
+            // Closing the store drops the queue.
+            let is_next = last_seq.replace(entry.seq).is_none_or(|last| last + 1 == entry.seq);
+            assert!(is_next || self.shared.is_stopped(), "entries are written once, and in order");
+            assert!(entry.prev < entry.seq && entry.seq < position.next_seq, "sequence numbers rise");
+            let continues = newest.insert(entry.tp, entry.seq).is_none_or(|prev| prev == entry.prev);
+            assert!(continues || matches!(entry.op, Op::Create { .. }), "the entries of a log form a chain");
+            if let (Op::Append { end, .. }, Some((log, flushed))) = (&entry.op, notify) {
+                assert_eq!(*end, flushed.end, "an entry flushes no more than it holds");
+                let inner = log.lock();
+                let is_written = inner.truncations != flushed.truncations || *end <= inner.end;
+                assert!(
+                    is_written && entry.seq <= inner.applied_seq,
+                    "a segment has the bytes of each entry"
+                );
+            }
+        }
     }
 
     /// Asks for one more piece of the next file after a small group. Bulk gains little from a prepared file, and needs
@@ -282,7 +332,6 @@ impl Worker for JournalWriter {
             match committed {
                 Ok(()) => {
                     self.shared.meters.flushed(&group, self.shared.disk.clock().saturating_sub(began));
-                    self.shared.journal.done(&group);
                     Self::notify(group);
                     self.shared.listeners_notified();
                 }

@@ -1,73 +1,72 @@
 //! Applies one entry of the journal to the log that is being restored.
 
-use super::files::readable_beginning;
-use super::replay::{RecoveringLog, Replay, Unread, lower, patiently};
+use super::bad_appends::FoundAppend;
+use super::replay::{RecoveringLog, Replay, lower, patiently};
+use crate::journal::Op;
+use crate::journal::format::Reference;
 use crate::journal::reader::ReadEntry;
-use crate::journal::{Entry, Op};
-use crate::log::{LogRecord, PartitionLog, StorageFault};
+use crate::log::{Inner, LogRecord, PartitionLog, StorageFault};
 use crate::numbers;
-use crate::segment::{index_name, log_dir, segment_name};
+use crate::segment::index_name;
 use crate::shared::Garbage;
 use std::io;
 use std::sync::Arc;
-use strandline_record::{Offset, TopicPartition};
+use strandline_record::{BatchIter, Offset, TopicPartition};
 
 impl Replay<'_> {
-    pub(super) fn replay(&mut self, read: ReadEntry) -> io::Result<()> {
-        let ReadEntry { mut entry, mut intact } = read;
-        let tp = entry.tp;
-        let applied = self.logs.get(&tp).map(|log| log.log.lock().applied_seq);
-        let known = match applied {
-            Some(applied) => entry.seq <= applied,
+    /// Whether the checkpoint covers an entry.
+    pub(super) fn is_known(&self, read: &ReadEntry) -> bool {
+        match self.logs.get(&read.entry.tp) {
+            Some(log) => read.entry.seq <= log.log.lock().applied_seq,
             // The checkpoint does not list the log: it was created and deleted before.
-            None => entry.seq < self.checkpointed_seq,
-        };
-        if known {
+            None => read.entry.seq < self.checkpointed_seq,
+        }
+    }
+
+    pub(super) fn replay(&mut self, read: &ReadEntry) -> io::Result<()> {
+        let (entry, tp) = (&read.entry, read.entry.tp);
+        if self.is_known(read) || self.torn.contains(&tp) {
             return Ok(());
         }
-        if let Op::Reference(reference) = entry.op {
-            (entry.op, intact) = self.resolve(tp, reference)?;
-        }
-        match (&entry.op, applied) {
+        match (&entry.op, self.logs.contains_key(&tp)) {
             (Op::Create { start, next_number }, _) => self.create(tp, entry.seq, *start, *next_number)?,
-            (Op::Delete, Some(_)) => self.delete(tp)?,
-            (Op::Delete, None) => return Ok(()),
-            (_, None) if !self.group_lost => {
-                // The log was deleted before the checkpoint, which covers its earlier entries; this one is a
-                // remainder.
-                return Ok(());
-            }
-            (_, None) => self.create_incomplete(tp, entry.seq)?,
-            (_, Some(_)) => {
+            (Op::Delete, true) => self.delete(tp),
+            (Op::Delete, false) => return Ok(()),
+            // The log was deleted before the checkpoint, which covers its earlier entries; this one is a remainder.
+            (_, false) if self.unexplained == 0 => return Ok(()),
+            (_, exists) => {
+                if !exists {
+                    self.create_from_files(tp)?;
+                }
                 let mut log = self.logs.remove(&tp).expect("it was just seen");
-                let applied = self.apply(tp, &mut log, &entry, intact);
+                let applied = self.apply(tp, &mut log, read);
                 self.logs.insert(tp, log);
                 applied?;
             }
         }
-        self.report.replayed += 1;
+        self.report.replayed += u64::from(!self.torn.contains(&tp));
         Ok(())
     }
 
-    pub(super) fn create(
-        &mut self,
-        tp: TopicPartition,
-        seq: u64,
-        start: Offset,
-        next_number: u64,
-    ) -> io::Result<()> {
+    /// Creates a log whose first entries were lost. A new, empty log in its place would count as complete.
+    pub(super) fn create_from_files(&mut self, tp: TopicPartition) -> io::Result<()> {
+        let first = self.first_new_file(tp).unwrap_or(self.shared.next_number()).max(1);
+        self.create(tp, 0, Offset::ZERO, first)?;
+        self.logs.get_mut(&tp).expect("it was just created").uncertain = true;
+        Ok(())
+    }
+
+    /// Returns the lowest number in a directory without a log, apart from those that deleted logs may have used.
+    pub(super) fn first_new_file(&self, tp: TopicPartition) -> Option<u64> {
+        let mut numbers = self.dirs.get(&tp)?.segments.keys().map(|(number, _)| *number);
+        numbers.find(|number| *number >= self.shared.next_number() && !numbers::is_compacted(*number))
+    }
+
+    fn create(&mut self, tp: TopicPartition, seq: u64, start: Offset, next_number: u64) -> io::Result<()> {
         // The log still exists if its deletion was in a lost group.
-        self.delete(tp)?;
+        self.delete(tp);
         let mut files = self.dirs.remove(&tp).unwrap_or_default();
-        for ((number, base), len) in std::mem::take(&mut files.segments) {
-            if self.is_referenced(tp, number) {
-                files.segments.insert((number, base), len);
-            } else {
-                // The file belongs to an earlier log of this name, or its batches are written again from the
-                // journal.
-                self.remove(tp, &segment_name(base, number))?;
-            }
-        }
+        self.drop_unlisted_outputs(tp, &mut files, |_, _| false);
         for (number, base) in std::mem::take(&mut files.indexes) {
             self.remove(tp, &index_name(base, number))?;
         }
@@ -88,21 +87,12 @@ impl Replay<'_> {
             damage: Default::default(),
         };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
-        let new = RecoveringLog {
-            log,
-            files,
-            adopts: false,
-            broken: false,
-            unread: None,
-            uncertain: false,
-            buffer: Vec::new(),
-        };
-        self.logs.insert(tp, new);
+        self.logs.insert(tp, RecoveringLog::new(log, files, false));
         Ok(())
     }
 
-    fn delete(&mut self, tp: TopicPartition) -> io::Result<()> {
-        let Some(log) = self.logs.remove(&tp) else { return Ok(()) };
+    fn delete(&mut self, tp: TopicPartition) {
+        let Some(log) = self.logs.remove(&tp) else { return };
         self.buffered -= log.buffer.len();
         let mut inner = log.log.lock();
         let (start, next_number, numbers_end) = (inner.start, inner.next_number, inner.numbers_end());
@@ -112,42 +102,70 @@ impl Replay<'_> {
         for ((number, base), len) in log.files.segments {
             if number < next_number || numbers::is_compacted(number) {
                 self.shared.discard(Garbage::Segment { tp, base, number });
-            } else if self.is_referenced(tp, number) {
-                // It belongs to the next log of this name.
-                self.dirs.entry(tp).or_default().segments.insert((number, base), len);
             } else {
-                // No checkpoint lists the file. It may belong to a new log of this name, whose batches are
-                // replayed from the journal.
-                self.remove(tp, &segment_name(base, number))?;
-                self.shared.disk.sync_dir(&log_dir(&self.shared.root, tp))?;
+                // No checkpoint lists the file. It may belong to the next log of this name.
+                self.dirs.entry(tp).or_default().segments.insert((number, base), len);
             }
         }
+        self.deleted.insert(tp);
         self.shared.discard(Garbage::Log { tp });
-        Ok(())
+    }
+
+    /// Finds the bytes of an append, and adopts the batches up to its end. `None`: the entry adds no batch.
+    fn find_append(
+        &self,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+        read: &ReadEntry,
+    ) -> io::Result<Option<FoundAppend>> {
+        let mut append = match read.entry.op {
+            Op::Append { base, end, number, ref bytes, .. } => {
+                let (size, crc, intact) = (read.payload_bytes, read.payload_crc, read.intact);
+                FoundAppend { base, end: Some(end), number, size, crc, bytes: bytes.clone(), intact }
+            }
+            Op::Reference(Reference { base, number, position, bytes: size, crc }) => {
+                let (bytes, intact) = self.read_copy(log, number, position.into(), size as usize, crc)?;
+                FoundAppend { base, end: None, number, size: size as usize, crc, bytes, intact }
+            }
+            _ => return Ok(None),
+        };
+        if log.adopts {
+            let last = BatchIter::new(&append.bytes).last().and_then(Result::ok).filter(|_| append.intact);
+            let end = append.end.or(last.map(|(header, _)| header.next_offset()));
+            self.adopt(tp, log, append.number, Some(end.unwrap_or(append.base)))?;
+            if !append.intact && !log.broken && end.is_some_and(|end| end <= log.log.log_end()) {
+                return Ok(None);
+            }
+        }
+        if !append.intact && append.end.is_some() && !log.broken {
+            self.mend(log, &mut append)?;
+        }
+        Ok(Some(append))
     }
 
     /// Applies an entry that is newer than the last applied one.
-    fn apply(
-        &mut self,
-        tp: TopicPartition,
-        log: &mut RecoveringLog,
-        entry: &Entry,
-        intact: bool,
-    ) -> io::Result<()> {
-        log.broken |= entry.prev != log.log.lock().applied_seq || !intact && log.adopts;
-        if let Op::Append { base, number, bytes, .. } = &entry.op
-            && !intact
-            && log.unread.is_none()
-        {
-            log.unread = Some(Unread { number: *number, bytes: readable_beginning(*base, bytes) });
+    fn apply(&mut self, tp: TopicPartition, log: &mut RecoveringLog, read: &ReadEntry) -> io::Result<()> {
+        let (shared, entry) = (self.shared, &read.entry);
+        if entry.prev != log.log.lock().applied_seq {
+            // Without a lost entry, nothing explains the break.
+            log.broken |= self.unexplained == 0;
+            self.unexplained = self.unexplained.saturating_sub(1);
+            self.open_gap(log);
         }
         log.uncertain = false;
-        let shared = self.shared;
-        if log.adopts || !matches!(entry.op, Op::Append { .. }) {
+        if log.adopts || log.has_gap || !matches!(entry.op, Op::Append { .. } | Op::Reference(_)) {
             self.write_buffer(tp, log)?;
         }
+        if log.has_gap {
+            self.close_gap(tp, log, &entry.op)?;
+        }
+        let append = self.find_append(tp, log, read)?;
+        if self.report.torn_tail && append.as_ref().is_some_and(|append| !append.intact) {
+            self.torn.insert(tp);
+            return Ok(());
+        }
         match &entry.op {
-            Op::Append { number, end, .. } => self.adopt(tp, log, *number, Some(*end))?,
+            Op::AdvanceStart { .. } if log.has_gap => {}
             Op::AdvanceStart { start, next_number } => {
                 // With the batch at `start`, if there is one. Otherwise its file would seem to hold only deleted
                 // records, and be dropped with all that follows.
@@ -159,7 +177,7 @@ impl Replay<'_> {
             | Op::Repair { next_number, .. } => {
                 self.adopt(tp, log, *next_number, None)?;
             }
-            Op::Create { .. } | Op::Delete | Op::Damage { .. } | Op::Reference(_) => {}
+            Op::Create { .. } | Op::Delete | Op::Damage { .. } | Op::Append { .. } | Op::Reference(_) => {}
         }
         let owner = log.log.clone();
         let inner = &mut *owner.lock();
@@ -169,22 +187,29 @@ impl Replay<'_> {
             Op::Reset { start, next_number } => {
                 inner.reset(shared, tp, *start);
                 inner.next_number = inner.next_number.max(*next_number);
-                (log.broken, log.unread) = (false, None);
+                (log.broken, log.unread, log.later_start) = (false, None, Offset::ZERO);
                 Ok(())
             }
             Op::Damage { from } => {
                 lower(&mut inner.damaged, *from);
                 Ok(())
             }
+            Op::Append { .. } | Op::Reference(_) => match &append {
+                None => Ok(()),
+                Some(_) if log.broken => Ok(()),
+                Some(append) if append.intact && log.unread.is_none() => {
+                    self.append(inner, tp, log, append.number, &append.bytes)
+                }
+                Some(append) => self.append_around_damage(inner, tp, log, append),
+            },
             _ if log.broken => Ok(()),
-            Op::Append { .. } if log.unread.is_some() => {
-                inner.ends_whole = false;
+            Op::AdvanceStart { start, .. } if log.has_gap || log.unread.is_some() => {
+                log.later_start = *start;
                 Ok(())
             }
             Op::Truncate { end, next_number } | Op::Repair { end, next_number } if log.unread.is_some() => {
                 self.cut_unread(inner, tp, log, *end, *next_number)
             }
-            Op::Append { number, bytes, .. } => self.append(inner, tp, log, *number, bytes),
             Op::Truncate { end, next_number } | Op::Repair { end, next_number } => {
                 let end = (*end).max(inner.start);
                 let repair = matches!(entry.op, Op::Repair { .. });
@@ -211,14 +236,29 @@ impl Replay<'_> {
                 }
                 Ok(())
             }
-            Op::Create { .. } | Op::Delete | Op::Reference(_) => Ok(()),
+            Op::Create { .. } | Op::Delete => Ok(()),
         };
+        log.note_outcome(inner, done)?;
+        match &append {
+            Some(append) if log.broken => self.keep_payload(tp, log, append),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl RecoveringLog {
+    /// Ends the replay of this log if an operation does not fit it. Other faults prevent the start.
+    pub(super) fn note_outcome(
+        &mut self,
+        inner: &mut Inner,
+        done: Result<(), StorageFault>,
+    ) -> io::Result<()> {
         match done {
             Ok(()) => Ok(()),
             Err(StorageFault::Damaged(from)) => {
                 let from = from.max(inner.start).min(inner.end);
                 lower(&mut inner.damaged, from);
-                log.broken = true;
+                self.broken = true;
                 Ok(())
             }
             Err(StorageFault::Full) => Err(io::ErrorKind::StorageFull.into()),

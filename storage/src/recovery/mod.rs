@@ -1,10 +1,10 @@
 //! Opening a directory: its identity, the last checkpoint, and the newer state in the journal.
 //!
 //! ```text
-//!  meta, checkpoint ──► for each log: drop what its files have beyond the checkpoint
-//!                                      (not journaled: adopt it as far as it is intact)
+//!  meta, checkpoint ──► the logs; a short or missing segment is a damaged range
 //!        journal ──────► replay the entries after the checkpoint, group by group
-//!                        torn last group: drop it · group or payload unreadable before the last: damage
+//!                        bad payload: take the segment's bytes · lost entries: adopt what the segments hold
+//!                 ─────► only now: drop what the files have beyond the logs, or keep it in orphaned/
 //!                 ─────► new checkpoint, new journal generation
 //! ```
 //!
@@ -13,8 +13,9 @@
 //! replayed again, together with new ones, if the process dies first. The checkpoint must come first only
 //! where the logs rest on more than the journal:
 //! * after a clean stop, because the next start would not read the journal;
-//! * where batches were adopted that are not in the journal;
+//! * where batches were adopted that are not in the journal, or only in a torn group;
 //! * where damage was found, because it must not be judged again after a repair;
+//! * where the two checkpoint files differ, because the older one must stay usable;
 //! * where a file of the journal is partly unreadable, because it is not used again.
 //!
 //! Until the new checkpoint is durable, recovery changes nothing that the old checkpoint or the journal
@@ -26,24 +27,27 @@
 //! A part of a file that cannot be read is tried again for some seconds. Then it counts like one with other bytes, so
 //! that the damage concerns one log, and never the start of the node.
 //!
-//! The entries of each log form a chain, which shows whether an unreadable group affected the log: if the
-//! log's next entry names the last applied one as its predecessor, the group had no entry of this log. All
-//! other logs are marked as damaged from their end. If the group's table is unreadable, that includes every
-//! log without a later entry.
+//! The entries of each log form a chain, which shows whether a lost group affected the log: if the log's next entry
+//! names the last applied one as its predecessor, the group had no entry of this log. Otherwise the log is whole if its
+//! segments lead up to that entry. A log without a later entry adopts what its segments hold and has a lost end, unless
+//! the chains of the other logs account for all lost entries.
 
+mod adoption;
+mod bad_appends;
 mod entries;
 mod files;
+mod leftovers;
 mod replay;
 
 use crate::checkpoint::{self, Kind, Manifest};
 use crate::config::StoreConfig;
-use crate::disk::{Disk, DiskLock, PatientReads};
+use crate::disk::{Disk, DiskLock, OpenMode, PatientReads};
 use crate::error::OpenError;
 use crate::high_watermarks;
 use crate::journal::reader::{self, JournalScan};
-use crate::journal::{self, JOURNAL, Journal, JournalFiles, JournalPosition};
+use crate::journal::{self, JOURNAL, Journal, JournalEnd, JournalFiles, JournalPosition};
 use crate::log::PartitionLog;
-use crate::meta::{self, Meta};
+use crate::meta::{self, Meta, StoredMeta};
 use crate::segment::{LOGS, log_dir_name};
 use crate::shared::{Shared, SharedParts};
 use crate::time::TIME_UNKNOWN;
@@ -57,7 +61,7 @@ use std::sync::atomic::Ordering;
 use strandline_record::{BrokerEpoch, Offset, TopicPartition};
 use uuid::Uuid;
 
-const LOCK: &str = "lock";
+pub(crate) const LOCK: &str = "lock";
 /// Number of low bits of a journal generation that count the generations of one open; the high bits hold the
 /// incarnation.
 const INCARNATION_SHIFT: u32 = 32;
@@ -80,7 +84,7 @@ pub struct RecoveryReport {
     pub replayed: u64,
     /// The journal ended in an incompletely written group; nothing in it was acknowledged.
     pub torn_tail: bool,
-    /// Number of journal groups that were once durable and could not be read.
+    /// Number of journal groups that were once durable and could not be read; a lost end counts as one.
     pub damaged_groups: u64,
     /// Number of unreadable checkpoint files; the other one was used.
     pub damaged_checkpoints: u64,
@@ -124,20 +128,20 @@ fn check_volumes(
     manifest: &Manifest,
 ) -> Result<(), OpenError> {
     let (logs, journal) = (root.join(LOGS), root.join(JOURNAL));
-    let expected = |holds_files| match (manifest.marked, holds_files) {
-        (true, _) => Expected::Marked,
-        (false, true) => Expected::Files,
-        (false, false) => Expected::Nothing,
-    };
+    let expected =
+        |holds_files| if manifest.marked || holds_files { Expected::Files } else { Expected::Nothing };
     let with_files =
         || manifest.logs.iter().filter(|log| !log.segments.is_empty()).map(|log| log_dir_name(log.tp));
     let has_segments = || {
         let wanted: BTreeSet<String> = with_files().collect();
+        if wanted.is_empty() {
+            return volumes::holds_logs(disk, root);
+        }
         Ok(disk.read_dir(&logs)?.iter().any(|entry| wanted.contains(&entry.name)))
     };
     volumes::check(disk, reads, &logs, directory, expected(with_files().next().is_some()), has_segments)?;
     // After a clean stop nothing in it is needed.
-    let has_journal = || journal::list(disk, root).map(|files| !files.is_empty());
+    let has_journal = || volumes::holds_journal(disk, root, directory);
     let needed = !manifest.clean && with_files().next().is_some();
     volumes::check(disk, reads, &journal, directory, expected(needed), has_journal)
 }
@@ -181,13 +185,12 @@ fn identify(
 ) -> Result<Identity, OpenError> {
     let unreadable = |path: PathBuf, reason: &str| OpenError::Unreadable { path, reason: reason.to_owned() };
     let newer = |path: PathBuf, found, known| OpenError::NewerVersion { path, found, known };
-    if let Some(found) = meta::newer_version(disk, root).map_err(failed(&meta::path(root)))? {
-        return Err(newer(meta::path(root), found, meta::VERSION));
-    }
-    let meta = Meta::read(disk, root).map_err(|error| match error.kind() {
-        io::ErrorKind::InvalidData => unreadable(meta::path(root), &error.to_string()),
-        _ => failed(&meta::path(root))(error),
-    })?;
+    let meta = match meta::find(disk, reads, root).map_err(failed(&meta::path(root)))? {
+        StoredMeta::Missing => None,
+        StoredMeta::Known(meta) => Some(meta),
+        StoredMeta::Newer(found) => return Err(newer(meta::path(root), found, meta::VERSION)),
+        StoredMeta::Damaged(reason) => return Err(unreadable(meta::path(root), &reason)),
+    };
     if let Some(meta) = &meta {
         if meta.node != config.node_id {
             let (found, expected) = (meta.node, config.node_id);
@@ -200,7 +203,8 @@ fn identify(
         }
     }
     let found = checkpoint::read(disk, reads, root).map_err(failed(root))?;
-    if let Some((name, version)) = found.newer {
+    // The version is outside the checksum. A newer release relies on a checkpoint only once it is in both files.
+    if let (Some((name, version)), None) = (found.newer, &found.newest) {
         return Err(newer(root.join(name), version, checkpoint::VERSION));
     }
     let damaged_checkpoints = found.unreadable.len() as u64;
@@ -222,6 +226,14 @@ fn identify(
         }
     }
     Ok(Identity { meta, manifest: found.newest, damaged_checkpoints })
+}
+
+/// Whether both checkpoint files have the same magic and checksum.
+fn checkpoints_agree(disk: &dyn Disk, root: &Path) -> bool {
+    let head =
+        |name| disk.open(&root.join(name), OpenMode::Read).and_then(|file| file.read_vec_at(12, 0)).ok();
+    let [first, second] = checkpoint::FILES.map(head);
+    first == second
 }
 
 pub(crate) fn open(
@@ -249,11 +261,10 @@ pub(crate) fn open(
     if let Some(manifest) = &manifest {
         check_volumes(&*disk, reads, root, found.directory, manifest)?;
     }
-    let clean_epoch = found.clean_epoch;
+    // An older version of `meta` may name a clean stop that is not the last one.
+    let clean_epoch = found.clean_epoch.filter(|_| manifest.as_ref().is_some_and(|manifest| manifest.clean));
     let meta = Meta { clean_epoch: None, cluster: found.cluster.or(config.cluster_id), ..found };
-    if created || meta != found {
-        meta.write(&*disk, root).map_err(failed(&meta::path(root)))?;
-    }
+    meta.mend(&*disk, root).map_err(failed(&meta::path(root)))?;
     if manifest.is_none() {
         for dir in [LOGS, JOURNAL] {
             disk.create_dir_all(&root.join(dir)).map_err(failed(root))?;
@@ -286,8 +297,14 @@ pub(crate) fn open(
     };
     let scan = scan.map_err(failed(&root.join(JOURNAL)))?;
     let groups = scan.range(manifest.first_group);
+    let end = JournalEnd::read(&*disk, root, meta.directory);
+    let counts = |end: &JournalEnd| !manifest.clean && end.generation >= manifest.generation;
+    let durable_seq = end.filter(counts).map_or(0, |end| end.seq);
     // A process that died before its first checkpoint left its incarnation only in the journal's generations.
-    let found = scan.generation().map_or(0, |generation| (generation >> INCARNATION_SHIFT) as u32);
+    let found = scan
+        .generation()
+        .max(end.map(|end| end.generation))
+        .map_or(0, |generation| (generation >> INCARNATION_SHIFT) as u32);
     let Some(incarnation) = manifest.incarnation.max(found).checked_add(1) else {
         return Err(OpenError::Unreadable {
             path: root.join(JOURNAL),
@@ -313,8 +330,8 @@ pub(crate) fn open(
     let shared = Shared::new(disk, root, config, parts);
 
     let (clean, timestamps_count_from_ms) = (manifest.clean, manifest.timestamps_count_from_ms);
-    let ReplayResult { mut report, unjournaled, reconsidered, lost } =
-        replay::run(&shared, reads, manifest, &scan, groups, now_ms).map_err(failed(root))?;
+    let ReplayResult { mut report, unjournaled, reconsidered, orphans } =
+        replay::run(&shared, reads, manifest, &scan, groups, durable_seq, now_ms).map_err(failed(root))?;
     let appended = |log: &Arc<PartitionLog>| log.lock().segments.iter().map(|s| s.newest_append_ms).max();
     let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| {
         // All existing segments were written by a version that promised to keep them for a time after the
@@ -328,22 +345,25 @@ pub(crate) fn open(
     report.damaged_checkpoints = damaged_checkpoints;
     let damage =
         damaged_checkpoints > 0 || report.damaged_groups > 0 || !report.damaged.is_empty() || reconsidered;
-    if clean || unjournaled || damage || !retired.is_empty() {
-        if !checkpoint::run(&shared, Kind::Running).map_err(failed(root))? {
-            let source =
-                io::Error::new(io::ErrorKind::StorageFull, "no space for a checkpoint; free some space");
-            return Err(OpenError::Io { path: root.to_owned(), source });
-        }
-        for tp in lost {
-            shared.quarantine(&log_dir_name(tp)).map_err(failed(root))?;
+    let is_required = clean || unjournaled || damage || !retired.is_empty();
+    let is_wanted = is_required || report.torn_tail || !checkpoints_agree(&*shared.disk, root);
+    if is_wanted && checkpoint::run(&shared, Kind::Running).map_err(failed(root))? {
+        for (tp, segments) in orphans {
+            checkpoint::set_aside(&shared, tp, &segments).map_err(failed(root))?;
         }
         reader::retire(&*shared.disk, root, &retired).map_err(failed(&root.join(JOURNAL)))?;
+    } else if is_required {
+        let source = io::Error::new(io::ErrorKind::StorageFull, "no space for a checkpoint; free some space");
+        return Err(OpenError::Io { path: root.to_owned(), source });
     } else {
         // The data read here (the last groups, and the checkpoint's name) may be only in the page cache, left
         // there by a process that was killed.
         scan.sync(&*shared.disk, reads, root).map_err(failed(&root.join(JOURNAL)))?;
         shared.disk.sync_dir(root).map_err(failed(root))?;
         shared.request_checkpoint();
+    }
+    if end.is_none() {
+        shared.journal.end.lock().rewrite(&shared).map_err(failed(&JournalEnd::path(root)))?;
     }
     let next_group = shared.journal.position().first_group;
     Ok(OpenedStore { shared, meta, clean_epoch, lock, next_group, report })

@@ -1,23 +1,25 @@
 //! Restores the logs from the checkpoint and the journal.
 
+use super::adoption::lose_end;
+use super::bad_appends::Unread;
+use super::files::suspect;
 use super::{DamagedLog, RecoveryReport};
 use crate::checkpoint::Manifest;
 use crate::disk::{PatientReads, is_device_error};
 use crate::index;
-use crate::journal::Entry;
 use crate::journal::reader::JournalScan;
 use crate::log::{LogRecord, PartitionLog, StorageFault};
 use crate::numbers;
 use crate::segment::{
-    LOGS, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name,
+    LOGS, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir, parse_segment_name,
     segment_name,
 };
-use crate::shared::{Garbage, Shared};
+use crate::shared::Shared;
 use crate::volumes;
-use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
@@ -50,20 +52,35 @@ pub(super) struct RecoveringLog {
     /// Its journal entries do not continue the applied state, so that it is unknown what they refer to. Only a
     /// reset ends this.
     pub(super) broken: bool,
-    /// An append is unreadable, or a segment of the checkpoint is. Later appends are not applied until the log is
-    /// cut in front of the damage.
+    /// Entries were lost, and no later one has shown yet where they ended.
+    pub(super) has_gap: bool,
+    /// Appends are bad. Later ones are not applied until these are explained or cut off.
     pub(super) unread: Option<Unread>,
+    /// A log start that was set while the log end was unknown.
+    pub(super) later_start: Offset,
+    /// The file in `orphaned/` with the payloads that were not applied.
+    pub(super) kept_payloads: Option<PathBuf>,
     /// A journal group was lost, and it is unknown whether it had entries of this log.
     pub(super) uncertain: bool,
     /// Replayed batches for the end of the active segment, gathered to write many at once.
     pub(super) buffer: Vec<u8>,
 }
 
-/// The readable beginning of an unreadable append: whole batches, and the number of their file.
-#[derive(Default)]
-pub(super) struct Unread {
-    pub(super) number: u64,
-    pub(super) bytes: Bytes,
+impl RecoveringLog {
+    pub(super) fn new(log: Arc<PartitionLog>, files: LogFiles, adopts: bool) -> Self {
+        RecoveringLog {
+            log,
+            files,
+            adopts,
+            broken: false,
+            has_gap: false,
+            unread: None,
+            later_start: Offset::ZERO,
+            kept_payloads: None,
+            uncertain: false,
+            buffer: Vec::new(),
+        }
+    }
 }
 
 pub(super) struct Replay<'a> {
@@ -75,17 +92,27 @@ pub(super) struct Replay<'a> {
     pub(super) dirs: BTreeMap<TopicPartition, LogFiles>,
     /// First sequence number after the checkpoint; all lower entries are part of it.
     pub(super) checkpointed_seq: u64,
-    pub(super) highest_seq: u64,
-    pub(super) group_lost: bool,
-    /// Files to whose bytes the journal refers, by log. They are neither removed nor cut before these bytes
-    /// were read.
-    pub(super) referenced: BTreeMap<TopicPartition, BTreeSet<u64>>,
+    /// The sequence number after those of the checkpoint and of all groups so far.
+    next_seq: u64,
+    /// Number of lost entries of which the log is unknown.
+    pub(super) unexplained: u64,
+    /// The process that wrote the journal has also taken the checkpoint. Otherwise a power loss may have brought back
+    /// bytes that its recovery had dropped, and they would pass for those of lost entries.
+    pub(super) trusts_files: bool,
+    /// Logs with an append in the torn group of which no copy is intact. Their replay ends before it.
+    pub(super) torn: BTreeSet<TopicPartition>,
+    /// Logs whose deletion was replayed.
+    pub(super) deleted: BTreeSet<TopicPartition>,
+    /// Files to remove after the replay.
+    unlisted_outputs: Vec<(TopicPartition, String)>,
     /// Total size of the buffers of all logs.
     pub(super) buffered: usize,
     /// See [`ReplayResult::reconsidered`].
-    reconsidered: bool,
-    /// See [`ReplayResult::lost`].
-    lost: Vec<TopicPartition>,
+    pub(super) reconsidered: bool,
+    /// See [`ReplayResult::unjournaled`].
+    unjournaled: bool,
+    /// See [`ReplayResult::orphans`].
+    pub(super) orphans: BTreeMap<TopicPartition, Vec<Segment>>,
     pub(super) report: RecoveryReport,
 }
 
@@ -95,34 +122,29 @@ const BUFFERS_BYTES: usize = 16 << 20;
 /// Result of a replay.
 pub struct ReplayResult {
     pub report: RecoveryReport,
-    /// A log was written to without the journal.
+    /// A log was written to without the journal, or has entries of a torn group.
     pub unjournaled: bool,
-    /// A mark of damage was taken back.
+    /// Damage was found or taken back.
     pub reconsidered: bool,
-    /// Logs that only a lost group knew. Their directories are the only sign of the damage until a checkpoint has
-    /// recorded it, and move to `orphaned/` afterwards.
-    pub lost: Vec<TopicPartition>,
+    /// Segments after a lost end. They may be the only sign of their log until a checkpoint has recorded it, and move to
+    /// `orphaned/` afterwards.
+    pub orphans: BTreeMap<TopicPartition, Vec<Segment>>,
 }
 
-/// Restores the logs of `shared`.
+/// Restores the logs of `shared`. The entries up to `durable_seq` are known to have been durable.
 pub fn run(
     shared: &Arc<Shared>,
     reads: &PatientReads,
     manifest: Manifest,
     scan: &JournalScan,
     groups: Range<u64>,
+    durable_seq: u64,
     now_ms: i64,
 ) -> io::Result<ReplayResult> {
     let unjournaled = manifest.logs.iter().any(|log| !log.journaled);
     let end = groups.end;
-    let listed: BTreeMap<TopicPartition, u64> =
-        manifest.logs.iter().map(|log| (log.tp, log.applied_seq)).collect();
-    // Entries that the checkpoint covers are not replayed, and their files may be gone.
-    let is_new = |entry: &Entry| match listed.get(&entry.tp) {
-        Some(applied) => entry.seq > *applied,
-        None => entry.seq >= manifest.next_seq,
-    };
-    let referenced = scan.referenced(reads, groups.clone(), is_new)?;
+    // A checkpoint notes the logs after the journal's position, so it may include later entries that were never written.
+    let applied_seq = manifest.logs.iter().map(|log| log.applied_seq).max().unwrap_or(0);
     let mut replay = Replay {
         shared,
         reads,
@@ -130,25 +152,29 @@ pub fn run(
         logs: BTreeMap::new(),
         dirs: BTreeMap::new(),
         checkpointed_seq: manifest.next_seq,
-        highest_seq: manifest.next_seq,
-        group_lost: false,
-        referenced,
+        next_seq: manifest.next_seq,
+        unexplained: 0,
+        trusts_files: shared.incarnation - 1 == manifest.incarnation,
+        torn: BTreeSet::new(),
+        deleted: BTreeSet::new(),
+        unlisted_outputs: Vec::new(),
         buffered: 0,
         reconsidered: false,
-        lost: Vec::new(),
+        unjournaled,
+        orphans: BTreeMap::new(),
         report: RecoveryReport { clean: manifest.clean, ..Default::default() },
     };
     shared.raise_number(manifest.next_number);
-    replay.run(manifest, scan, groups)?;
+    replay.run(manifest, scan, groups, durable_seq)?;
     // The next group gets the number of a torn one: if a group followed the torn one, that would look
     // damaged.
     let first_group = end - u64::from(replay.report.torn_tail);
-    shared.journal.continue_from(first_group, replay.highest_seq.saturating_add(1));
+    shared.journal.continue_from(first_group, replay.next_seq.max(applied_seq.saturating_add(1)));
     Ok(ReplayResult {
         report: replay.report,
-        unjournaled,
+        unjournaled: replay.unjournaled,
         reconsidered: replay.reconsidered,
-        lost: replay.lost,
+        orphans: replay.orphans,
     })
 }
 
@@ -177,39 +203,25 @@ pub(super) fn lower(mark: &mut Option<Offset>, from: Offset) {
 }
 
 impl Replay<'_> {
-    fn run(&mut self, manifest: Manifest, scan: &JournalScan, groups: Range<u64>) -> io::Result<()> {
+    fn run(
+        &mut self,
+        manifest: Manifest,
+        scan: &JournalScan,
+        groups: Range<u64>,
+        durable_seq: u64,
+    ) -> io::Result<()> {
         let removing: BTreeSet<TopicPartition> = manifest.removing.into_iter().collect();
         let mut unknown = self.list_dirs()?;
         for record in manifest.logs {
             let files = self.dirs.remove(&record.tp).unwrap_or_default();
             self.restore(record, files)?;
         }
-        for (number, missing) in scan.found(groups.clone()) {
-            if missing > 0 {
-                self.lose_groups(missing);
-            }
-            match scan.read(self.reads, number)? {
-                Some(entries) if number + 1 == groups.end && entries.iter().any(|entry| !entry.intact) => {
-                    self.report.torn_tail = true;
-                }
-                Some(entries) => {
-                    self.report.damaged_groups += u64::from(entries.iter().any(|entry| !entry.intact));
-                    if self.buffered >= BUFFERS_BYTES {
-                        self.write_buffers()?;
-                    }
-                    for entry in entries {
-                        self.highest_seq = self.highest_seq.max(entry.entry.seq);
-                        self.replay(entry)?;
-                    }
-                }
-                None => self.lose_groups(1),
-            }
-        }
-        if scan.may_hide_groups() {
-            self.lose_groups(1);
-        }
-        if self.group_lost {
+        self.replay_groups(scan, groups, durable_seq)?;
+        if self.unexplained > 0 {
             self.create_lost_logs(&removing)?;
+        }
+        for (tp, name) in &self.unlisted_outputs {
+            self.remove(*tp, name)?;
         }
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
@@ -220,7 +232,13 @@ impl Replay<'_> {
             self.shared.insert(log.log);
         }
         for (tp, files) in &self.dirs {
-            if removing.contains(tp) {
+            if self.deleted.contains(tp) {
+                // The next log of this name will use these numbers.
+                for (number, base) in files.segments.keys() {
+                    self.remove(*tp, &segment_name(*base, *number))?;
+                }
+                self.shared.disk.sync_dir(&log_dir(&self.shared.root, *tp))?;
+            } else if removing.contains(tp) {
                 // The removal was decided durably but was interrupted.
                 self.shared.disk.remove_dir_all(&log_dir(&self.shared.root, *tp))?;
             } else if !files.segments.is_empty() {
@@ -239,24 +257,65 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Creates a damaged log for each directory that only a lost group knew. A new, empty log in its place would count
-    /// as complete.
-    fn create_lost_logs(&mut self, removing: &BTreeSet<TopicPartition>) -> io::Result<()> {
-        let with_segments = self.dirs.iter().filter(|(_, files)| !files.segments.is_empty());
-        let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(|tp| !removing.contains(tp)).collect();
-        for tp in lost {
-            self.lost.push(tp);
-            self.dirs.remove(&tp);
-            self.create_incomplete(tp, 0)?;
+    fn replay_groups(&mut self, scan: &JournalScan, groups: Range<u64>, durable_seq: u64) -> io::Result<()> {
+        let mut missing = 0;
+        for (number, before) in scan.found(groups.clone()) {
+            missing += before;
+            let Some(entries) = scan.read(self.reads, number)? else {
+                missing += 1;
+                continue;
+            };
+            let first_seq = entries[0].entry.seq;
+            // Groups that the checkpoint covers are no loss.
+            if missing > 0 && first_seq > self.next_seq {
+                self.lose_groups(missing, first_seq);
+            }
+            missing = 0;
+            if entries.iter().any(|entry| !entry.intact && !self.is_known(entry)) {
+                self.report.torn_tail = number + 1 == groups.end && first_seq > durable_seq;
+                if !self.report.torn_tail {
+                    tracing::error!(group = number, "a payload in the journal is damaged; check the disk");
+                    self.report.damaged_groups += 1;
+                }
+            }
+            if self.buffered >= BUFFERS_BYTES {
+                self.write_buffers()?;
+            }
+            let replayed = self.report.replayed;
+            for entry in &entries {
+                self.next_seq = self.next_seq.max(entry.entry.seq.saturating_add(1));
+                self.replay(entry)?;
+            }
+            self.unjournaled |= self.report.torn_tail && self.report.replayed > replayed;
+        }
+        if missing > 0 || durable_seq >= self.next_seq || scan.may_hide_groups() {
+            self.lose_groups(missing.max(1), u64::MAX);
         }
         Ok(())
     }
 
-    /// Creates a log whose first entry was lost, so that all that is known is that it is incomplete.
-    pub(super) fn create_incomplete(&mut self, tp: TopicPartition, seq: u64) -> io::Result<()> {
-        self.create(tp, seq, Offset::ZERO, 1)?;
-        self.logs.get_mut(&tp).expect("it was just created").broken = true;
-        Ok(())
+    /// Creates a log for each directory that only lost entries knew.
+    fn create_lost_logs(&mut self, removing: &BTreeSet<TopicPartition>) -> io::Result<()> {
+        let with_segments = self.dirs.iter().filter(|(_, files)| !files.segments.is_empty());
+        let is_live = |tp: &TopicPartition| !removing.contains(tp) || self.first_new_file(*tp).is_some();
+        let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(is_live).collect();
+        lost.into_iter().try_for_each(|tp| self.create_from_files(tp))
+    }
+
+    /// Has the outputs of compaction and repair removed that no checkpoint lists, because their numbers are used again.
+    pub(super) fn drop_unlisted_outputs(
+        &mut self,
+        tp: TopicPartition,
+        files: &mut LogFiles,
+        is_listed: impl Fn(u64, Offset) -> bool,
+    ) {
+        files.segments.retain(|&(number, base), _| {
+            let stays = !numbers::is_compacted(number) || is_listed(number, base);
+            if !stays {
+                self.unlisted_outputs.push((tp, segment_name(base, number)));
+            }
+            stays
+        });
     }
 
     /// Removes the idempotency keys and the delivery times that were saved for these segments.
@@ -267,11 +326,14 @@ impl Replay<'_> {
         })
     }
 
-    fn lose_groups(&mut self, groups: u64) {
-        tracing::error!(groups, "groups of the journal are damaged");
+    /// Notes the loss of the entries from the next one until `until_seq`.
+    fn lose_groups(&mut self, groups: u64, until_seq: u64) {
+        tracing::error!(groups, "groups of the journal are damaged or missing; check the disk");
         self.report.damaged_groups += groups;
-        self.group_lost = true;
-        self.logs.values_mut().for_each(|log| log.uncertain = true);
+        self.unexplained = self.unexplained.saturating_add(until_seq - self.next_seq);
+        for log in self.logs.values_mut() {
+            log.uncertain |= log.log.lock().applied_seq < until_seq - 1;
+        }
     }
 
     /// Reads the directories of the logs. Returns names that are not those of a log's directory.
@@ -302,36 +364,21 @@ impl Replay<'_> {
 
     /// Restores a log from the checkpoint's record and checks that its files exist.
     fn restore(&mut self, record: LogRecord, mut files: LogFiles) -> io::Result<()> {
-        let (tp, adopts, next_number) = (record.tp, !record.journaled, record.next_number);
+        let (tp, adopts) = (record.tp, !record.journaled);
         let segments = record.segments.clone();
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
-        let mut lost = false;
-        for segment in &segments {
-            if let Some(from) = self.lost(tp, segment, &files)? {
-                let mut inner = log.lock();
-                let from = from.max(inner.start);
-                tracing::error!(log = %tp, %from, "a segment that the checkpoint lists is damaged");
-                lower(&mut inner.damaged, from);
-                lost = true;
-                break;
-            }
+        let is_short = |segment: &Segment| {
+            files.segments.get(&(segment.number, segment.base)).is_none_or(|len| *len < segment.bytes)
+        };
+        for segment in segments.iter().filter(|segment| is_short(segment)) {
+            tracing::error!(log = %tp, base = %segment.base, "a segment that the checkpoint lists is short or missing");
+            suspect(&mut log.lock(), segment);
         }
-        // Files that the checkpoint does not list are removed here, or adopted later if they may be.
+        // Without the journal, only that file knew where the log ended.
+        let has_gap = adopts && !self.report.clean && segments.last().is_some_and(is_short);
         let listed: BTreeMap<u64, Offset> =
             segments.iter().map(|segment| (segment.number, segment.base)).collect();
-        let may_be_adopted = |number: u64| adopts && !numbers::is_compacted(number) && number >= next_number;
-        let keep = |number: u64, base: Offset| match listed.get(&number) {
-            Some(listed) => *listed == base,
-            None => may_be_adopted(number) || self.is_referenced(tp, number),
-        };
-        let (kept, stray) = files
-            .segments
-            .into_iter()
-            .partition::<BTreeMap<_, _>, _>(|((number, base), _)| keep(*number, *base));
-        files.segments = kept;
-        for (number, base) in stray.into_keys() {
-            self.remove(tp, &segment_name(base, number))?;
-        }
+        self.drop_unlisted_outputs(tp, &mut files, |number, base| listed.get(&number) == Some(&base));
         let active = segments.last().filter(|last| !last.closed);
         for (number, base) in std::mem::take(&mut files.indexes) {
             // An index that extends beyond the checkpoint may describe bytes that no longer exist.
@@ -352,52 +399,40 @@ impl Replay<'_> {
             files.keys = kept;
             self.remove_keys(tp, stray)?;
         }
-        if let (false, Some(active)) = (adopts, active)
-            && !self.is_referenced(tp, active.number)
-            && let Some(from) = self.cut_file(tp, active, &mut files)?
-        {
-            lower(&mut log.lock().damaged, from);
-            lost = true;
-        }
-        // Files are adopted only after the known ones.
-        let (broken, unread) = (lost && adopts, (lost && !adopts).then(Unread::default));
-        let log = RecoveringLog { log, files, adopts, broken, unread, uncertain: false, buffer: Vec::new() };
-        self.logs.insert(tp, log);
+        self.logs.insert(tp, RecoveringLog { has_gap, ..RecoveringLog::new(log, files, adopts) });
         Ok(())
     }
 
     fn finish(&mut self, tp: TopicPartition, log: &mut RecoveringLog) -> io::Result<()> {
         self.write_buffer(tp, log)?;
+        if log.uncertain && self.unexplained > 0 {
+            self.open_gap(log);
+        }
         self.adopt(tp, log, u64::MAX, None)?;
         let owner = log.log.clone();
         let inner = &mut *owner.lock();
-        if inner.segments.back().is_some_and(|last| last.bytes == 0) {
-            inner.close_active(self.shared, tp);
-        }
-        inner.ends_whole &= !log.broken && !log.uncertain;
-        if log.broken || log.uncertain || log.unread.is_some() {
-            let end = inner.end;
-            lower(&mut inner.damaged, end);
-            tracing::error!(log = %tp, from = %inner.damaged.unwrap_or(end), "records may be missing from the log: it must be repaired");
-        } else if let Some(active) = inner.active().copied()
-            && (log.adopts || self.is_referenced(tp, active.number))
-            && let Some(from) = self.cut_file(tp, &active, &mut log.files)?
+        let is_incomplete = log.broken || log.has_gap || log.unread.is_some();
+        if let Some(Unread { number, bytes, .. }) =
+            log.unread.take().filter(|unread| !unread.bytes.is_empty())
         {
-            lower(&mut inner.damaged, from);
+            let done = self.append(inner, tp, log, number, &bytes);
+            log.note_outcome(inner, done)?;
+            self.write_buffer_of(inner, tp, log)?;
         }
-        for (number, base) in log.files.segments.keys() {
-            if !numbers::is_compacted(*number) {
-                inner.next_number = inner.next_number.max(numbers::after(*number));
-            }
-            if !inner.segments.iter().any(|segment| (segment.number, segment.base) == (*number, *base)) {
-                self.shared.discard(Garbage::Segment { tp, base: *base, number: *number });
-            }
+        if let Some(empty) = inner.segments.back().filter(|last| last.bytes == 0) {
+            // No batch of this file was adopted.
+            self.shared.files.forget(&(tp, empty.number));
+            inner.segments.pop_back();
         }
-        let is_listed = |number, base| inner.segments.iter().any(|s| (s.number, s.base) == (number, base));
-        let stray = std::mem::take(&mut log.files.keys)
-            .into_iter()
-            .filter(|(number, base)| !is_listed(*number, *base));
-        self.remove_keys(tp, stray.collect())?;
+        if is_incomplete {
+            lose_end(inner);
+            tracing::error!(log = %tp, from = %inner.end, "records may be missing from the log: it must be repaired");
+        }
+        self.trim_active(inner, tp, log)?;
+        if inner.start < log.later_start && log.later_start <= inner.end {
+            inner.advance_start(self.shared, tp, log.later_start);
+        }
+        self.dispose_of_files(inner, tp, log)?;
         inner.flushed = inner.end;
         inner.damaged = inner.damaged.map(|from| from.max(inner.start).min(inner.end));
         self.reconsidered |= inner.settle_damage(self.shared, tp);

@@ -35,6 +35,9 @@ pub(super) fn gather(context: &Context, page: &mut Page) {
     page.add(&JOURNAL_FLUSH, &[], reading.flush);
     page.add(&JOURNAL_FLUSH_BYTES, &[], reading.group_bytes);
     page.add(&JOURNAL_ENTRIES, &[], reading.entries);
+    if let Some(at_ms) = store.scrub_progress().completed_ms {
+        page.add(&SCRUB_AGE, &[], context.clock.wall_ms().saturating_sub(at_ms).max(0) as f64 / 1000.0);
+    }
 
     let dedup = store.dedup_stats();
     page.add(&DEDUP_KEYS, &[], dedup.keys);

@@ -238,6 +238,8 @@ table! {
         "Time to write and sync (fdatasync) one group of records to the journal");
     JOURNAL_FLUSH_BYTES = histogram("strandline_journal_flush_bytes", &[], "Bytes per journal flush");
     JOURNAL_ENTRIES = counter("strandline_journal_entries_total", &[], "Entries flushed to the journal");
+    SCRUB_AGE = gauge("strandline_scrub_age_seconds", &[],
+        "Time since the scrub last completed a round over all files, or began its first");
     DEDUP_KEYS = gauge("strandline_dedup_keys", &[], "Idempotency keys in memory");
     DEDUP_BYTES = gauge("strandline_dedup_memory_bytes", &[], "Memory used for idempotency keys");
     DEDUP_FORGOTTEN = counter("strandline_dedup_keys_forgotten_total", &[],

@@ -113,8 +113,12 @@ impl DataDir {
         if dir.join("removed").exists() {
             return Ok(Some(NodeState::Removed));
         }
-        let meta = dir.join("meta");
-        let text = text_of(&meta).map_err(|error| Failure::file("use", &meta, &error))?;
+        // The node repairs one of these files from the other.
+        let [meta, copy] = ["meta", "meta.copy"].map(|name| text_of(&dir.join(name)));
+        let text = match (meta, copy) {
+            (meta, Ok(Some(copy))) => Some(format!("{}\n{copy}", meta.ok().flatten().unwrap_or_default())),
+            (meta, _) => meta.map_err(|error| Failure::file("use", &dir.join("meta"), &error))?,
+        };
         let joins = dir.join("joins").exists();
         Ok(match text {
             Some(text) if text.lines().any(|line| line.starts_with("cluster ")) => Some(NodeState::Member),

@@ -106,7 +106,7 @@ impl Given {
             return Ok(DEFAULT_DATA_DIR.into());
         };
         let path = PathBuf::from(&value.text);
-        if path.join("meta").exists() {
+        if path.join("meta").exists() || path.join("meta.copy").exists() {
             let why = format!("{} is the data directory of a node of `strandline serve`", path.display());
             return Err(value
                 .refuse(why)

@@ -1,0 +1,106 @@
+//! The file `journal/end`, which says how far the journal was durable. The journal's files cannot show that
+//! themselves: a deleted, shortened or zeroed end looks like one that was never written.
+//!
+//! The file is overwritten after the sync of each group, before any acknowledgement. So it never claims too much, and it
+//! is exact after the death of the process. It is synced only until it names an entry that the last checkpoint does not
+//! cover. After a power loss it may therefore lag, but it still shows whether the journal is needed at all.
+//!
+//! One block, little-endian:
+//!
+//! ```text
+//!   0   8  magic "SLJEND01"
+//!   8  16  directory id
+//!  24   8  generation of the last durable group
+//!  32   8  sequence number of its last entry
+//!  40   4  CRC-32C of the bytes before
+//! ```
+//!
+//! A release without this file leaves it behind; its generation is then below that of the checkpoint, and it is ignored.
+
+use super::JOURNAL;
+use crate::disk::{BLOCK, Disk, DiskFile, OpenMode};
+use crate::shared::Shared;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use strandline_record::crc32c;
+use uuid::Uuid;
+
+const MAGIC: &[u8; 8] = b"SLJEND01";
+const CRC_AT: usize = 40;
+
+/// The last durable entry of the journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JournalEnd {
+    pub generation: u64,
+    pub seq: u64,
+}
+
+impl JournalEnd {
+    pub fn path(root: &Path) -> PathBuf {
+        root.join(JOURNAL).join("end")
+    }
+
+    /// `None`: the file is missing or damaged, or belongs to another directory.
+    pub fn read(disk: &dyn Disk, root: &Path, directory: Uuid) -> Option<JournalEnd> {
+        let bytes = disk.read_file(&Self::path(root), BLOCK as u64).ok()?;
+        let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
+        let end = JournalEnd { generation: number(24)?, seq: number(32)? };
+        bytes.starts_with(&end.encode(directory)[..CRC_AT + 4]).then_some(end)
+    }
+
+    /// Returns a whole block, because the system would have to read a page of which only a part is written.
+    fn encode(&self, directory: Uuid) -> [u8; BLOCK] {
+        let mut block = [0; BLOCK];
+        block[..8].copy_from_slice(MAGIC);
+        block[8..24].copy_from_slice(directory.as_bytes());
+        block[24..32].copy_from_slice(&self.generation.to_le_bytes());
+        block[32..CRC_AT].copy_from_slice(&self.seq.to_le_bytes());
+        let crc = crc32c(&block[..CRC_AT]);
+        block[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        block
+    }
+}
+
+/// The writer of the file. It tolerates a full disk, since an older value is true as well. Its errors are fatal.
+#[derive(Debug, Default)]
+pub struct EndFile {
+    file: Option<Arc<dyn DiskFile>>,
+    end: JournalEnd,
+    synced_seq: u64,
+}
+
+impl EndFile {
+    pub fn advance(&mut self, shared: &Shared, end: JournalEnd) -> io::Result<()> {
+        self.end = end;
+        let is_new = self.file.is_none();
+        let file = match self.write(shared) {
+            Err(error)
+                if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
+            {
+                return Ok(());
+            }
+            file => file?,
+        };
+        if is_new || self.synced_seq < shared.journal.checkpointed_seq() {
+            file.sync_data()?;
+            self.synced_seq = end.seq;
+        }
+        if is_new { shared.disk.sync_dir(&shared.root.join(JOURNAL)) } else { Ok(()) }
+    }
+
+    /// Replaces a file that is missing or damaged.
+    pub fn rewrite(&mut self, shared: &Shared) -> io::Result<()> {
+        self.file = None;
+        self.advance(shared, self.end)
+    }
+
+    fn write(&mut self, shared: &Shared) -> io::Result<Arc<dyn DiskFile>> {
+        let file = match self.file.take() {
+            Some(file) => file,
+            None => shared.disk.open(&JournalEnd::path(&shared.root), OpenMode::ReadWriteCreate)?,
+        };
+        file.write_all_at(&[IoSlice::new(&self.end.encode(shared.directory_id))], 0)?;
+        Ok(self.file.insert(file).clone())
+    }
+}

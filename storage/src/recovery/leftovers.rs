@@ -1,0 +1,112 @@
+//! Disposes of the bytes that are no part of a log after the replay. Those of a whole log were never acknowledged, and are
+//! dropped. Those of a log with a lost end may be the only copy, and are kept in `orphaned/`:
+//!
+//! ```text
+//!   <base>-<number>.log       a segment after the log end
+//!   <offset>-<number>.rest    the bytes of the last segment after the log end
+//!   <offset>-<number>.later   the batches that the journal had after the log end, back to back
+//! ```
+
+use super::bad_appends::FoundAppend;
+use super::files::{BUFFER_BYTES, suspect};
+use super::replay::{RecoveringLog, Replay};
+use crate::checkpoint::orphaned_dir;
+use crate::disk::OpenMode;
+use crate::log::{Inner, open_segment};
+use crate::numbers;
+use crate::segment::{Segment, log_dir_name, segment_name};
+use crate::shared::Garbage;
+use std::io::{self, IoSlice};
+use std::path::{Path, PathBuf};
+use strandline_record::{Offset, TopicPartition};
+
+impl Replay<'_> {
+    /// Cuts off or keeps the bytes that the active segment's file holds beyond it.
+    pub(super) fn trim_active(
+        &self,
+        inner: &mut Inner,
+        tp: TopicPartition,
+        log: &RecoveringLog,
+    ) -> io::Result<()> {
+        let Some(active) = inner.active().copied() else { return Ok(()) };
+        let len = log.files.segments.get(&(active.number, active.base)).copied().unwrap_or(0);
+        if len <= active.bytes {
+            return Ok(());
+        }
+        match self.read(|| open_segment(self.shared, tp, &active))? {
+            Some(file) if !inner.ends_whole => {
+                let path = self.orphan_path(tp, active.end, active.number, "rest")?;
+                let mut buffer = vec![0; BUFFER_BYTES];
+                (active.bytes..len).step_by(BUFFER_BYTES).try_for_each(|at| {
+                    let read = self.reads.read_around(&*file, &mut buffer, at)?;
+                    self.add_to(&path, &buffer[..read.filled])
+                })?;
+            }
+            Some(file) if self.change(&*file, &[active.bytes], || file.set_len(active.bytes))?.is_some() => {
+                return Ok(());
+            }
+            _ => suspect(inner, &active),
+        }
+        inner.close_active(self.shared, tp);
+        Ok(())
+    }
+
+    /// Has the files that the log does not list removed or set aside, after the next checkpoint.
+    pub(super) fn dispose_of_files(
+        &mut self,
+        inner: &mut Inner,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+    ) -> io::Result<()> {
+        let mut last_appended = 0;
+        for segment in &inner.segments {
+            log.files.segments.remove(&(segment.number, segment.base));
+            log.files.keys.remove(&(segment.number, segment.base));
+            if !numbers::is_compacted(segment.number) {
+                last_appended = segment.number;
+            }
+        }
+        for ((number, base), len) in std::mem::take(&mut log.files.segments) {
+            let is_appended = !numbers::is_compacted(number);
+            if is_appended {
+                inner.next_number = inner.next_number.max(numbers::after(number));
+            }
+            if is_appended && !inner.ends_whole && number > last_appended && len > 0 {
+                self.orphans.entry(tp).or_default().push(Segment::new(base, number, self.now_ms));
+            } else {
+                self.shared.discard(Garbage::Segment { tp, base, number });
+            }
+        }
+        self.remove_keys(tp, std::mem::take(&mut log.files.keys))
+    }
+
+    /// Keeps a payload that is not applied, because the next checkpoint frees the journal. That checkpoint syncs it first.
+    pub(super) fn keep_payload(
+        &self,
+        tp: TopicPartition,
+        log: &mut RecoveringLog,
+        append: &FoundAppend,
+    ) -> io::Result<()> {
+        if append.end.is_none() {
+            return Ok(());
+        }
+        let path = match log.kept_payloads.take() {
+            Some(path) => path,
+            None => self.orphan_path(tp, append.base, append.number, "later")?,
+        };
+        self.add_to(log.kept_payloads.insert(path), &append.bytes)
+    }
+
+    fn orphan_path(&self, tp: TopicPartition, from: Offset, number: u64, kind: &str) -> io::Result<PathBuf> {
+        let (_, dir) = orphaned_dir(self.shared, &log_dir_name(tp))?;
+        self.shared.disk.create_dir_all(&dir)?;
+        let path = dir.join(segment_name(from, number)).with_extension(kind);
+        tracing::warn!(log = %tp, to = %path.display(), "bytes that do not continue the log are kept here");
+        Ok(path)
+    }
+
+    fn add_to(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
+        let file = self.shared.disk.open(path, OpenMode::ReadWriteCreate)?;
+        file.write_all_at(&[IoSlice::new(bytes)], file.len()?)
+    }
+}
