@@ -10,6 +10,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from ..cluster import wait
+from ..damage import files
 from .cluster import CLIENTS, HostCluster
 from .workload import EVENTS, Copier, Member, Transactor, Worker
 
@@ -44,6 +45,8 @@ class Faults:
     def __init__(self, cluster: HostCluster, workers: list[Worker], seed: int) -> None:
         self.cluster, self.random = cluster, random.Random(seed)
         self.victims = [worker for worker in workers if isinstance(worker, Transactor | Member | Copier)]
+        # The node whose files may still be damaged. Until it is whole, no other one is damaged.
+        self.damaged: int | None = None
         # Each gets the nodes in a random order.
         self.network: dict[str, Callable[[list[int]], Fault]] = {
             "partition-majority": lambda n: self.partition(between(n[:2], n[2:]), f"{names(n[:2])} | {names(n[2:])}"),
@@ -58,6 +61,8 @@ class Faults:
             "kill-one": lambda n: self.kill(n[:1]),
             "kill-several": lambda n: self.kill(n[:self.random.randint(2, 4)]),
             "kill-all": self.kill,
+            "damage-one": lambda n: self.damage(n[:1], self.random.random()),
+            "damage-after-kill-all": lambda n: self.damage(n, self.random.random()),
             "kill-client": lambda _: self.disturb_client(signal.SIGKILL),
             "pause-leader": lambda _: self.pause([self.partition_leader()]),
             "pause-metadata-leader": lambda _: self.pause([find_leader(cluster.metadata_leader)]),
@@ -127,6 +132,22 @@ class Faults:
         yield names(nodes)
         for node in nodes:
             self.cluster.start(node)
+
+    @contextlib.contextmanager
+    def damage(self, nodes: list[int], seed: float) -> Iterator[str]:
+        """Kills nodes, and damages a file of one of them."""
+        node = self.damaged = self.damaged or nodes[0]
+        with self.kill(nodes if node in nodes else [node]):
+            chance, kinds = random.Random(seed), files.kinds(self.cluster.data(node))
+            # Most kinds are small files and caches.
+            [kind] = chance.choices(list(kinds), [8 if kind.endswith((".journal", ".log:last", ".raftlog")) else 1 for kind in kinds])
+            harm = chance.choice(files.HARMS)
+            yield f"{harm} {kind} of {node}: {files.damage(kinds[kind][-1], harm, chance)}"
+
+    def await_repair(self, seconds: float) -> None:
+        if node := self.damaged:
+            wait(f"the segments of node {node} to have all batches", lambda: not files.lacking(self.cluster, node), seconds, every=1)
+            self.damaged = None
 
     @contextlib.contextmanager
     def pause(self, nodes: list[int]) -> Iterator[str]:

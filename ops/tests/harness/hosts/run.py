@@ -87,7 +87,8 @@ class Run:
         seconds = self.recorder.now() - heal.start
         self.recorder.note("recovered", seconds=seconds)
         say(f"  no progress: {self.progress.describe()}" if self.progress.missing else f"  all clients have made progress after {seconds:.1f} s")
-        return not self.progress.missing and self.succeeds(lambda: self.cluster.heal(self.patience))
+        is_in_sync = not self.progress.missing and self.succeeds(lambda: self.cluster.heal(self.patience))
+        return is_in_sync and self.succeeds(lambda: self.faults.await_repair(self.patience))
 
     def succeeds(self, waiting: Callable[[], object]) -> bool:
         """Notes a timeout in the history."""

@@ -1,0 +1,1 @@
+"""Damaged files on real nodes."""
