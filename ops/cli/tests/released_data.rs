@@ -33,18 +33,27 @@ fn answers(dev: &Dev) -> String {
     text
 }
 
-/// Raises the metadata version, before which the schema registry and transactions refuse, and after which they work.
-fn upgrade(dev: &Dev) {
+/// Raises the metadata version, after which the schema registry and transactions work. Before, they refuse in the
+/// cluster of a release that lacked them.
+fn upgrade(dev: &Dev, lacked_them: bool) {
     let json = ["content-type: application/json"];
     let register = || request(&dev.http(2), "POST", "/subjects/s/versions", &json, r#"{"schema":"\"int\""}"#);
-    let refusal = register().expect(422);
-    assert!(refusal["message"].as_str().is_some_and(|text| text.contains("cluster upgrade")), "{refusal}");
     dev.ok(&["topic", "create", "atomic"]);
     let transact =
         || request(&dev.http(2), "POST", "/produce?topic=atomic&atomic=true&body=value", &json, "[1,2]");
     wait_for("node 2 to know the topic", || transact().status != 404);
-    let refusal = transact().expect(409);
-    assert!(refusal["detail"].as_str().is_some_and(|text| text.contains("metadata version 6")), "{refusal}");
+    if lacked_them {
+        let refusal = register().expect(422);
+        assert!(
+            refusal["message"].as_str().is_some_and(|text| text.contains("cluster upgrade")),
+            "{refusal}"
+        );
+        let refusal = transact().expect(409);
+        assert!(
+            refusal["detail"].as_str().is_some_and(|text| text.contains("metadata version 6")),
+            "{refusal}"
+        );
+    }
     // The upgrade is refused while a node does not answer in time.
     wait_for("the upgrade", || dev.run(&["cluster", "upgrade"]).status.success());
     assert_eq!(register().expect(200)["id"], 1);
@@ -72,7 +81,7 @@ fn data_of_earlier_releases_opens_completely() {
         // The release had not compacted its topic yet.
         let flags = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
         let dev = Dev::start_on(dir, 3, &flags);
-        upgrade(&dev);
+        upgrade(&dev, ["645cf40", "a741b83"].iter().any(|early| release.ends_with(early)));
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");
         let found = get(&dev.http(1), "/api/aggregations").expect(200);

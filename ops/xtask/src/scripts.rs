@@ -15,7 +15,10 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/fuzz-http", "requests generated from the OpenAPI document"),
     ("ops/tests/tiering", "tiered storage on MinIO: small disks under kills, a restore, and the aims"),
     ("ops/tests/damaged-files", "each kind of file is damaged in each way on each of three nodes"),
-    ("ops/tests/host-faults", "five hosts under partitions, kills, pauses and damage, with checked histories"),
+    (
+        "ops/tests/host-faults",
+        "five hosts under partitions, kills, pauses and damage, with checked histories",
+    ),
     ("ops/tests/ingest-faults", "a million events while nodes, gateways and the store fail"),
     ("ops/tests/kafka-clients", "real Kafka clients, each through the same steps"),
     ("ops/tests/kafka-failover", "each node is killed under idempotent producers"),
