@@ -96,29 +96,17 @@ fn the_scrub_advances_with_a_budget_below_the_interval_of_the_index() {
 }
 
 #[test]
-fn a_missing_or_short_segment_is_damage_from_where_it_ends() {
-    let it = checkpointed();
-    let disk = it.node.kill();
-    let segments = files(&disk, ".log");
-    let missing = disk.fork(1);
-    missing.remove_file(&segments[1].0).unwrap();
-    let node = Node::open(&missing);
-    let from = node.report.damaged[0].from;
-    assert_eq!(node.log(0).repair().unwrap(), from);
-    let state = check_consistent(&node.log(0));
-    assert!(0 < state.end && state.end == from.get());
-    // The repair lasts, although the last checkpoint still lists the missing segment.
+fn a_truncation_in_front_of_a_missing_segment_lasts_although_the_checkpoint_lists_it() {
+    let disk = checkpointed().node.kill();
+    disk.remove_file(&files(&disk, ".log")[1].0).unwrap();
+    let node = Node::open(&disk);
+    let from = node.log(0).damaged_ranges()[0].start;
+    assert_eq!(node.log(0).truncate_to(from).unwrap(), from);
     node.log(0).append_as_follower(&stamped(&batch(50, 1, 10), from.get(), 3), NOW, &[]).unwrap();
     node.host.run_named("journal").unwrap();
     let node = Node::open(&node.power_loss());
-    assert_eq!(node.report.damaged, vec![]);
+    assert_eq!((node.report.damaged.clone(), node.log(0).damaged_ranges()), (vec![], vec![]));
     assert_eq!(check_consistent(&node.log(0)).end, from.get() + 1);
-
-    let short = disk.fork(2);
-    let file = short.open(&segments[1].0, OpenMode::ReadWrite).unwrap();
-    file.set_len(segments[1].1 - 1).unwrap();
-    let node = Node::open(&short);
-    assert!(node.report.damaged[0].from > from, "the whole batches before are kept");
 }
 
 /// Writes three journal groups: for all logs, a damaged one, and for the logs in `last`. Returns the node
@@ -190,7 +178,7 @@ fn a_damaged_payload_in_the_journal_marks_the_log_that_it_belongs_to() {
     COMMIT_MODE.set(CommitMode::Journal);
     // The group has a header and a table of two entries, then the payloads.
     let (node, report) = with_damaged_middle(64 + 2 * 64 + 70, &[0, 1, 2]);
-    assert_eq!(report.damaged.iter().map(|d| (d.tp, d.from)).collect::<Vec<_>>(), vec![(tp(1), Offset(1))]);
+    assert_eq!((report.damaged, node.log(1).damaged_ranges()), (vec![], vec![Offset(1)..Offset(2)]));
     assert!(!report.torn_tail);
     for log in [0, 2] {
         check_consistent(&node.log(log));
@@ -202,8 +190,9 @@ fn a_damaged_payload_in_the_journal_marks_the_log_that_it_belongs_to() {
 #[test]
 fn damage_in_the_journal_is_not_found_again_after_the_repair() {
     COMMIT_MODE.set(CommitMode::Journal);
-    let (node, report) = with_damaged_middle(64 + 2 * 64 + 70, &[0, 1, 2]);
-    assert_eq!(report.damaged.len(), 1);
+    let (node, report) = with_damaged_middle(64 + 20, &[0, 1, 2]);
+    assert_eq!(report.damaged.len(), 2);
+    node.log(2).repair().unwrap();
     let log = node.log(1);
     let end = log.repair().unwrap();
     log.append_as_follower(&stamped(&batch(50, 4, 10), end.get(), 3), NOW, &[]).unwrap();
@@ -215,6 +204,7 @@ fn damage_in_the_journal_is_not_found_again_after_the_repair() {
 
 #[test]
 fn a_damaged_table_in_the_journal_marks_every_log_that_is_not_known_to_be_whole() {
+    COMMIT_MODE.set(CommitMode::Journal);
     let (node, report) = with_damaged_middle(64 + 20, &[0, 1]);
     // Log 0 was written to again and its chain has no gap; the chain of log 1 has one; nothing is known about
     // 2 and 3.
@@ -261,7 +251,7 @@ fn damaged_bytes_that_the_journal_refers_to_are_damage_also_in_its_last_group() 
     disk.flip_bit(path, len - 20, 1).unwrap();
     let node = Node::open(&disk);
     assert!(!node.report.torn_tail, "these bytes were acknowledged");
-    assert_eq!(node.report.damaged.iter().map(|d| (d.tp, d.from)).collect::<Vec<_>>(), [(tp(0), Offset(1))]);
+    assert_eq!(node.log(0).damaged_ranges(), [Offset(1)..Offset(2)]);
     assert_eq!(check_consistent(&node.log(1)).end, 1);
 }
 

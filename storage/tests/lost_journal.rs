@@ -196,13 +196,13 @@ fn the_epoch_of_a_bad_append_is_not_guessed() {
 #[test]
 fn an_append_of_several_batches_loses_only_those_that_are_bad_in_both_copies() {
     for (in_segment, expected) in [(0, vec![]), (1, vec![(6, 7)])] {
-        let (node, journal, segment) = five_groups(CommitMode::Journal);
+        let (node, journal, _) = five_groups(CommitMode::Journal);
         let batches = [5, 6, 7].map(|at| stamped(&batch(0, 1, 300), at, at as i32)).concat();
         node.log(0).append_as_follower(&batches.into(), NOW, &[]).unwrap();
         node.host.run_named("journal").unwrap();
         let disk = node.kill();
         Harm::Flip.apply(&disk, &journal, 5 * PAGE + 128 + batch_bytes() + 200);
-        Harm::Flip.apply(&disk, &segment, (5 + in_segment) * batch_bytes() + 100);
+        Harm::Flip.apply(&disk, &files(&disk, ".log")[1].0, in_segment * batch_bytes() + 100);
         let node = Node::open(&disk);
         assert_eq!(readable(&node).len(), 8 - expected.len());
         assert_eq!((marks(&node), ranges(&node)), (vec![], expected));

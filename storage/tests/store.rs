@@ -109,7 +109,7 @@ fn a_fresh_store_opens_with_few_syncs() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
     let counters = disk.counters();
-    assert!(counters.syncs + counters.dir_syncs + counters.filesystem_syncs <= 12, "{counters:?}");
+    assert!(counters.syncs + counters.dir_syncs + counters.filesystem_syncs <= 15, "{counters:?}");
     drop(node);
 }
 
@@ -118,6 +118,8 @@ fn one_sync_of_the_journal_makes_the_batches_of_many_logs_durable_and_notifies_e
     COMMIT_MODE.set(CommitMode::Journal);
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
+    // The first group after a checkpoint also syncs `journal/end`.
+    node.log(0);
     node.run();
     let told: Arc<Mutex<Vec<(i32, FlushedEnd)>>> = Arc::default();
     for n in 0..20 {

@@ -215,7 +215,7 @@ fn a_range_stays_when_another_place_can_be_read_again() {
 }
 
 #[test]
-fn a_log_that_has_lost_its_end_stays_damaged_wherever_its_mark_moves() {
+fn a_log_is_whole_again_when_its_missing_segments_return() {
     COMMIT_MODE.set(CommitMode::Journal);
     let disk = checkpointed();
     let node = Node::open(&disk);
@@ -223,20 +223,16 @@ fn a_log_that_has_lost_its_end_stays_damaged_wherever_its_mark_moves() {
     node.host.run_named("journal").unwrap();
     assert_eq!(node.log(0).flushed_end(), Offset(21));
     let disk = node.kill();
-    // Two segments are missing at the start, so that the last append is not replayed. They come back one by
-    // one.
     let segments = files(&disk, ".log");
     let aside = |at: usize| PathBuf::from(format!("/data/aside-{at}"));
     [1, 3].into_iter().for_each(|at| disk.rename(&segments[at].0, &aside(at)).unwrap());
     let node = Node::open(&disk);
-    let first = node.log(0).damaged();
-    disk.rename(&aside(1), &segments[1].0).unwrap();
-    assert!(node.log(0).examine_damage() > first);
-    node.host.run_named("journal").unwrap();
+    assert_eq!(node.log(0).damaged_ranges().len(), 2);
+    node.checkpoint();
     let disk = node.kill();
-    disk.rename(&aside(3), &segments[3].0).unwrap();
-    let log = Node::open(&disk).log(0);
-    assert_eq!((log.log_end(), log.damaged()), (Offset(20), Some(Offset(20))));
+    [1, 3].into_iter().for_each(|at| disk.rename(&aside(at), &segments[at].0).unwrap());
+    let node = Node::open(&disk);
+    assert_eq!((node.log(0).damaged_ranges(), check_consistent(&node.log(0)).end), (vec![], 21));
 }
 
 #[test]
@@ -336,7 +332,7 @@ fn an_unreadable_part_of_the_journal_concerns_only_the_logs_in_it() {
         let disk = disk.fork(group);
         disk.spoil(&journal.0, (2 * group + 1) * PAGE, None).unwrap();
         let node = Node::open(&disk);
-        let found: Vec<i32> = node.report.damaged.iter().map(|found| found.tp.partition.get()).collect();
+        let found: Vec<i32> = node.store.suspect_logs().iter().map(|tp| tp.partition.get()).collect();
         assert_eq!((found, node.report.torn_tail), (damaged, group == 5), "group {group}");
     }
 }
@@ -367,9 +363,8 @@ fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
         (first..3).for_each(|page| disk.spoil(&journal, page * PAGE, None).unwrap());
         let node = Node::open(&disk);
         let damaged = |node: &Node| node.report.damaged.iter().map(|it| (it.tp, it.from)).collect::<Vec<_>>();
-        let expected = [(tp(0), Offset(1 + first as i64)), (tp(1), Offset(0))];
+        let expected = [(tp(0), Offset(3)), (tp(1), Offset(1))];
         assert_eq!(damaged(&node), expected, "acknowledged records may be missing");
-        assert_eq!(files(&disk, "/orphaned/").len(), 1, "the segment of log 1 is kept");
 
         // The groups become readable again, and are not mixed with newer ones.
         disk.heal();
@@ -380,7 +375,7 @@ fn an_unreadable_end_of_the_journal_is_not_taken_for_its_end() {
         node.run();
         let node = Node::open(&node.power_loss());
         assert_eq!(damaged(&node), []);
-        assert_eq!([0, 1].map(|log| check_consistent(&node.log(log)).end), [ends[0].get() + 1, 0]);
+        assert_eq!([0, 1].map(|log| check_consistent(&node.log(log)).end), [ends[0].get() + 1, 1]);
     }
 }
 
@@ -393,7 +388,7 @@ fn a_start_that_fails_before_its_checkpoint_does_not_forget_a_lost_log() {
     disk.clear_faults();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged.iter().map(|found| found.tp).collect::<Vec<_>>(), [tp(0), tp(1)]);
-    assert_eq!(files(&disk, "/orphaned/").len(), 1);
+    assert_eq!(node.log(1).log_end(), Offset(1));
 }
 
 #[test]
@@ -418,6 +413,8 @@ fn unreadable_blocks_that_begin_inside_the_table_of_a_group_are_not_taken_for_th
 #[test]
 fn one_unreadable_block_at_the_end_of_the_journal_is_a_torn_group() {
     let (disk, journal) = with_three_groups();
+    // Nothing says any more that the last group was durable.
+    disk.power_loss_with(UnsyncedData::Lost);
     disk.spoil(&journal, 2 * PAGE, None).unwrap();
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged, []);

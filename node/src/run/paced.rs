@@ -25,8 +25,10 @@ const IDLE_PER_LOG: Duration = Duration::from_millis(10);
 const SMALL_FILES_EVERY: Duration = Duration::from_secs(10);
 /// Interval between two saves of the scrub's progress. A crash repeats at most this much.
 const SAVE_EVERY: Duration = Duration::from_secs(60);
-/// Shortest interval between checks of the journal and of Raft's files, which precede a round over the segments.
+/// Shortest interval between passes over the journal, which precede a round over the segments.
 const JOURNAL_EVERY: Duration = Duration::from_secs(60);
+/// Interval between checks of Raft's files, which are read at once.
+const RAFT_EVERY: Duration = Duration::from_secs(600);
 
 /// Spaces steps of work evenly. Time that was not used is not saved up.
 #[derive(Debug)]
@@ -79,8 +81,8 @@ pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
     tokio::join!(scrub_rounds(&context, &broker, pace), scrub_small_files(&context));
 }
 
-async fn scrub_small_files(context: &Context) {
-    let mut save_at = Instant::now();
+async fn scrub_small_files(context: &Arc<Context>) {
+    let (mut save_at, mut raft_at) = (Instant::now(), Instant::now());
     while context.unless_stopping(sleep(SMALL_FILES_EVERY)).await.is_some() {
         let (store, saves) = (context.store.clone(), is_due(&mut save_at, SAVE_EVERY));
         let check = move || {
@@ -90,6 +92,9 @@ async fn scrub_small_files(context: &Context) {
             }
         };
         read_until_stopped(context, check).await;
+        if is_due(&mut raft_at, RAFT_EVERY) {
+            context.unless_stopping(crate::membership::scrub::check(context)).await;
+        }
     }
 }
 
@@ -105,10 +110,10 @@ async fn scrub_journal(context: &Context, pace: &mut Pace) {
     }
 }
 
-async fn scrub_rounds(context: &Arc<Context>, broker: &Broker, mut pace: Pace) {
+async fn scrub_rounds(context: &Context, broker: &Broker, mut pace: Pace) {
     let ScrubProgress { position, mut completed_ms } = context.store.scrub_progress();
     let mut cursor = position.map_or_else(ScrubCursor::default, |(tp, offset)| ScrubCursor::at(tp, offset));
-    // The start has just read these files.
+    // The start has just read the journal.
     let mut journal_at = Instant::now() + SMALL_FILES_EVERY;
     while context.unless_stopping(pace.wait()).await.is_some() {
         if cursor.is_at_start() && is_due(&mut journal_at, JOURNAL_EVERY) {

@@ -385,13 +385,14 @@ pub fn quarantine(shared: &Shared, name: &str) -> io::Result<()> {
     shared.disk.sync_dir(&shared.root.join(LOGS))
 }
 
-/// Moves segments that a damaged log is about to lose to the orphaned directories. Until a checkpoint without them is
-/// durable, a start finds them missing, which adds nothing to the damage in front of them.
+/// Moves segments that a log with a lost end no longer lists to the orphaned directories.
 pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> io::Result<()> {
     let _directories = shared.directories.lock();
     let from = log_dir(&shared.root, tp);
     let (orphaned, to) = orphaned_dir(shared, &log_dir_name(tp))?;
     shared.disk.create_dir_all(&to)?;
+    // Otherwise a power loss could keep a move, and lose its target.
+    shared.disk.sync_dir(&orphaned)?;
     for segment in segments {
         let name = segment_name(segment.base, segment.number);
         if let Err(error) = open_segment(shared, tp, segment).and_then(|file| file.sync_data())
@@ -403,7 +404,7 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
         shared.files.forget(&(tp, segment.number));
     }
     tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "the segments after the damage are kept here");
-    [&to, &orphaned, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
+    [&to, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
 }
 
 /// Returns the directory for orphaned logs, which is created durably if it is missing.

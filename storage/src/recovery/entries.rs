@@ -66,7 +66,7 @@ impl Replay<'_> {
         // The log still exists if its deletion was in a lost group.
         self.delete(tp);
         let mut files = self.dirs.remove(&tp).unwrap_or_default();
-        self.drop_unlisted_outputs(tp, &mut files, |_, _| false);
+        self.drop_obsolete(tp, &mut files, |number, _| !numbers::is_compacted(number));
         for (number, base) in std::mem::take(&mut files.indexes) {
             self.remove(tp, &index_name(base, number))?;
         }

@@ -104,7 +104,7 @@ pub(super) struct Replay<'a> {
     /// Logs whose deletion was replayed.
     pub(super) deleted: BTreeSet<TopicPartition>,
     /// Files to remove after the replay.
-    unlisted_outputs: Vec<(TopicPartition, String)>,
+    obsolete: Vec<(TopicPartition, String)>,
     /// Total size of the buffers of all logs.
     pub(super) buffered: usize,
     /// See [`ReplayResult::reconsidered`].
@@ -157,7 +157,7 @@ pub fn run(
         trusts_files: shared.incarnation - 1 == manifest.incarnation,
         torn: BTreeSet::new(),
         deleted: BTreeSet::new(),
-        unlisted_outputs: Vec::new(),
+        obsolete: Vec::new(),
         buffered: 0,
         reconsidered: false,
         unjournaled,
@@ -220,7 +220,7 @@ impl Replay<'_> {
         if self.unexplained > 0 {
             self.create_lost_logs(&removing)?;
         }
-        for (tp, name) in &self.unlisted_outputs {
+        for (tp, name) in &self.obsolete {
             self.remove(*tp, name)?;
         }
         for (tp, mut log) in std::mem::take(&mut self.logs) {
@@ -302,17 +302,18 @@ impl Replay<'_> {
         lost.into_iter().try_for_each(|tp| self.create_from_files(tp))
     }
 
-    /// Has the outputs of compaction and repair removed that no checkpoint lists, because their numbers are used again.
-    pub(super) fn drop_unlisted_outputs(
+    /// Has files removed directly after the replay. For outputs of compaction and repair that no checkpoint lists, that
+    /// cannot wait, because their numbers are used again.
+    pub(super) fn drop_obsolete(
         &mut self,
         tp: TopicPartition,
         files: &mut LogFiles,
-        is_listed: impl Fn(u64, Offset) -> bool,
+        is_needed: impl Fn(u64, Offset) -> bool,
     ) {
         files.segments.retain(|&(number, base), _| {
-            let stays = !numbers::is_compacted(number) || is_listed(number, base);
+            let stays = is_needed(number, base);
             if !stays {
-                self.unlisted_outputs.push((tp, segment_name(base, number)));
+                self.obsolete.push((tp, segment_name(base, number)));
             }
             stays
         });
@@ -365,6 +366,8 @@ impl Replay<'_> {
     /// Restores a log from the checkpoint's record and checks that its files exist.
     fn restore(&mut self, record: LogRecord, mut files: LogFiles) -> io::Result<()> {
         let (tp, adopts) = (record.tp, !record.journaled);
+        // After a lost end, earlier files may still be on their way to `orphaned/`.
+        let unlisted_from = if record.damaged.is_some() { 0 } else { record.next_number };
         let segments = record.segments.clone();
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, None));
         let is_short = |segment: &Segment| {
@@ -378,7 +381,9 @@ impl Replay<'_> {
         let has_gap = adopts && !self.report.clean && segments.last().is_some_and(is_short);
         let listed: BTreeMap<u64, Offset> =
             segments.iter().map(|segment| (segment.number, segment.base)).collect();
-        self.drop_unlisted_outputs(tp, &mut files, |number, base| listed.get(&number) == Some(&base));
+        self.drop_obsolete(tp, &mut files, |number, base| {
+            listed.get(&number) == Some(&base) || !numbers::is_compacted(number) && number >= unlisted_from
+        });
         let active = segments.last().filter(|last| !last.closed);
         for (number, base) in std::mem::take(&mut files.indexes) {
             // An index that extends beyond the checkpoint may describe bytes that no longer exist.
