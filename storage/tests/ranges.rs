@@ -102,6 +102,17 @@ fn replicas_that_are_damaged_in_different_batches_repair_each_other() {
 }
 
 #[test]
+fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
+    let (disk, _) = written();
+    flip(&disk, 10);
+    let node = Node::open(&disk);
+    node.log(0).mark_damaged(Offset(10));
+    node.checkpoint();
+    let node = Node::open(&node.kill());
+    assert_eq!((node.log(0).damaged(), ranges(&node.log(0))), (None, vec![(10, 12)]));
+}
+
+#[test]
 fn one_bad_batch_needs_one_fetch_and_replaces_one_file() {
     let (disk, peer) = written();
     flip(&disk, 10);

@@ -259,6 +259,8 @@ impl Inner {
         tracing::error!(log = %tp, from = %first.from.offset, to = %last.to.offset, places = found.len(),
             "records are damaged on this disk: they cannot be read here until they are repaired");
         self.close_if_damaged(shared, tp);
+        // Soon, while the tail cache may still have the batches.
+        self.examine_at_ms = 0;
         shared.suspects.lock().insert(tp);
         shared.request_checkpoint();
         self.check_invariants();

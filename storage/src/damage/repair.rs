@@ -53,8 +53,8 @@ pub struct RangeRepair {
     source_compacted_to: Option<Offset>,
     /// First offsets of the holes that have got a batch which may differ from the lost one.
     unproven: BTreeSet<Offset>,
-    /// The source replaces all segments of the rewrite, and not only holes.
-    takes_prefix: bool,
+    /// Set while the source replaces whole segments: the safe patches of the holes, in case it cannot.
+    fallback: Option<Rewrite>,
 }
 
 impl PartitionLog {
@@ -81,7 +81,7 @@ impl PartitionLog {
             has_transactions: false,
             source_compacted_to: None,
             unproven: BTreeSet::new(),
-            takes_prefix: false,
+            fallback: None,
         }))
     }
 
@@ -147,16 +147,20 @@ impl RangeRepair {
         self.end
     }
 
+    fn takes_prefix(&self) -> bool {
+        self.fallback.is_some()
+    }
+
     fn next_hole(&self) -> Option<Hole> {
         let Rewrite { view, segments, patches, .. } = &self.rewrite;
-        let has_room = self.takes_prefix || patches.len() + self.lost.len() < RUNS_MAX;
+        let has_room = self.takes_prefix() || patches.len() + self.lost.len() < RUNS_MAX;
         let end = segments.last()?.end;
         view.damage.after(self.next).first().copied().filter(|hole| has_room && hole.from.offset < end)
     }
 
     /// Notes that the source lacks the wanted offsets below `offset`.
     pub fn skip_to(&mut self, offset: Offset) {
-        if self.takes_prefix && offset > self.next {
+        if self.takes_prefix() && offset > self.next {
             self.rewrite.patches.clear();
             self.next = Offset(i64::MAX);
         }
@@ -217,17 +221,17 @@ impl RangeRepair {
         }
         let is_loss = replaces_lost_records(header);
         // A prefix includes the losses that this log has accepted before.
-        let is_new_loss = is_loss && !(self.takes_prefix && part.end <= view.damage.lost_to);
+        let is_new_loss = is_loss && !(self.takes_prefix() && part.end <= view.damage.lost_to);
         if is_new_loss && !self.takes_loss {
-            self.next = if self.takes_prefix { Offset(i64::MAX) } else { part.end };
+            self.next = if self.takes_prefix() { Offset(i64::MAX) } else { part.end };
             return Ok(());
         }
         if is_new_loss {
-            self.lost = joined(self.lost.drain(..).chain([wanted..part.end]));
+            self.lost = joined(self.lost.drain(..).chain(Some(wanted..part.end)));
         }
         if !header.is_filler() {
             self.patch(hole, header, batch)?;
-        } else if !is_loss || self.takes_prefix {
+        } else if !is_loss || self.takes_prefix() {
             self.patch(hole, header, &filler_like(header, part.clone()))?;
         }
         self.next = part.end;
@@ -236,7 +240,7 @@ impl RangeRepair {
 
     fn patch(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
         self.has_transactions |= header.is_transactional();
-        let may_differ = !self.takes_prefix && (self.is_compacted || self.rewrite.purged_to > Offset::ZERO);
+        let may_differ = !self.takes_prefix() && (self.is_compacted || self.rewrite.purged_to > Offset::ZERO);
         if may_differ
             && !self.unproven.contains(&hole.from.offset)
             && !self.is_lost_batch(hole, header, batch)
@@ -294,10 +298,10 @@ impl RangeRepair {
         !holes.is_empty()
     }
 
-    /// Starts again at the log start, if the source has batches for the holes and none can be used alone.
+    /// Starts again at the log start, if the batches for a hole cannot be used alone.
     fn widen_if_needed(&mut self) {
-        let is_decided = self.takes_prefix || self.next_hole().is_some();
-        if is_decided || !self.drop_unsafe_patches() || !self.rewrite.patches.is_empty() {
+        let is_decided = self.takes_prefix() || self.next_hole().is_some();
+        if is_decided || !self.drop_unsafe_patches() {
             return;
         }
         let (log, tp) = (self.rewrite.log.clone(), self.rewrite.view.tp);
@@ -307,10 +311,10 @@ impl RangeRepair {
             inner.close_active(&log.shared, tp);
         }
         let mut view = inner.view(tp);
-        self.rewrite.segments = view.segments.iter().take_while(|it| it.base < end).copied().collect();
-        view.damage.holes = self.rewrite.segments.iter().map(Hole::covering).collect();
-        (self.next, self.takes_prefix) = (view.start, true);
-        self.rewrite.view = view;
+        let segments: Vec<_> = view.segments.iter().take_while(|it| it.base < end).copied().collect();
+        view.damage.holes = segments.iter().map(Hole::covering).collect();
+        self.next = view.start;
+        self.fallback = Some(std::mem::replace(&mut self.rewrite, Rewrite::new(&log, view, segments)));
         self.lost.clear();
     }
 
@@ -318,21 +322,24 @@ impl RangeRepair {
     /// batches of the segment, so it takes time. A crash before the next checkpoint, which it requests, undoes the repair.
     pub fn finish(mut self) -> Result<u64, RepairError> {
         let received_to = self.rewrite.patches.last().map(|last| last.to.offset);
-        if !self.takes_prefix {
+        let is_short = received_to != self.rewrite.segments.last().map(|last| last.end);
+        if let Some(fallback) = self.fallback.take_if(|_| is_short) {
+            tracing::warn!(log = %fallback.view.tp, "the source has compacted damaged records differently, and cannot send its log from the start");
+            (self.rewrite, self.lost) = (fallback, Vec::new());
+        }
+        if !self.takes_prefix() {
             self.drop_unsafe_patches();
-        } else if received_to != self.rewrite.segments.last().map(|last| last.end) {
-            return Ok(0);
         }
         let log = self.rewrite.log.clone();
         let before = log.damaged_ranges();
         if !self.rewrite.patches.is_empty() {
-            let differs = self.takes_prefix || self.differing_holes().next().is_some();
+            let differs = self.takes_prefix() || self.differing_holes().next().is_some();
             self.rewrite.changes_history = differs;
             self.rewrite.compacted_to = self.cleaned_to().1;
             self.rewrite.install(!self.lost.is_empty())?;
         }
         // This log decides for itself about its transactions, because it may have records that the source has removed.
-        for lost in self.lost.iter().filter(|_| !self.takes_prefix) {
+        for lost in self.lost.iter().filter(|_| !self.takes_prefix()) {
             log.accept_loss(lost.clone())?;
         }
         let after = log.damaged_ranges();
