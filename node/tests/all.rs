@@ -44,6 +44,7 @@ mod requests;
 mod response_memory;
 mod schema_ids;
 mod secured;
+mod short_replicas;
 mod streams;
 mod tier_admin;
 mod tier_edges;

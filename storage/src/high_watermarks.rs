@@ -72,11 +72,9 @@ pub(crate) fn read(shared: &Shared, clean: bool) {
 }
 
 impl Store {
-    /// The high watermark that was known before the last stop; at most the log end.
+    /// The high watermark that was known before the last stop. If it is above the log end, the disk has lost records.
     pub fn saved_high_watermark(&self, tp: TopicPartition) -> Option<KnownHighWatermark> {
-        let known = self.shared().high_watermarks.found.lock().get(&tp).copied()?;
-        let end = self.get(tp)?.log_end();
-        Some(KnownHighWatermark { offset: known.offset.min(end), ..known })
+        self.shared().high_watermarks.found.lock().get(&tp).copied()
     }
 
     /// Saves the high watermarks for the next start. Call it every few seconds, and before the store is closed. Logs
@@ -92,14 +90,17 @@ impl Store {
         if shared.is_stopped() || shared.is_failed() {
             return Ok(());
         }
+        let found = shared.high_watermarks.found.lock().clone();
         let flushed = |(tp, known): (TopicPartition, KnownHighWatermark)| {
-            let offset = known.offset.min(shared.get(tp)?.flushed_end());
+            let flushed_end = shared.get(tp)?.flushed_end();
+            // The value of the last run may be the only sign that the log has lost its tail.
+            let offset =
+                if found.get(&tp) == Some(&known) { known.offset } else { known.offset.min(flushed_end) };
             Some((tp, KnownHighWatermark { offset, ..known }))
         };
-        let found = shared.high_watermarks.found.lock().clone();
         let mut written = shared.high_watermarks.written.lock();
         // Of two values for one log the last counts.
-        let mut bytes = encode(&found.into_iter().chain(known).filter_map(flushed).collect());
+        let mut bytes = encode(&found.clone().into_iter().chain(known).filter_map(flushed).collect());
         if *written == bytes {
             return Ok(());
         }

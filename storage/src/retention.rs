@@ -49,8 +49,8 @@ impl PartitionLog {
         let mut inner = self.lock();
         inner.usable().ok()?;
         let (still, rule) = inner.retained_from(ages)?;
-        if still < start || start <= inner.start || !inner.segments.iter().any(|segment| segment.end == start)
-        {
+        let is_boundary = still == start || inner.segments.iter().any(|segment| segment.end == start);
+        if still < start || start <= inner.start || !is_boundary {
             return None;
         }
         records.offsets.start = inner.start;
@@ -123,8 +123,12 @@ impl Inner {
     fn retained_from(&self, ages: Option<Ages>) -> Option<(Offset, RetentionRule)> {
         let (mut start, mut rule) = (self.start, None);
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
+        let bound = self.removal_bound();
         for segment in &self.segments {
-            if !segment.closed || segment.end > self.removal_bound() {
+            // A leader deletes a segment up to the high watermark: followers may lack the space for its last records
+            // until they have deleted the others.
+            let goes_in_part = ages.is_some() && bound == self.retention_bound && start < bound;
+            if !segment.closed || segment.end > bound && !goes_in_part {
                 break;
             }
             if self.has_expired(segment, ages) {
@@ -136,7 +140,7 @@ impl Inner {
                 break;
             }
             bytes -= segment.bytes;
-            start = segment.end;
+            start = segment.end.min(bound);
         }
         rule.map(|rule| (start, rule))
     }

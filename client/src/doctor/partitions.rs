@@ -45,7 +45,12 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
             let least = least.unwrap_or_else(|| minimum(partition, configured));
             has_spare &= least < 2 || least < wanted;
             if partition.leader.is_none() {
-                could_lead.extend(partition.isr.iter().chain(&partition.elr).copied());
+                // A member that runs has crashed, and waits for another replica to compare logs with.
+                let awaited = match partition.elr.iter().all(|id| is_up(facts, *id)) {
+                    true => &partition.replicas,
+                    false => &partition.elr,
+                };
+                could_lead.extend(awaited.iter().filter(|id| !is_up(facts, **id)));
                 leaderless.push(name.clone());
             } else if in_sync < least {
                 refusing.push(format!("{name} has {in_sync} of {least}"));
@@ -75,7 +80,7 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
             &NO_LEADER,
             able.clone(),
             format!(
-                "{} cannot be read or written, because no replica with all records runs: {}",
+                "{} cannot be read or written, because no running replica is known to have all records: {}",
                 count(leaderless.len(), "partition"),
                 some(&leaderless)
             ),

@@ -364,6 +364,9 @@ node_config! {
         broker_heartbeat_interval: Duration = ms(500), "broker.heartbeat.interval.ms", "500" [10] same_everywhere;
         /// Time after which a follower that has not caught up leaves the in-sync replicas.
         replica_lag_time_max: Duration = ms(10_000), "replica.lag.time.max.ms", "10000" [100] same_everywhere;
+        /// After all in-sync replicas of a partition have crashed: time for which the first to return waits for a
+        /// second, so that the more complete log leads. One that is known to lack records waits for all.
+        crash_election_wait: Duration = ms(30_000), "crash.election.wait.ms", "30000" same_everywhere;
         /// Time after which the replicas of an absent node are replaced on others. A node that comes back
         /// earlier keeps them. `cluster replace-node` and `cluster remove-node` do not wait.
         replica_replace_after: Duration = ms(900_000), "replica.replace.after.ms", "900000" [1000] same_everywhere;

@@ -75,9 +75,8 @@ impl Controller {
             ));
         }
         let reports = self.log_ends(&image, tp, partition).await;
-        let asked = reports.keys().map(|id| (*id, vec![tp])).collect();
-        let sizes = log_ends::ask_sizes(&self.context, &image, &asked).await;
-        let high_watermark = sizes.values().map(|size| size.high_watermark).max().filter(|end| end.0 > 0);
+        let high_watermark =
+            reports.values().map(|report| report.high_watermark.0).max().filter(|end| end.0 > 0);
         let best = most_complete_replica(&image, partition, &reports);
         let choice = |(id, report): (&BrokerId, &LogEndReport)| UncleanChoice {
             node: *id,

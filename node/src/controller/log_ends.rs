@@ -1,5 +1,5 @@
 //! The ends of a partition's logs on all nodes. The controller or an operator's command asks for them before an
-//! election that may lose records, and to show how far a copy has got.
+//! election that compares logs, and to show how far a copy has got.
 
 use crate::context::Context;
 use crate::partition::broker::Broker;
@@ -17,7 +17,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogSize {
     pub bytes: u64,
-    /// The high watermark that this replica knows; 0 after a restart.
+    /// The high watermark that this replica knows.
     pub high_watermark: Offset,
 }
 
@@ -35,7 +35,21 @@ pub async fn ask(
             last_epoch: (end.last_epoch >= 0).then_some(LeaderEpoch(end.last_epoch)),
             end: Offset(end.log_end),
         };
-        Some((named(end)?, LogEndReport { broker_epoch, leader_epoch: LeaderEpoch(end.leader_epoch), log }))
+        let earlier = end.earlier_epochs.iter().zip(&end.earlier_ends);
+        let earlier =
+            earlier.map(|(epoch, end)| LogEnd { last_epoch: Some(LeaderEpoch(*epoch)), end: Offset(*end) });
+        let report = LogEndReport {
+            broker_epoch,
+            leader_epoch: LeaderEpoch(end.leader_epoch),
+            log,
+            earlier: earlier.collect(),
+            has_lost_end: end.has_lost_end,
+            high_watermark: (Offset(end.high_watermark), LeaderEpoch(end.high_watermark_epoch)),
+            received_ms: context.now_ms(),
+            uptime_ms: reply.uptime_ms,
+            in_sync_ms_ago: end.in_sync_ms_ago,
+        };
+        Some((named(end)?, report))
     };
     Ok(reply.partitions.iter().filter_map(report).collect())
 }
@@ -60,7 +74,10 @@ pub async fn ask_sizes(
         })
     });
     let replies = futures::future::join_all(asked).await;
-    let size = |end: &Wire| LogSize { bytes: end.log_bytes, high_watermark: Offset(end.high_watermark) };
+    let size = |end: &Wire| LogSize {
+        bytes: end.log_bytes,
+        high_watermark: Offset(end.high_watermark.min(end.log_end)),
+    };
     let sizes = replies.iter().flatten().flat_map(|(id, reply)| {
         reply.partitions.iter().filter_map(move |end| Some(((named(end)?, *id), size(end))))
     });
@@ -103,24 +120,36 @@ async fn request(
 /// Answers for this node.
 pub fn answer(broker: &Broker, request: &LogEndsRequest) -> LogEndsReply {
     let context = broker.context();
+    let now_ms = context.now_ms();
     let end = |asked: &Wire| {
         let tp = named(asked)?;
         let partition = broker.partition(tp)?;
         let known = match partition.final_end() {
-            Some((epoch, log)) => wire(tp, epoch, Some(log)),
+            Some(report) => Wire {
+                high_watermark: report.high_watermark.0.get(),
+                high_watermark_epoch: report.high_watermark.1.get(),
+                has_lost_end: report.has_lost_end,
+                earlier_epochs: report.earlier.iter().filter_map(|log| Some(log.last_epoch?.get())).collect(),
+                earlier_ends: report.earlier.iter().map(|log| log.end.get()).collect(),
+                in_sync_ms_ago: (context.in_sync_at_start.get())
+                    .filter(|(_, in_sync)| in_sync.contains(&tp))
+                    .map(|(at_ms, _)| now_ms.saturating_sub(*at_ms)),
+                ..wire(tp, report.leader_epoch, Some(report.log))
+            },
             None if request.live => {
-                let end = partition.offsets().log_end;
-                wire(tp, LeaderEpoch(0), Some(LogEnd { last_epoch: None, end }))
+                let offsets = partition.offsets();
+                let log = LogEnd { last_epoch: None, end: offsets.log_end };
+                Wire { high_watermark: offsets.high_watermark.0, ..wire(tp, LeaderEpoch(0), Some(log)) }
             }
             None => return None,
         };
-        let high_watermark = partition.offsets().high_watermark.0;
-        Some(Wire { log_bytes: partition.size_and_lag().0, high_watermark, ..known })
+        Some(Wire { log_bytes: partition.size_and_lag().0, ..known })
     };
     LogEndsReply {
         broker_id: context.id.0,
         broker_epoch: context.broker_epoch().map_or(0, |epoch| epoch.0),
         partitions: request.partitions.iter().filter_map(end).collect(),
+        uptime_ms: now_ms,
     }
 }
 

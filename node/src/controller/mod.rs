@@ -168,6 +168,7 @@ impl Controller {
                 false => u64::MAX,
             },
             replace_after_ms: self.context.config.replica_replace_after.as_millis() as u64,
+            crash_wait_ms: self.context.config.crash_election_wait.as_millis() as u64,
             ..ControllerConfig::default()
         };
         let mut core = Core::new(self.context.id, config, &image, self.context.now_ms());

@@ -216,6 +216,7 @@ impl Partition {
         data: &ReplicaDataPartition,
         batches: &Bytes,
     ) -> NextFetch {
+        let (visible, _) = state.known_high_watermark();
         let RoleState::Follower(following) = &mut state.role else { return NextFetch::None };
         if following.leader != leader {
             return NextFetch::None;
@@ -230,6 +231,15 @@ impl Partition {
             Some((_, end)) => end,
             None => self.log.log_start(),
         };
+        if let Some(from) = core.diverges_at(&answer, own_end).map(|at| at.max(self.log.log_start()))
+            && from < visible.min(self.log.log_end())
+            // The leader keeps the records that a link cuts.
+            && !state.link.pulls()
+            && state.rewind.agreed.is_none()
+        {
+            self.keep_tail(state, from, answer.leader_epoch);
+            return NextFetch::None;
+        }
         match core.answer(&answer, self.log.log_start(), own_end) {
             Action::Ignore => NextFetch::None,
             Action::Retry => NextFetch::AfterShortPause,
@@ -243,7 +253,14 @@ impl Partition {
                 let now_ms = self.context.clock.wall_ms();
                 let ages =
                     data.key_ends.iter().copied().zip(data.key_ages_ms.iter().copied()).collect::<Vec<_>>();
-                let appended = self.log.append_as_follower(batches, now_ms, &ages);
+                // If all visible records have expired, their segments go as soon as the rest is replicated.
+                let frees_space = data.log_start_offset == data.high_watermark && data.high_watermark > 0;
+                let appended = match self.log.append_as_follower(batches, now_ms, &ages) {
+                    Err(AppendError::StorageFull) if frees_space && self.log.log_end() == base => {
+                        self.log.append_into_reserve(batches, now_ms, &ages)
+                    }
+                    appended => appended,
+                };
                 let problem = appended.as_ref().err().and_then(|error| self.cannot_append(base, error));
                 let learned = core.appended(self.log.log_end(), self.log.last_epoch());
                 self.learned(learned);

@@ -24,6 +24,7 @@ mod follower_reads;
 mod following;
 mod leading;
 mod lookup;
+mod lost_tail;
 mod metrics;
 mod offsets;
 pub mod orphans;
@@ -69,7 +70,7 @@ use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role,
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::tier::RemoteLog;
 use strandline_metadata::{Command, Image, Response, Topic};
-use strandline_record::{LeaderEpoch, Offset, TopicPartition};
+use strandline_record::{Offset, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
 use transactions::Confirmations;
@@ -283,6 +284,7 @@ impl Partition {
 
     fn begin_leading(&self, state: &mut State, image: &Image, now_ms: u64) {
         self.context.meters.partitions.led.inc();
+        self.report_short_log(state);
         let lag_max_ms = self.context.config.replica_lag_time_max.as_millis() as u64;
         let config = LeaderConfig { lag_max_ms, ..LeaderConfig::default() };
         let core = state.replica.lead(image, config, self.hold_log(), now_ms);
@@ -418,14 +420,7 @@ impl Partition {
 
     /// The high watermark that this replica knows, to be saved for the next start of the node.
     pub fn known_high_watermark(&self) -> KnownHighWatermark {
-        let state = self.state.lock();
-        let (offset, epoch) = match &state.role {
-            RoleState::Leader(leading) => (leading.core.high_watermark(), leading.core.epoch()),
-            RoleState::Follower(following) if following.core.high_watermark_epoch() > LeaderEpoch(0) => {
-                (following.core.high_watermark(), following.core.high_watermark_epoch())
-            }
-            RoleState::Follower(_) | RoleState::Idle => state.replica.known_high_watermark(),
-        };
+        let (offset, epoch) = self.state.lock().known_high_watermark();
         KnownHighWatermark { epoch, offset }
     }
 

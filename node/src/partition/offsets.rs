@@ -1,10 +1,13 @@
 //! Offsets of a replica, for inspection and for the controller.
 
-use super::{Partition, RoleState};
+use super::{Partition, RoleState, State};
 use crate::error::ServeError;
 use bytes::Bytes;
-use strandline_core::controller::LogEnd;
+use strandline_core::controller::{LogEnd, LogEndReport};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+
+/// Epochs that a report names besides the last one. Older ones are below the saved high watermark.
+const EARLIER_EPOCHS: usize = 8;
 
 /// Role of a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,21 +70,35 @@ impl Partition {
         }
     }
 
-    /// Returns the leader epoch in which the partition has no leader, and the end of this log (up to damage).
-    /// `None` while a leader may still change the log.
-    pub fn final_end(&self) -> Option<(LeaderEpoch, LogEnd)> {
+    /// Describes this log, up to a lost end, for an election. The caller adds what concerns the process. `None` while
+    /// a leader may still change the log.
+    pub fn final_end(&self) -> Option<LogEndReport> {
         let state = self.state.lock();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
         if state.stopped || state.rewind.is_running || !matches!(state.role, RoleState::Idle) {
             return None;
         }
-        let end = self.log.damaged().unwrap_or_else(|| self.log.log_end());
+        // An epoch that has not begun is a flipped bit, with which this log would win any comparison.
+        let lost =
+            self.log.damaged().into_iter().chain(self.log.epoch_start_above(agreed.leader_epoch)).min();
+        let end = lost.unwrap_or_else(|| self.log.log_end());
         let last_epoch = (end > self.log.log_start()).then(|| self.log.epoch_at(end.plus(-1))).flatten();
         // A log that was emptied by deletion still knows the epoch of its last record.
-        let last_epoch =
-            last_epoch.or_else(|| self.log.last_epoch().filter(|_| self.log.damaged().is_none()));
-        Some((agreed.leader_epoch, LogEnd { last_epoch, end }))
+        let last_epoch = last_epoch.or_else(|| self.log.last_epoch().filter(|_| lost.is_none()));
+        let before = |later: &LogEnd| {
+            let (epoch, end) = self.log.end_of_epoch(LeaderEpoch(later.last_epoch?.0 - 1))?;
+            Some(LogEnd { last_epoch: Some(epoch), end })
+        };
+        let log = LogEnd { last_epoch, end };
+        Some(LogEndReport {
+            leader_epoch: agreed.leader_epoch,
+            log,
+            earlier: std::iter::successors(before(&log), before).take(EARLIER_EPOCHS).collect(),
+            has_lost_end: lost.is_some(),
+            high_watermark: state.known_high_watermark(),
+            ..LogEndReport::default()
+        })
     }
 
     /// Reads local batches from `from` on, whether visible or not.
@@ -96,5 +113,18 @@ impl Partition {
     pub fn size_and_lag(&self) -> (u64, i64) {
         let offsets = self.offsets();
         (self.log.size_bytes(), (offsets.log_end.0 - offsets.high_watermark.0).max(0))
+    }
+}
+
+impl State {
+    /// The high watermark that this replica knows, also from before its restart, and the epoch in which it learnt it.
+    pub(super) fn known_high_watermark(&self) -> (Offset, LeaderEpoch) {
+        match &self.role {
+            RoleState::Leader(leading) => (leading.core.high_watermark(), leading.core.epoch()),
+            RoleState::Follower(following) if following.core.high_watermark_epoch() > LeaderEpoch(0) => {
+                (following.core.high_watermark(), following.core.high_watermark_epoch())
+            }
+            RoleState::Follower(_) | RoleState::Idle => self.replica.known_high_watermark(),
+        }
     }
 }

@@ -147,6 +147,7 @@ impl Partition {
         }
         change(&self.log).map_err(|error| ServeError::Storage(error.to_string()))?;
         state.replica.truncated(self.log.log_start(), self.log.log_end());
+        state.replica.lower_high_watermark(self.log.log_end());
         Ok(())
     }
 

@@ -54,7 +54,8 @@ pub struct Image {
     #[serde(skip)]
     pub metadata_version: MetadataVersion,
     /// Replicas that left the ISR and the ELR while the ISR was too small, and have not been in sync since:
-    /// the last known ELR of KIP-966. Recorded from metadata version 2 on.
+    /// the last known ELR of KIP-966. Recorded from metadata version 2 on. From version 12 on, also the members of the
+    /// ELR that have crashed since they were in sync ([`Image::needs_comparison`]).
     #[serde(skip)]
     pub former_members: Map<TopicPartition, BTreeSet<BrokerId>>,
     /// Raft index at which each broker was last fenced by a command, under its current broker epoch.

@@ -27,8 +27,10 @@ impl MetadataVersion {
     pub const V10: Self = Self(10);
     /// Tiered storage.
     pub const V11: Self = Self(11);
+    /// Elections that compare logs after a crash, and the repair of damaged ranges.
+    pub const V12: Self = Self(12);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V11;
+    pub const LATEST: Self = Self::V12;
 }
 
 impl Default for MetadataVersion {

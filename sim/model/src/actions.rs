@@ -13,6 +13,10 @@ impl Replication {
                 self.broker_actions(s, b, out);
             } else {
                 out.push(Action::Restart(b));
+                if self.bounds.silent_loss && s.short.is_none() {
+                    let log = s.replicas[b].log;
+                    out.extend((log.start()..log.end()).map(|from| Action::LoseTail(b, from)));
+                }
             }
         }
         out.extend((0..s.net.len()).map(Action::Deliver));
@@ -159,6 +163,7 @@ impl Replication {
                 out.push(Action::ElectUnclean(b));
             }
         }
+        self.compared_elections(s, out);
         self.rewind_commands(s, out);
         if used.min_isr_changes < bounds.min_isr_changes {
             out.push(Action::SetMinIsr(3 - agreed.min_isr));

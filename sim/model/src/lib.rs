@@ -28,6 +28,7 @@
 //! tiered partition.
 
 mod actions;
+mod comparison;
 pub mod connections;
 pub mod delays;
 mod follower;

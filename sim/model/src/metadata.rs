@@ -33,6 +33,8 @@ pub struct Metadata {
     pub partition_epoch: u8,
     pub isr: u8,
     pub elr: u8,
+    /// Members of the ELR that have crashed since they were in sync.
+    pub crashed: u8,
     pub min_isr: u8,
     pub unclean_epoch: u8,
     /// The last rewind. It stays after EndRewind, for the properties.
@@ -95,14 +97,25 @@ impl Metadata {
         let first = |set: u8| (0..BROKERS).find(|&b| has(set & !self.fenced, b));
         if let Some(b) = first(self.isr) {
             self.leader = b as u8;
-        } else if let Some(b) = first(self.elr) {
-            self.leader = b as u8;
-            self.isr = bit(b);
-            self.elr &= !self.isr;
-            self.empty_elr_if(rules.elr_emptied_by_election);
+        } else if let Some(b) = first(self.elr & !self.crashed) {
+            self.lead_alone(b, rules);
         } else {
             self.leader = NONE;
         }
+    }
+
+    fn lead_alone(&mut self, b: usize, rules: &Rules) {
+        self.leader = b as u8;
+        self.isr = bit(b);
+        self.elr &= !self.isr;
+        self.empty_elr_if(rules.elr_emptied_by_election);
+    }
+
+    pub fn elect_compared(&self, b: usize, rules: &Rules) -> Self {
+        let mut m = *self;
+        m.leader_epoch += 1;
+        m.lead_alone(b, rules);
+        m.seal(self)
     }
 
     fn leave_isr_as_fenced(&mut self, b: usize, rules: &Rules) {
@@ -121,6 +134,7 @@ impl Metadata {
     /// Every change of the partition raises its partition epoch.
     fn seal(mut self, before: &Metadata) -> Self {
         self.new &= !self.isr;
+        self.crashed &= self.elr;
         let partition = |m: &Metadata| (m.leader, m.leader_epoch, m.isr, m.elr, m.unclean_epoch, m.replicas);
         if partition(&self) != partition(before) {
             self.partition_epoch = before.partition_epoch + 1;
@@ -138,19 +152,23 @@ impl Metadata {
     pub fn unfence(&self, b: usize, rules: &Rules) -> Self {
         let mut m = *self;
         m.fenced &= !bit(b);
-        if m.leader == NONE && has(m.isr | m.elr, b) {
+        if m.leader == NONE && has(m.isr | m.elr & !m.crashed, b) {
             m.elect(rules);
         }
         m.seal(self)
     }
 
-    /// Every restart counts as unclean in the model.
-    pub fn register(&self, b: usize, rules: &Rules) -> Self {
+    /// Every restart counts as unclean in the model. Where no disk loses flushed records, any member may win a
+    /// comparison, so those scenarios leave it out (`compares`).
+    pub fn register(&self, b: usize, compares: bool, rules: &Rules) -> Self {
         let mut m = *self;
         m.broker_epoch[b] += 1;
         m.fenced |= bit(b);
         if rules.register_fences {
             m.leave_isr_as_fenced(b, rules);
+        }
+        if compares && rules.crashed_members_compared {
+            m.crashed |= bit(b);
         }
         if m.flush_later && rules.unclean_leaves_elr {
             m.elr &= !bit(b);
@@ -294,6 +312,7 @@ impl Metadata {
         }
         m.new &= !m.isr;
         m.empty_elr_if(rules.elr_emptied_by_alter);
+        m.crashed &= m.elr;
         m.partition_epoch += 1; // Also without a change: it ends pending proposals.
         Ok(m)
     }

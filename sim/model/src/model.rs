@@ -30,6 +30,7 @@ impl Model for Replication {
             partition_epoch: 1,
             isr: bounds.start_isr,
             elr: 0,
+            crashed: 0,
             min_isr: bounds.start_min_isr,
             unclean_epoch: 0,
             rewind: None,
@@ -45,6 +46,7 @@ impl Model for Replication {
             committed: Log::EMPTY,
             lineage: 0,
             deleted: 0,
+            short: None,
             two_values: false,
             assertion: false,
             no_progress: false,
@@ -123,13 +125,18 @@ impl Replication {
                 s.used.crashes += 1;
                 Self::crash(s, b, kept);
             }
+            Action::LoseTail(b, from) => {
+                let replica = &mut s.replicas[b];
+                replica.truncate(from);
+                (replica.disk, replica.saved, s.short) = (replica.log, None, Some(b as u8));
+            }
             Action::Restart(b) => {
                 s.replicas[b].up = true;
                 s.replicas[b].broker_epoch = 0;
                 self.take_role(s, b);
             }
             Action::RegisterBroker(b) => {
-                let next = s.agreed().register(b, &self.rules);
+                let next = s.agreed().register(b, self.bounds.silent_loss, &self.rules);
                 s.replicas[b].broker_epoch = next.broker_epoch[b];
                 s.commit(next);
                 self.take_role(s, b);
@@ -174,6 +181,7 @@ impl Replication {
                 used.rewinds += 1;
                 agreed.rewind(offset, rules)
             }
+            Action::ElectCompared(b) => agreed.elect_compared(b, rules),
             Action::EndRewind => agreed.end_rewind(),
             Action::SetMinIsr(min_isr) => {
                 used.min_isr_changes += 1;

@@ -4,6 +4,7 @@
 pub const MUTANTS: &[(&str, &str)] = &[
     ("register_fences", "crash"),
     ("unclean_leaves_elr", "flush-later-two"),
+    ("crashed_members_compared", "short-two"),
     ("elr_filled_on_fence", "elr-commits"),
     ("elr_only_below_min_isr", "elr-commits"),
     ("alter_checks_partition_epoch", "alters"),

@@ -37,6 +37,10 @@ const ALWAYS: [(&str, Condition); 15] = [
                 if r.damaged && !has(agreed.reported, b) {
                     return true;
                 }
+                let has_crashed = !r.up || r.broker_epoch != agreed.broker_epoch[b] || has(agreed.crashed, b);
+                if s.short == Some(b as u8) && has_crashed {
+                    return true;
+                }
                 if agreed.flush_later {
                     // After a power loss a broker counts as live once it is registered.
                     return !r.up || r.broker_epoch != agreed.broker_epoch[b] || has_all(s, &r.log);
@@ -90,7 +94,11 @@ const ALWAYS: [(&str, Condition); 15] = [
     ("a diverging answer makes progress", |_, s| !s.no_progress),
 ];
 
-const SOMETIMES: [(&str, Condition); 17] = [
+const SOMETIMES: [(&str, Condition); 18] = [
+    ("a leader has acknowledged records that a crashed member has lost", |_, s| {
+        let is_short = s.short.is_some_and(|b| !has_all(s, &s.replicas[b as usize].log));
+        is_short && leaders(s).any(|(r, _)| r.broker_epoch > 1)
+    }),
     ("a leader elected from the ELR", |_, s| {
         // An ISR of one, below the minimum, can arise in no other way.
         let m = s.agreed();

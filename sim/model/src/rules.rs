@@ -34,6 +34,8 @@ rules! {
     register_fences,
     /// An unclean restart removes the broker from the ELR if the flush mode is not `ack`.
     unclean_leaves_elr,
+    /// A member of the ELR that has crashed leads only after a comparison of the logs.
+    crashed_members_compared,
     /// Fencing moves a member of the ISR into the ELR if the ISR gets too small.
     elr_filled_on_fence,
     /// Fencing moves members into the ELR only in that case.

@@ -67,6 +67,11 @@ scenarios! {
         start_isr: 0b011;
     // Power loss soon after a truncation.
     Deep "crash-truncate" => records: 2, leader_epochs: 3, preferred: 1, crashes: 1, lag: 1;
+    // All members crash, and one has lost its tail without a sign.
+    Quick "short-two" => leader_epochs: 4, crashes: 2, unfences: 2, lag: 1, silent_loss: true, start_isr: 0b011,
+        start_replicas: 0b011;
+    // The same with a third replica, whose log may be the longest.
+    Deep "short" like "short-two" => records: 2, start_replicas: 0b111;
     // A replica loses flushed records.
     Deep "damage" => records: 1, leader_epochs: 3, damages: 1, alters: 1, lag: 2;
     Deep "damage-elr" => records: 1, leader_epochs: 4, damages: 1, fences: 2, unfences: 1, lag: 1;
@@ -177,6 +182,7 @@ scenarios! {
     Wide "wide" => records: 4, leader_epochs: 9, crashes: 2, fences: 4, unfences: 6, preferred: 2, alters: 6,
         damages: 1, min_isr_changes: 1, in_flight: 2, lag: 5, partial_loss: true, slow_flush: true,
         acks: true;
+    Wide "wide-short" like "wide" => crashes: 4, damages: 0, min_isr_changes: 0, silent_loss: true;
     Wide "wide-delete" like "wide" => deletions: 3;
     Wide "wide-reassign" like "wide" => deletions: 1, reassignments: 4, targets: 1, start_isr: 0b011,
         start_replicas: 0b011;

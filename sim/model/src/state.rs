@@ -36,6 +36,8 @@ pub struct Bounds {
     pub flush_later: bool,
     /// Power losses may keep any part of the unflushed records, instead of none or all of them.
     pub partial_loss: bool,
+    /// One broker may lose flushed records while it is down, without a sign.
+    pub silent_loss: bool,
     /// Flushes are separate steps even if no power loss follows.
     pub lazy_flush: bool,
     /// Start and end of a flush are separate steps, and the log may change in between.
@@ -68,6 +70,7 @@ impl Bounds {
         start_replicas: EVERYBODY,
         flush_later: false,
         partial_loss: false,
+        silent_loss: false,
         lazy_flush: false,
         slow_flush: false,
         acks: false,
@@ -175,6 +178,8 @@ pub struct State {
     /// Records that retention or DeleteRecords has deleted on some replica, as a bit set. Other replicas need
     /// not have them.
     pub deleted: u8,
+    /// The broker that has lost flushed records without a sign.
+    pub short: Option<u8>,
     /// The high watermark of some leader passed an offset that already had another value.
     pub two_values: bool,
     /// A follower truncated below its own high watermark.
@@ -214,6 +219,7 @@ pub enum Action {
     UnfenceBroker(usize),
     ElectPreferred(usize),
     ElectUnclean(usize),
+    ElectCompared(usize),
     /// The leader must cut its log at this offset.
     RewindPartition(u8),
     EndRewind,
@@ -225,6 +231,8 @@ pub enum Action {
     Delete(usize, u8),
     /// Power loss.
     Crash(usize, Kept),
+    /// The disk of a broker that is down loses the records from this offset.
+    LoseTail(usize, u8),
     Restart(usize),
     RegisterBroker(usize),
     /// Flushed records from this offset are found damaged and truncated.

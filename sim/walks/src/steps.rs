@@ -422,7 +422,7 @@ impl World {
     }
 
     /// A broker, or the controller for it, takes the next step that its state requires: start, register,
-    /// report, unfence.
+    /// report, unfence, elect.
     fn maintain(&mut self, dice: &mut Dice) -> Option<String> {
         let id = dice.broker();
         let found = (self.profile.weights.damage > 0 && dice.one_in(4)).then(|| dice.below(64));
@@ -466,6 +466,17 @@ impl World {
         if agreed.fenced && image_epoch == Some(epoch) {
             self.proposals.push(Command::UnfenceBroker { id, epoch });
             return Some(format!("{id} wants to be unfenced"));
+        }
+        if !agreed.fenced && self.partition().leader.is_none() && self.agreed().needs_comparison(TP, id) {
+            // These disks keep what they have synced, so any member may win.
+            let partition_epoch = self.partition().partition_epoch;
+            self.proposals.push(Command::ElectCompared {
+                tp: TP,
+                partition_epoch,
+                leader: id,
+                broker_epoch: epoch,
+            });
+            return Some(format!("{id} wins the comparison of the logs"));
         }
         None
     }

@@ -301,6 +301,30 @@ impl PartitionLog {
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         self.shared.admit(batches.len())?;
+        self.append_admitted(batches, now_ms, key_ages)
+    }
+
+    /// Like [`append_as_follower`](Self::append_as_follower) on a full disk, for batches without which retention cannot
+    /// free this log's segments. They may take half of the reserve.
+    pub fn append_into_reserve(
+        self: &Arc<Self>,
+        batches: &Bytes,
+        now_ms: i64,
+        key_ages: &[(i64, i64)],
+    ) -> Result<AppendOutcome, AppendError> {
+        let space = self.shared.space();
+        if self.size_bytes() == 0 || space.free_bytes < space.reserved_bytes / 2 + batches.len() as u64 {
+            return Err(AppendError::StorageFull);
+        }
+        self.append_admitted(batches, now_ms, key_ages)
+    }
+
+    fn append_admitted(
+        self: &Arc<Self>,
+        batches: &Bytes,
+        now_ms: i64,
+        key_ages: &[(i64, i64)],
+    ) -> Result<AppendOutcome, AppendError> {
         let mut headers = validate(batches, BatchLimits::log(FOLLOWER_BATCH_MAX))?;
         self.shared.make_room_for_keys();
         let mut inner = self.lock();

@@ -332,7 +332,7 @@ pub struct ForgetRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ForgetReply {}
-/// From the controller, before it elects a leader that may lack records (KIP-966): a request for the end of each log.
+/// From the controller, before an election that compares logs (KIP-966): a request for the end of each log.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LogEndsRequest {
     #[prost(message, repeated, tag = "1")]
@@ -350,6 +350,9 @@ pub struct LogEndsReply {
     /// partitions whose log may still change are left out; ask again
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<LogEnd>,
+    /// time for which the process has run
+    #[prost(uint64, tag = "4")]
+    pub uptime_ms: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEnd {
@@ -369,9 +372,24 @@ pub struct LogEnd {
     /// size of the log
     #[prost(uint64, tag = "6")]
     pub log_bytes: u64,
-    /// as far as this replica knows it; 0 after a restart
+    /// as far as this replica knows it; above log_end if its disk has lost records
     #[prost(int64, tag = "7")]
     pub high_watermark: i64,
+    /// leader epoch in which it learnt that
+    #[prost(int32, tag = "8")]
+    pub high_watermark_epoch: i32,
+    /// it knows that records may be missing after log_end
+    #[prost(bool, tag = "9")]
+    pub has_lost_end: bool,
+    /// the newest epochs before last_epoch
+    #[prost(int32, repeated, tag = "10")]
+    pub earlier_epochs: ::prost::alloc::vec::Vec<i32>,
+    /// the offsets at which they end
+    #[prost(int64, repeated, tag = "11")]
+    pub earlier_ends: ::prost::alloc::vec::Vec<i64>,
+    /// time since the process, about to register, found the replica in the ISR
+    #[prost(uint64, optional, tag = "12")]
+    pub in_sync_ms_ago: ::core::option::Option<u64>,
 }
 /// A request for the node's report about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

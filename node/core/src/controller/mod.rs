@@ -6,7 +6,7 @@
 //!   image, tick ─▶ index ─┬─▶ balance ───▶ ElectLeader (preferred, or away from a draining broker)
 //!                         ├─▶ restoration ▶ SetReassignment, to have the intended replicas on fit brokers
 //!                         ├─▶ reassignment ▶ SetReplicas, ElectLeader::To
-//!                         └─▶ unclean ───▶ asks for log ends, RecoverPartition where that is allowed
+//!                         └─▶ unclean ───▶ asks for log ends; ElectCompared after a crash, or RecoverPartition
 //!   membership, tick ─┬──────▶ voters ───▶ learners, voters, Raft leadership
 //!                     └──────▶ succession ▶ hands the controller's work to a fitter voter
 //! ```
@@ -20,6 +20,7 @@
 //! looks only at its own class, a bounded number at a time.
 
 mod balance;
+mod comparison;
 mod index;
 pub mod placement;
 pub mod reassignment;
@@ -64,7 +65,7 @@ pub struct ControllerConfig {
     /// Most partitions whose leadership is balanced in one `balance_interval_ms`.
     pub balance_batch: usize,
     pub balance_interval_ms: u64,
-    /// Most partitions whose leadership one command hands over at a shutdown.
+    /// Most partitions whose leadership one command hands over at a shutdown, or assigns after a crash.
     pub hand_over_batch: usize,
     /// Most partitions that copy data for a reassignment at the same time.
     pub max_moves: usize,
@@ -80,6 +81,8 @@ pub struct ControllerConfig {
     pub unclean_after_ms: u64,
     /// Additional time that the election waits for live replicas to report their log ends.
     pub log_end_patience_ms: u64,
+    /// `crash.election.wait.ms`: time that a replica which has crashed waits for a second one to compare logs with.
+    pub crash_wait_ms: u64,
     /// A Raft member without a registered broker is removed after this time.
     pub forget_member_after_ms: u64,
     /// Shortest time between two hand-overs of the metadata by one broker that is unfit to lead it.
@@ -104,6 +107,7 @@ impl Default for ControllerConfig {
             plan_pause_ms: 200,
             unclean_after_ms: 3_000,
             log_end_patience_ms: 5_000,
+            crash_wait_ms: 30_000,
             forget_member_after_ms: 300_000,
             hand_over_pause_ms: 600_000,
         }
@@ -306,7 +310,7 @@ impl Controller {
             self.next_plan_ms = now_ms + self.config.plan_interval_ms;
         }
         self.move_replicas(image, plans, now_ms, &mut effects);
-        self.elect_unclean(image, now_ms, &mut effects);
+        self.elect_by_logs(image, now_ms, &mut effects);
         self.leave_poor_disks(image, now_ms, &mut effects);
         self.leave_missing_keys(image, now_ms, &mut effects);
         if now_ms >= self.next_balance_ms {
@@ -337,6 +341,8 @@ enum Subject {
     Unfence(BrokerId),
     /// Leadership of a partition.
     Leader(TopicPartition),
+    /// The election of a partition without a leader, under one partition epoch.
+    Election(TopicPartition, strandline_record::PartitionEpoch),
     /// Replicas of a partition, under one partition epoch.
     Replicas(TopicPartition, strandline_record::PartitionEpoch),
     Reassignment(TopicPartition),

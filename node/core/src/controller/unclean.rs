@@ -4,7 +4,7 @@
 //! ```text
 //!   the topic allows it (unclean.leader.election.enable) ── all live replicas are asked for their log ends
 //!   flush=os or flush=interval, ISR and ELR are empty ───── every former member must be back and answer
-//!   otherwise ───────────────────────────────────────────── the partition waits for a member or an operator
+//!   otherwise ───────────────────────────────────────────── see `comparison`; or an operator decides
 //! ```
 //!
 //! The second case is an outage in which all nodes died at once. A replica that stopped uncleanly has left
@@ -14,6 +14,7 @@
 //! Invariant: an answer counts only for the leader epoch and the broker registration under which it was
 //! given. A log without a leader does not change, and a broker that stops uncleanly registers anew.
 
+use super::comparison::{Comparison, Winner};
 use super::{Controller, Effect, Subject, propose_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartiti
 const ASKED_AT_ONCE: usize = 10_000;
 
 /// The end of a replica's log, as the replica reports it. The greater one is the more complete log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// Leader epoch of the last record; `None` if the log is empty.
     pub last_epoch: Option<LeaderEpoch>,
@@ -33,12 +34,47 @@ pub struct LogEnd {
 }
 
 /// A broker's answer to [`Effect::AskLogEnds`] for one partition.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogEndReport {
     pub broker_epoch: BrokerEpoch,
     /// The leader epoch, without a leader, in which the log was examined.
     pub leader_epoch: LeaderEpoch,
     pub log: LogEnd,
+    /// The ends of the newest epochs before the last one.
+    pub earlier: Vec<LogEnd>,
+    /// The replica knows that records may be missing after the end.
+    pub has_lost_end: bool,
+    /// The high watermark that the replica knows, and the epoch in which it learnt it. One from before a crash may be
+    /// above the end.
+    pub high_watermark: (Offset, LeaderEpoch),
+    /// When the report arrived, by the controller's clock.
+    pub received_ms: u64,
+    /// Time for which the broker's process has run.
+    pub uptime_ms: u64,
+    /// Time since this process, about to register, found the replica still in the ISR.
+    pub in_sync_ms_ago: Option<u64>,
+}
+
+impl LogEndReport {
+    fn is_valid(&self, image: &Image, partition: &Partition, from: BrokerId) -> bool {
+        image.unfenced(from, self.broker_epoch) && self.leader_epoch == partition.leader_epoch
+    }
+
+    /// The offset up to which records were visible, if the replica knows one of the history since `unclean_epoch`.
+    pub fn visible_end(&self, unclean_epoch: LeaderEpoch) -> Option<Offset> {
+        let (offset, learnt_in) = self.high_watermark;
+        (learnt_in >= unclean_epoch).then_some(offset)
+    }
+
+    /// Whether this log is longer than one that ends at `base`, and has all of that one's acknowledged records.
+    pub(super) fn extends(&self, base: LogEnd, unclean_epoch: LeaderEpoch) -> bool {
+        let has_last_record = |own: &LogEnd| own.last_epoch == base.last_epoch && own.end >= base.end;
+        self.log.end > base.end
+            // Older records may be those that the unclean election has given up.
+            && self.log.last_epoch >= Some(unclean_epoch)
+            && (self.earlier.iter().chain([&self.log]).any(has_last_record)
+                || self.visible_end(unclean_epoch).unwrap_or_default() >= base.end)
+    }
 }
 
 /// Reported log ends by partition and broker.
@@ -53,9 +89,7 @@ pub fn most_complete_replica(
 ) -> Option<BrokerId> {
     let log = |id: &BrokerId| {
         let report = reports.get(id)?;
-        let counts =
-            image.unfenced(*id, report.broker_epoch) && report.leader_epoch == partition.leader_epoch;
-        counts.then_some(report.log)
+        report.is_valid(image, partition, *id).then_some(report.log)
     };
     let best = partition.replicas.iter().filter_map(log).max()?;
     let draining = |id: &BrokerId| image.broker(*id).is_some_and(|broker| broker.draining);
@@ -87,11 +121,14 @@ pub fn unclean_election_command(image: &Image, tp: TopicPartition) -> Option<Com
     Some(Command::Batch(vec![alter(Some("true".into())), elect, alter(before)]))
 }
 
-/// Returns the replicas whose answers an election of this partition needs, or `None` if there may be no
-/// election.
-fn needed(image: &Image, tp: TopicPartition, partition: &Partition) -> Option<BTreeSet<BrokerId>> {
-    let topic = image.topics.get(&tp.topic)?;
-    let settings = TopicSettings::from_configs(&topic.configs, partition.target_replication());
+/// Returns the replicas whose answers an unclean election of this partition needs, or `None` if its settings allow
+/// none now.
+fn needed(
+    image: &Image,
+    tp: TopicPartition,
+    partition: &Partition,
+    settings: &TopicSettings,
+) -> Option<BTreeSet<BrokerId>> {
     let alive = |id: &BrokerId| image.broker(*id).is_some_and(|broker| !broker.fenced);
     if partition.isr.iter().chain(&partition.elr).any(alive) {
         return None;
@@ -107,6 +144,8 @@ fn needed(image: &Image, tp: TopicPartition, partition: &Partition) -> Option<BT
 impl Controller {
     /// Handles a broker's report about the ends of its logs.
     pub fn log_ends(&mut self, id: BrokerId, reports: Vec<(TopicPartition, LogEndReport)>) {
+        // A broker that has just started leaves out the partitions that it has not opened yet.
+        self.proposals.at.remove(&Subject::LogEnds(id));
         for (tp, report) in reports {
             if self.index.leaderless.contains_key(&tp) {
                 self.reports.entry(tp).or_default().insert(id, report);
@@ -115,56 +154,26 @@ impl Controller {
     }
 
     /// Asks for log ends and elects leaders for partitions without one, where that is allowed.
-    pub(super) fn elect_unclean(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn elect_by_logs(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let leaderless = &self.index.leaderless;
         self.reports.retain(|tp, _| leaderless.contains_key(tp));
         let (mut commands, mut questions) = (vec![], BTreeMap::<BrokerId, Vec<TopicPartition>>::new());
-        let nobody = BTreeMap::new();
         for (&tp, &since_ms) in leaderless {
-            if commands.len() == self.config.balance_batch {
+            if commands.len() == self.config.hand_over_batch {
                 break;
             }
             let Some(partition) = image.partition(tp) else { continue };
-            let Some(needed) = needed(image, tp, partition) else { continue };
-            let waited_ms = now_ms.saturating_sub(since_ms);
-            if needed.is_empty() && waited_ms < self.config.unclean_after_ms {
-                continue; // A member that holds everything may be about to come back.
-            }
-            if image.metadata_version < MetadataVersion::V2 {
-                // Nodes of the first version neither answer the question nor know the command.
-                if needed.is_empty() && self.proposals.is_due(Subject::Leader(tp), now_ms) {
-                    commands.push(Command::ElectLeader { tp, kind: Election::Unclean });
+            match self.election(image, tp, partition, now_ms.saturating_sub(since_ms), now_ms) {
+                Step::Elect(command) => {
+                    if self.proposals.is_due(Subject::Election(tp, partition.partition_epoch), now_ms) {
+                        commands.push(*command);
+                    }
                 }
-                continue;
-            }
-            let reports = self.reports.get(&tp).unwrap_or(&nobody);
-            let has_answered = |id: &BrokerId| {
-                reports.get(id).is_some_and(|report| {
-                    image.unfenced(*id, report.broker_epoch) && report.leader_epoch == partition.leader_epoch
-                })
-            };
-            let alive = |id: &&BrokerId| image.broker(**id).is_some_and(|broker| !broker.fenced);
-            let silent: Vec<BrokerId> =
-                partition.replicas.iter().filter(alive).filter(|id| !has_answered(id)).copied().collect();
-            // A replica that does not answer may have the best log, so it is waited for, but only for a
-            // limited time.
-            let patient = waited_ms < self.config.unclean_after_ms + self.config.log_end_patience_ms;
-            if (silent.is_empty() || !patient)
-                && needed.iter().all(has_answered)
-                && let Some(leader) = most_complete_replica(image, partition, reports)
-            {
-                if self.proposals.is_due(Subject::Leader(tp), now_ms) {
-                    commands.push(Command::RecoverPartition {
-                        tp,
-                        partition_epoch: partition.partition_epoch,
-                        leader,
-                        broker_epoch: reports[&leader].broker_epoch,
-                        ordered: false,
-                    });
+                Step::Ask(silent) => {
+                    silent.into_iter().for_each(|id| questions.entry(id).or_default().push(tp))
                 }
-                continue;
+                Step::Wait => {}
             }
-            silent.into_iter().for_each(|id| questions.entry(id).or_default().push(tp));
         }
         propose_all(commands, effects);
         for (id, mut partitions) in questions {
@@ -175,4 +184,70 @@ impl Controller {
             }
         }
     }
+
+    /// Decides the next step for a partition that has had no leader for `waited_ms`.
+    fn election(
+        &self,
+        image: &Image,
+        tp: TopicPartition,
+        partition: &Partition,
+        waited_ms: u64,
+        now_ms: u64,
+    ) -> Step {
+        let Some(topic) = image.topics.get(&tp.topic) else { return Step::Wait };
+        let settings = TopicSettings::from_configs(&topic.configs, partition.target_replication());
+        let compares = image.metadata_version >= MetadataVersion::V12;
+        // A member that holds everything may be about to come back.
+        let needed = needed(image, tp, partition, &settings)
+            .filter(|needed| !needed.is_empty() || waited_ms >= self.config.unclean_after_ms);
+        if needed.is_none() && !compares {
+            return Step::Wait;
+        }
+        if image.metadata_version < MetadataVersion::V2 {
+            // Nodes of the first version neither answer the question nor know the command.
+            return match needed.is_some_and(|needed| needed.is_empty()) {
+                true => Step::Elect(Box::new(Command::ElectLeader { tp, kind: Election::Unclean })),
+                false => Step::Wait,
+            };
+        }
+        let nobody = BTreeMap::new();
+        let all = self.reports.get(&tp).unwrap_or(&nobody);
+        let valid = all.iter().filter(|(id, report)| report.is_valid(image, partition, **id));
+        let reports: BTreeMap<_, _> = valid.map(|(id, report)| (*id, report)).collect();
+        let alive = |id: &BrokerId| image.broker(*id).is_some_and(|broker| !broker.fenced);
+        let silent: Vec<BrokerId> =
+            partition.replicas.iter().copied().filter(|id| alive(id) && !reports.contains_key(id)).collect();
+        let winner = match needed {
+            Some(needed) => {
+                // A replica that does not answer may have the best log, so it is waited for, but only for a
+                // limited time.
+                let patient = waited_ms < self.config.unclean_after_ms + self.config.log_end_patience_ms;
+                let is_due =
+                    (silent.is_empty() || !patient) && needed.iter().all(|id| reports.contains_key(id));
+                most_complete_replica(image, partition, all).filter(|_| is_due).map(Winner::Short)
+            }
+            None => {
+                let logs = Comparison { image, tp, partition, reports };
+                logs.winner(settings.unclean_leader_election, &self.config, now_ms)
+            }
+        };
+        let Some(winner @ (Winner::Complete(leader) | Winner::Short(leader))) = winner else {
+            return Step::Ask(silent);
+        };
+        let (partition_epoch, broker_epoch) = (partition.partition_epoch, all[&leader].broker_epoch);
+        Step::Elect(Box::new(match winner {
+            Winner::Complete(_) => Command::ElectCompared { tp, partition_epoch, leader, broker_epoch },
+            Winner::Short(_) => {
+                Command::RecoverPartition { tp, partition_epoch, leader, broker_epoch, ordered: false }
+            }
+        }))
+    }
+}
+
+/// The next step for a partition without a leader.
+enum Step {
+    Elect(Box<Command>),
+    /// Ask these replicas for their log ends.
+    Ask(Vec<BrokerId>),
+    Wait,
 }

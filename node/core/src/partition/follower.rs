@@ -270,6 +270,17 @@ impl Follower {
         }
     }
 
+    /// The offset from which [`Follower::answer`] would remove records because the logs diverge.
+    pub fn diverges_at(
+        &self,
+        answer: &FetchResponse,
+        own_end: impl Fn(LeaderEpoch) -> Offset,
+    ) -> Option<Offset> {
+        let FetchOutcome::Diverging { epoch, end } = answer.outcome else { return None };
+        let is_awaited = self.outstanding() == Some(answer.number) && answer.leader_epoch == self.start.epoch;
+        is_awaited.then(|| epoch.map_or(end, |epoch| end.min(own_end(epoch))))
+    }
+
     /// Decides what to do with a response. `log_start` is the log's own log start, which retention raises
     /// without an event here. `own_end` returns where the log's largest epoch at or below the given one ends,
     /// or the current log start if there is no such epoch.

@@ -32,7 +32,8 @@ pub struct Replica {
     high_watermark: Offset,
     /// The leader epoch in which `high_watermark` was learnt; 0: in none yet.
     high_watermark_epoch: LeaderEpoch,
-    /// High watermark from before the restart. A leader begins with it if this process has learnt none.
+    /// High watermark from before the restart. A leader begins with it if this process has learnt none. It is above
+    /// the log end if the disk has lost records.
     saved_high_watermark: Option<(Offset, LeaderEpoch)>,
     truncations: u64,
     /// Number of the last fetch request. The numbers grow across roles.
@@ -265,5 +266,12 @@ impl Replica {
     pub fn truncated(&mut self, log_start: Offset, log_end: Offset) {
         self.truncations += 1;
         self.high_watermark = self.high_watermark.min(log_end).max(log_start);
+    }
+
+    /// Visible records from `offset` on are given up, and the next role may cut them.
+    pub fn lower_high_watermark(&mut self, offset: Offset) {
+        self.high_watermark = self.high_watermark.min(offset);
+        self.saved_high_watermark =
+            self.saved_high_watermark.map(|(saved, epoch)| (saved.min(offset), epoch));
     }
 }

@@ -1,5 +1,6 @@
 //! The controller, driven by a cluster whose metadata is agreed on at once.
 
+mod comparison;
 mod leadership;
 mod placement;
 mod reassignment;
@@ -25,13 +26,23 @@ struct Led {
     proposed: Vec<Command>,
     /// Last epoch and end of each broker's logs, as the broker reports them.
     logs: BTreeMap<u64, (Option<i32>, i64)>,
+    /// The rest of these reports.
+    details: BTreeMap<u64, LogEndReport>,
     /// Size of each partition, as its replicas report it.
     size: u64,
 }
 
 fn led(cluster: Cluster) -> Led {
     let controller = Controller::new(id(1), ControllerConfig::default(), &cluster.image, 0);
-    Led { cluster, controller, now_ms: 0, proposed: vec![], logs: BTreeMap::new(), size: 0 }
+    Led {
+        cluster,
+        controller,
+        now_ms: 0,
+        proposed: vec![],
+        logs: BTreeMap::new(),
+        details: BTreeMap::new(),
+        size: 0,
+    }
 }
 
 impl Led {
@@ -81,7 +92,9 @@ impl Led {
         let log = LogEnd { last_epoch: last_epoch.map(LeaderEpoch), end: Offset(end) };
         let report = |tp: TopicPartition| {
             let leader_epoch = self.cluster.image.partition(tp).expect("it was asked for").leader_epoch;
-            (tp, LogEndReport { broker_epoch: self.cluster.epoch(id.get()), leader_epoch, log })
+            let (broker_epoch, received_ms) = (self.cluster.epoch(id.get()), self.now_ms);
+            let details = self.details.get(&id.get()).cloned().unwrap_or_default();
+            (tp, LogEndReport { broker_epoch, leader_epoch, log, received_ms, ..details })
         };
         let reports = partitions.into_iter().map(report).collect();
         self.controller.log_ends(id, reports);

@@ -549,6 +549,14 @@ pub enum Command {
     },
     /// Changes the state of tiered storage.
     Tier(TierCommand),
+    /// Elects a replica whose log has all acknowledged records of the ELR's best, when the running members of the ELR
+    /// have all crashed. The proposer has compared the logs.
+    ElectCompared {
+        tp: TopicPartition,
+        partition_epoch: PartitionEpoch,
+        leader: BrokerId,
+        broker_epoch: BrokerEpoch,
+    },
 }
 
 /// Returns partition `number` of `topic`.

@@ -87,6 +87,7 @@ impl Command {
             | Command::SaveShareProgress { .. }
             | Command::ResetShareProgress { .. } => MetadataVersion::V10,
             Command::Tier(_) => MetadataVersion::V11,
+            Command::ElectCompared { .. } => MetadataVersion::V12,
         }
     }
 

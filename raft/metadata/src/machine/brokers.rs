@@ -94,12 +94,12 @@ pub(super) fn unfence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta
     let waiting: Vec<TopicPartition> = image
         .partitions
         .iter()
-        .filter(|(_, p)| p.leader.is_none() && (p.isr.contains(&id) || p.elr.contains(&id)))
+        .filter(|(tp, p)| p.leader.is_none() && election::is_eligible(image, **tp, p, id))
         .map(|(tp, _)| *tp)
         .collect();
     for tp in waiting {
         let mut partition = (**image.partitions.get(&tp).expect("listed above")).clone();
-        election::elect(image, &mut partition);
+        election::elect(image, tp, &mut partition);
         put_partition(image, tp, partition, delta);
     }
     Ok(Response::Done)
@@ -162,7 +162,8 @@ pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mu
 
 /// Removes a fenced broker from every ISR, even as the last member. It joins the ELR where the ISR is then
 /// below `min.insync.replicas`, and only there. Partitions that it led elect another leader. With `lost_tail`
-/// it also leaves the ELR of partitions that acknowledge records before they are flushed.
+/// it also leaves the ELR of partitions that acknowledge records before they are flushed, and in other ELRs it
+/// needs a comparison from now on, unless it is the only replica.
 fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mut Delta) {
     let held: Vec<TopicPartition> = image
         .partitions
@@ -178,12 +179,19 @@ fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mu
             partition.elr.insert(id);
         }
         if partition.leader == Some(id) {
-            election::elect(image, &mut partition);
+            election::elect(image, tp, &mut partition);
         }
         if lost_tail && settings.log.flush != FlushMode::Ack {
             partition.elr.remove(&id);
         }
-        if partition != *before {
+        let compares = image.metadata_version >= MetadataVersion::V12 && partition.replicas.len() > 1;
+        let needs_comparison = compares && lost_tail && partition.elr.contains(&id);
+        if needs_comparison {
+            let mut former = image.former_members.get(&tp).cloned().unwrap_or_default();
+            former.insert(id);
+            image.former_members.insert_mut(tp, former);
+        }
+        if needs_comparison || partition != *before {
             put_partition(image, tp, partition, delta);
         }
     }

@@ -1,30 +1,50 @@
-//! Leader election ("elect" in `ops/docs/internals/replication.md`), ElectLeader, RecoverPartition and ReplicaDamaged.
+//! Leader election ("elect" in `ops/docs/internals/replication.md`), ElectLeader, ElectCompared, RecoverPartition and
+//! ReplicaDamaged.
 
 use super::store::{Applied, current_broker, find_partition, put_partition, settings, stale};
 use super::transactions::abort_after_election;
 use crate::command::{Election, Rejection, Response};
 use crate::configs::{self, FlushMode};
 use crate::image::{DamageReport, Delta, Image, Partition};
+use crate::version::MetadataVersion;
 use std::collections::BTreeSet;
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicPartition};
 
+impl Image {
+    /// Whether this member of the ELR has crashed since it was in sync. Its disk may have lost records without a sign, so
+    /// it leads only after the controller has compared its log with the others.
+    pub fn needs_comparison(&self, tp: TopicPartition, id: BrokerId) -> bool {
+        self.former_members.get(&tp).is_some_and(|former| former.contains(&id))
+            && self.partition(tp).is_some_and(|partition| partition.elr.contains(&id))
+    }
+}
+
 /// Raises the leader epoch by one and elects a leader: the first replica in assignment order that is unfenced
-/// and in the ISR; otherwise the first that is unfenced and in the ELR, which then becomes the only member of
-/// the ISR; otherwise none.
+/// and in the ISR; otherwise the first that is unfenced, in the ELR and needs no comparison, which then becomes the
+/// only member of the ISR; otherwise none.
 ///
 /// A broker that is draining or on standby is elected only if there is no other candidate in the same set, all
 /// members of which are equally safe.
-pub(super) fn elect(image: &Image, partition: &mut Partition) {
+pub(super) fn elect(image: &Image, tp: TopicPartition, partition: &mut Partition) {
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
     if let Some(leader) = first_alive(image, partition, |b| partition.isr.contains(&b)) {
         partition.leader = Some(leader);
-    } else if let Some(leader) = first_alive(image, partition, |b| partition.elr.contains(&b)) {
-        partition.leader = Some(leader);
-        partition.isr = BTreeSet::from([leader]);
-        partition.elr.remove(&leader);
+    } else if let Some(leader) = first_alive(image, partition, |b| is_eligible(image, tp, partition, b)) {
+        lead_alone(partition, leader);
     } else {
         partition.leader = None;
     }
+}
+
+/// Whether the replica may lead as soon as its broker is unfenced.
+pub(super) fn is_eligible(image: &Image, tp: TopicPartition, partition: &Partition, id: BrokerId) -> bool {
+    partition.isr.contains(&id) || partition.elr.contains(&id) && !image.needs_comparison(tp, id)
+}
+
+fn lead_alone(partition: &mut Partition, leader: BrokerId) {
+    partition.leader = Some(leader);
+    partition.isr = BTreeSet::from([leader]);
+    partition.elr.remove(&leader);
 }
 
 fn first_alive(image: &Image, partition: &Partition, among: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
@@ -95,22 +115,15 @@ pub(super) fn begin_new_history(partition: &mut Partition, leader: BrokerId) {
     partition.elr.clear();
 }
 
-/// Makes the replica with the most complete log the leader (KIP-966), if no member of the ISR or the ELR is
-/// alive. The proposer has compared the logs; the result is valid while partition epoch and registration are
-/// unchanged.
-///
-/// Without an operator's order this is allowed only where records may be lost anyway: if the topic allows
-/// unclean elections, or if it acknowledges records before they are flushed and every member has stopped
-/// uncleanly.
-pub(super) fn recover(
-    image: &mut Image,
+/// Returns the partition for an election whose proposer has compared the logs. The result is valid while partition
+/// epoch and registration are unchanged.
+fn find_leaderless(
+    image: &Image,
     tp: TopicPartition,
     partition_epoch: PartitionEpoch,
     (leader, broker_epoch): (BrokerId, BrokerEpoch),
-    ordered: bool,
-    delta: &mut Delta,
-) -> Applied {
-    let mut partition = find_partition(image, tp)?;
+) -> Result<Partition, Rejection> {
+    let partition = find_partition(image, tp)?;
     if partition.partition_epoch != partition_epoch {
         return Err(stale(&partition));
     }
@@ -120,14 +133,52 @@ pub(super) fn recover(
     if current_broker(image, leader, broker_epoch)?.fenced {
         return Err(Rejection::BrokerFenced(leader));
     }
-    let eligible = |b| partition.isr.contains(&b) || partition.elr.contains(&b);
+    let eligible = |b| is_eligible(image, tp, &partition, b);
     if partition.leader.is_some() || first_alive(image, &partition, eligible).is_some() {
         return Err(Rejection::Invalid("a member of the ISR or ELR is alive".to_owned()));
     }
+    Ok(partition)
+}
+
+/// Continues the partition's history with the replica that won the comparison after a crash.
+pub(super) fn elect_compared(
+    image: &mut Image,
+    tp: TopicPartition,
+    partition_epoch: PartitionEpoch,
+    (leader, broker_epoch): (BrokerId, BrokerEpoch),
+    delta: &mut Delta,
+) -> Applied {
+    let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
+    first_alive(image, &partition, |b| partition.elr.contains(&b)).ok_or(Rejection::NoEligibleReplica)?;
+    partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
+    lead_alone(&mut partition, leader);
+    Ok(Response::Partition(put_partition(image, tp, partition, delta)))
+}
+
+/// Makes the replica with the most complete log the leader (KIP-966), if no running replica is known to have all
+/// records.
+///
+/// Without an operator's order this is allowed only where records may be lost anyway: if the topic allows
+/// unclean elections, or if it acknowledges records before they are flushed and every member has stopped
+/// uncleanly. From metadata version 12 on it is also allowed if all replicas run: waiting would bring no record back.
+pub(super) fn recover(
+    image: &mut Image,
+    tp: TopicPartition,
+    partition_epoch: PartitionEpoch,
+    (leader, broker_epoch): (BrokerId, BrokerEpoch),
+    ordered: bool,
+    delta: &mut Delta,
+) -> Applied {
+    let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
+    let is_awaited = |id: &BrokerId| {
+        image.broker(*id).is_none_or(|broker| broker.fenced) && image.new_replicas(tp).all(|new| new != *id)
+    };
+    let all_run =
+        image.metadata_version >= MetadataVersion::V12 && !partition.replicas.iter().any(is_awaited);
     let settings = settings(image, tp, &partition);
     let all_stopped = partition.isr.is_empty() && partition.elr.is_empty();
-    if !ordered && !settings.unclean_leader_election && (settings.log.flush == FlushMode::Ack || !all_stopped)
-    {
+    let may_lose = settings.unclean_leader_election || settings.log.flush != FlushMode::Ack && all_stopped;
+    if !(ordered || may_lose || all_run) {
         return Err(Rejection::InvalidConfig {
             key: configs::UNCLEAN_LEADER_ELECTION_ENABLE.to_owned(),
             reason: "the topic does not allow an unclean election".to_owned(),
@@ -159,7 +210,7 @@ pub(super) fn replica_damaged(
         Some(leader) if leader != id => {
             partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
         }
-        _ => elect(image, &mut partition),
+        _ => elect(image, tp, &mut partition),
     }
     let report = DamageReport { broker_epoch: epoch, from, leader_epoch: partition.leader_epoch };
     partition.damage_reports.insert(id, report);

@@ -5,7 +5,7 @@
 //!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker  SetListeners
 //!   topics      CreateTopic  DeleteTopic  AddPartitions  AlterTopicConfigs (SetMinInsyncReplicas)
 //!   partitions  AlterPartition  SetReplicas  SetReassignment
-//!   election    ElectLeader  RecoverPartition  ReplicaDamaged, and "elect" itself
+//!   election    ElectLeader  ElectCompared  RecoverPartition  ReplicaDamaged, and "elect" itself
 //!   groups      PutGeneration  PutAssignment  ReplaceMember  DeleteGroup
 //!   consumer_groups  AlterConsumerGroup
 //!   share       AlterGroupConfigs  AlterShareGroup  SaveShareProgress  ResetShareProgress
@@ -148,6 +148,9 @@ fn decide(
             partitions::alter(image, *tp, *requester, (*leader_epoch, *partition_epoch), isr, delta)
         }
         Command::ElectLeader { tp, kind } => election::elect_leader(image, *tp, *kind, delta),
+        Command::ElectCompared { tp, partition_epoch, leader, broker_epoch } => {
+            election::elect_compared(image, *tp, *partition_epoch, (*leader, *broker_epoch), delta)
+        }
         Command::RecoverPartition { tp, partition_epoch, leader, broker_epoch, ordered } => {
             election::recover(image, *tp, *partition_epoch, (*leader, *broker_epoch), *ordered, delta)
         }

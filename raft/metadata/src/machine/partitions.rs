@@ -104,7 +104,7 @@ pub(super) fn set_replicas(
         }
     }
     if partition.leader.is_some_and(|leader| !replicas.contains(&leader)) {
-        election::elect(image, &mut partition);
+        election::elect(image, tp, &mut partition);
     } else if removes {
         partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
     }

@@ -111,8 +111,9 @@ fn record_former_members(image: &mut Image, tp: TopicPartition, next: &Partition
     if next.isr.len() < settings(image, tp, next).min_insync_replicas {
         let before = image.partitions.get(&tp).into_iter();
         let members = before.flat_map(|before| before.isr.iter().chain(&before.elr));
-        former.extend(image.former_members.get(&tp).into_iter().flatten().chain(members).copied());
-        former.retain(|b| next.replicas.contains(b) && !next.isr.contains(b) && !next.elr.contains(b));
+        let leaving = members.filter(|b| !next.elr.contains(b));
+        former.extend(image.former_members.get(&tp).into_iter().flatten().chain(leaving).copied());
+        former.retain(|b| next.replicas.contains(b) && !next.isr.contains(b));
     }
     if !former.is_empty() {
         image.former_members.insert_mut(tp, former);

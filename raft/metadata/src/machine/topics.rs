@@ -335,8 +335,9 @@ fn put_new_partitions(
             reassignment: None,
             damage_reports: BTreeMap::new(),
         };
-        election::elect(image, &mut partition);
-        put_partition(image, TopicPartition { topic, partition: PartitionId(number) }, partition, delta);
+        let tp = TopicPartition { topic, partition: PartitionId(number) };
+        election::elect(image, tp, &mut partition);
+        put_partition(image, tp, partition, delta);
     }
 }
 

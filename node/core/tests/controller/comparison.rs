@@ -1,0 +1,107 @@
+//! The election after a crash of all in-sync replicas.
+
+use super::{Led, led};
+use crate::common::{Cluster, id, tp};
+use strandline_core::controller::{LogEnd, LogEndReport};
+use strandline_metadata::{Command, MetadataVersion};
+use strandline_record::{BrokerEpoch, LeaderEpoch, Offset, PartitionEpoch};
+
+/// All brokers are down. The ELR has 1 and 2.
+fn all_down(version: MetadataVersion) -> Led {
+    let mut cluster = Cluster::of(3);
+    cluster.apply(Command::SetMetadataVersion { version });
+    cluster.topic(&[&[1, 2, 3]], &[]);
+    [3, 2, 1].into_iter().for_each(|broker| cluster.fence(broker));
+    led(cluster)
+}
+
+impl Led {
+    /// Starts a broker after a crash, with a log that ends in this epoch at this offset.
+    fn restart(&mut self, broker: u64, epoch: i32, end: i64) -> &mut LogEndReport {
+        let registered = self.cluster.register(broker, None);
+        self.agree(Command::UnfenceBroker { id: id(broker), epoch: registered });
+        self.logs.insert(broker, (Some(epoch), end));
+        self.details.entry(broker).or_default()
+    }
+
+    /// The leader after this time, and whether its election was clean.
+    fn leader_after(&mut self, ms: u64) -> Option<(u64, bool)> {
+        self.carry_on(ms);
+        let partition = self.cluster.partition(0);
+        Some((partition.leader?.get(), partition.unclean_epoch == LeaderEpoch(0)))
+    }
+}
+
+#[test]
+fn the_longer_of_two_members_leads_without_a_third() {
+    let mut led = all_down(MetadataVersion::V12);
+    led.carry_on(60_000);
+    led.restart(1, 1, 100);
+    assert_eq!(led.leader_after(20_000), None, "the wait begins with the first return");
+    led.restart(2, 1, 200);
+    assert_eq!(led.leader_after(300), Some((2, true)));
+    led.cluster.fence(2);
+    assert_eq!(led.cluster.partition(0).leader, None, "1 has not caught up");
+}
+
+#[test]
+fn a_member_leads_at_once_if_it_has_not_crashed_or_before_version_12() {
+    let mut led = all_down(MetadataVersion::V12);
+    led.restart(1, 1, 100);
+    led.cluster.unfence(2);
+    assert_eq!(led.leader_after(0), Some((2, true)));
+    let mut led = all_down(MetadataVersion::V11);
+    led.restart(1, 1, 100);
+    assert_eq!(led.leader_after(0), Some((1, true)));
+}
+
+#[test]
+fn one_member_leads_after_the_wait_unless_a_high_watermark_shows_that_it_is_short() {
+    for (visible, leader) in [(100, Some((1, true))), (101, None)] {
+        let mut led = all_down(MetadataVersion::V12);
+        led.restart(1, 1, 100).high_watermark = (Offset(visible), LeaderEpoch(1));
+        led.restart(3, 1, 100);
+        assert_eq!(led.leader_after(29_000), None, "3 was out of sync, so it confirms nothing");
+        assert_eq!(led.leader_after(60_000), leader);
+    }
+}
+
+#[test]
+fn the_first_broker_to_register_is_a_witness_if_the_member_had_restarted_by_then() {
+    for (in_sync_ms_ago, leader) in [(900, Some((1, true))), (1_100, None)] {
+        let mut led = all_down(MetadataVersion::V12);
+        led.restart(3, 1, 100).in_sync_ms_ago = Some(in_sync_ms_ago);
+        led.restart(1, 1, 100).uptime_ms = 1_000;
+        assert_eq!(led.leader_after(300), leader);
+    }
+}
+
+#[test]
+fn another_replica_leads_only_if_its_log_continues_that_of_the_best_member() {
+    for (end_of_first_epoch, leader) in [(100, 3), (99, 1)] {
+        let mut led = all_down(MetadataVersion::V12);
+        led.restart(1, 1, 100);
+        led.restart(2, 1, 90);
+        let first = LogEnd { last_epoch: Some(LeaderEpoch(1)), end: Offset(end_of_first_epoch) };
+        led.restart(3, 2, 200).earlier = vec![first];
+        assert_eq!(led.leader_after(300), Some((leader, true)));
+    }
+}
+
+#[test]
+fn logs_that_have_lost_their_ends_wait_for_all_replicas_and_begin_a_new_history() {
+    let mut led = all_down(MetadataVersion::V12);
+    led.restart(1, 1, 100).has_lost_end = true;
+    led.restart(2, 1, 120).has_lost_end = true;
+    assert_eq!(led.leader_after(120_000), None);
+    led.restart(3, 1, 50);
+    assert_eq!(led.leader_after(300), Some((2, false)));
+}
+
+#[test]
+fn the_command_keeps_its_bytes() {
+    let (partition_epoch, broker_epoch) = (PartitionEpoch(2), BrokerEpoch(3));
+    let command = Command::ElectCompared { tp: tp(0), partition_epoch, leader: id(1), broker_epoch };
+    assert_eq!(command.encode(), [&[0x44, 16][..], &[0; 15], &[7, 0, 4, 1, 3]].concat());
+    assert_eq!(command.required_version(), MetadataVersion::V12);
+}

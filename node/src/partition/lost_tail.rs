@@ -1,0 +1,72 @@
+//! Records that were visible, and that the partition's leader lacks: after an unclean election, or when the only replica
+//! that returned from a crash had lost its tail.
+//!
+//! ```text
+//!   follower: told to cut below its high watermark ──► idle ──► copy to orphaned/, sync ──► follow, and cut
+//!   leader: its log ends below its saved high watermark ──► a problem names the offsets
+//! ```
+
+use super::{DeferredActions, Partition, State};
+use std::time::Duration;
+use strandline_record::{LeaderEpoch, Offset};
+
+/// Time for which the loss of records is listed as a problem of the node. The log keeps the message.
+const LISTED_FOR: Duration = Duration::from_secs(3600);
+
+impl Partition {
+    /// Stops following in `epoch` until the records from `from` on are in `orphaned/`.
+    pub(super) fn keep_tail(&self, state: &mut State, from: Offset, epoch: LeaderEpoch) {
+        let Some(partition) = self.this.upgrade() else { return };
+        let (_, learnt_in) = state.known_high_watermark();
+        let agreed = self.context.image().partition(self.tp).cloned();
+        let is_accepted = agreed.is_some_and(|agreed| agreed.unclean_epoch > learnt_in);
+        let mut deferred = DeferredActions::default();
+        self.end_role(state, &mut deferred);
+        state.rewind.is_running = true;
+        crate::env::spawn(async move {
+            partition.perform(deferred);
+            let (topic, number, last) =
+                (&partition.topic, partition.tp.partition, partition.log.log_end().plus(-1));
+            let lacks =
+                format!("the leader of topic {topic}, partition {number} lacks offsets {from} to {last}");
+            let text = format!(
+                "{lacks}, of which some were acknowledged; this node keeps them in orphaned/, and `strandline migrate \
+                 lost {topic} --records` prints them"
+            );
+            match partition.on_reader(move |log| log.keep_lost(from, epoch)).await {
+                Ok(()) if is_accepted => tracing::warn!("{text}"),
+                Ok(()) => partition.report_loss(text),
+                // The election has given them up, so a full disk must not keep the replica out of sync.
+                Err(error) if is_accepted => {
+                    tracing::warn!(%error, "{lacks}, and this node cannot keep them")
+                }
+                Err(error) => return partition.finish_cut(from, None, Err(partition.read_error(error))),
+            }
+            partition.state.lock().replica.lower_high_watermark(from);
+            partition.finish_cut(from, None, Ok(()));
+        });
+    }
+
+    /// Reports it if this replica is about to lead with less than it has shown before its restart.
+    pub(super) fn report_short_log(&self, state: &State) {
+        let ((visible, _), end) = (state.replica.known_high_watermark(), self.log.log_end());
+        if end < visible {
+            self.report_loss(format!(
+                "topic {}, partition {} has lost the acknowledged offsets {end} to {} in a crash, and no replica has them; \
+                 new records get these offsets, so reset the groups that had read beyond {end}",
+                self.topic,
+                self.tp.partition,
+                visible.plus(-1)
+            ));
+        }
+    }
+
+    fn report_loss(&self, text: String) {
+        let (context, key) = (self.context.clone(), format!("partition:lost-tail-{}", self.tp));
+        context.problems.set(&key, text);
+        crate::env::spawn(async move {
+            context.unless_stopping(tokio::time::sleep(LISTED_FOR)).await;
+            context.problems.clear(&key);
+        });
+    }
+}
