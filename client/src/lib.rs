@@ -44,6 +44,7 @@ pub use admin::access::{
 };
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
+pub use admin::damage::{AcceptedLoss, DamagedRange};
 pub use admin::groups::{GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{

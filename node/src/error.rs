@@ -108,6 +108,11 @@ pub enum ServeError {
     KeysNotRead,
     #[error("this replica is damaged from offset {0} on and waits for repair")]
     Damaged(Offset),
+    /// Some offsets cannot be read until they are repaired or given up. Nothing was appended.
+    #[error("{0}")]
+    DamagedRange(String),
+    #[error("{0}; some replicas may have given the records up, so repeat the command")]
+    LossUnconfirmed(String),
     #[error("the log could not be read or written: {0}")]
     Storage(String),
     /// An object is unreachable, missing or damaged. The replica is intact, and a retry may succeed.

@@ -2,6 +2,7 @@
 
 mod bit_rot;
 mod common;
+mod damaged_ranges;
 mod dead_letters;
 mod kafka;
 mod kafka_access;

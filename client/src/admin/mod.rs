@@ -1,10 +1,11 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
 //! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`],
-//! [`queues`], [`tiers`] and [`backup`].
+//! [`queues`], [`tiers`], [`damage`] and [`backup`].
 
 pub mod access;
 pub mod backup;
 pub mod cluster;
+pub mod damage;
 pub mod groups;
 pub mod node_settings;
 pub mod nodes;

@@ -1,6 +1,7 @@
 //! Nodes: their reports about themselves, and taking them out of service.
 
 use super::Admin;
+use super::damage::DamagedRange;
 use super::replicas::ReplicaMove;
 use crate::call::Effect;
 use crate::error::Result;
@@ -122,6 +123,9 @@ pub struct NodeReport {
     /// Its listeners for clients. Empty if this node, or the one that passed the report on, runs a release without named
     /// listeners.
     pub listeners: Vec<ListenerReport>,
+    /// Offsets that its replicas cannot read; at most 1000 ranges. Empty if this node, or the one that passed the
+    /// report on, does not support metadata version 12.
+    pub damaged_ranges: Vec<DamagedRange>,
 }
 
 impl NodeReport {
@@ -169,6 +173,7 @@ impl NodeReport {
             problems: report.problems,
             open_to_strangers: report.open_to_strangers,
             listeners: report.listeners.into_iter().map(listener).collect(),
+            damaged_ranges: report.damaged_ranges.into_iter().map(DamagedRange::parse).collect(),
         }
     }
 }

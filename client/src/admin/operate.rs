@@ -16,6 +16,7 @@ answers!(
     ListMovesResponse,
     CancelMovesResponse,
     DescribeElectionResponse,
+    AcceptLossResponse,
     DrainProgressResponse,
     ListSettingsResponse,
 );

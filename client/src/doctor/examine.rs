@@ -3,7 +3,7 @@
 use super::Finding;
 use super::facts::Facts;
 use super::kinds::*;
-use super::partitions;
+use super::{damage, partitions};
 use crate::admin::nodes::{DiskHealth, NodeReport, NodeStatus};
 use crate::metadata::Broker;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     let mut findings = Vec::new();
     quorum(facts, &mut findings);
     partitions::examine(facts, &mut findings);
+    damage::examine(facts, &mut findings);
     for broker in &facts.status.brokers {
         let status = facts.nodes.iter().find(|status| status.id == broker.id);
         node(broker, status, partitions::held_by(facts, broker.id), &mut findings);
@@ -247,8 +248,8 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
                 size(disk.orphaned_bytes.max(1000)),
                 disk.path
             ),
-            "Delete that directory unless you miss records: it has the logs of topics that were deleted while the node was \
-             down, and those that an unclean election or a recovery gave up",
+            "Move that directory to other storage if you need the space. It may have the only copy of records that an \
+             election, a recovery or an accepted loss gave up, and of topics that were deleted while the node was down",
         );
     }
     for problem in &report.problems {

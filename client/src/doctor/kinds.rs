@@ -50,11 +50,13 @@ kinds! {
     NO_MAJORITY: "no-majority", "No majority", Critical;
     NO_LEADER: "partitions-without-leader", "Partitions without leader", Critical;
     REFUSES_WRITES: "partitions-refuse-writes", "Partitions refuse writes", Critical;
+    RECORDS_LOST: "records-lost", "Records lost", Critical;
     DISK_STALLED: "disk-stalled", "Disk stalled", Critical;
     DISK_FULL: "disk-full", "Disk full", Critical;
     CERTIFICATE_EXPIRED: "certificate-expired", "Certificate expired", Critical;
     NODE_DOWN: "node-down", "Node down", Critical;
     ADDRESS_WRONG: "advertised-address-wrong", "Advertised address wrong", Critical;
+    RECORDS_DAMAGED: "records-damaged", "Records damaged", Warning;
     NODE_STARTING: "node-not-in-service", "Node not in service", Warning;
     NO_SPARE_VOTER: "no-spare-voter", "No spare voter", Warning;
     AT_MINIMUM: "partitions-at-minimum", "Partitions at minimum", Warning;

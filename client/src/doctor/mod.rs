@@ -8,6 +8,7 @@
 //! [`FINDING_KINDS`]. The command line, the dashboard, the alerts and the manual use its title, so that an
 //! operator meets the same words everywhere.
 
+mod damage;
 mod examine;
 mod facts;
 mod groups;

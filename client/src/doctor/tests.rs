@@ -38,6 +38,7 @@ fn healthy() -> Facts {
         problems: Vec::new(),
         open_to_strangers: false,
         listeners: Vec::new(),
+        damaged_ranges: Vec::new(),
     };
     let node = |id| NodeStatus {
         id,

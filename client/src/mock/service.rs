@@ -224,6 +224,7 @@ impl Operations for Service {
             AdminResponse::default()
         };
         describe_election: DescribeElectionRequest -> DescribeElectionResponse;
+        accept_loss: AcceptLossRequest -> AcceptLossResponse;
         cordon: CordonRequest -> AdminResponse = |state, asked| {
             state.calls.push(format!("cordon {} {}", asked.node_id, asked.cordoned));
             AdminResponse::default()

@@ -196,6 +196,7 @@ const METHODS: &[&str] = &[
     "CancelMoves",
     "Elect",
     "DescribeElection",
+    "AcceptLoss",
     "Cordon",
     "Drain",
     "DrainProgress",

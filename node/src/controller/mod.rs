@@ -19,6 +19,7 @@ pub use replace::awaited;
 
 use crate::context::Context;
 use crate::env::clock::every;
+use crate::partition::repair::without_risky_removals;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -326,6 +327,7 @@ impl Controller {
             let context = &this.context;
             let done = match effect {
                 Effect::Propose(command) => {
+                    let Some(command) = without_risky_removals(context, command).await else { return };
                     tracing::debug!(?command, "the controller proposes");
                     let proposed = context.metadata.propose_as_leader(command, PROPOSE_DEADLINE).await;
                     proposed.map(|_| ()).map_err(|error| error.to_string())

@@ -5,6 +5,7 @@ use crate::controller::{Controller, SessionEvent, bucket, log_ends};
 use crate::error::{Place, RunError};
 use crate::link::{Links, steer};
 use crate::partition::broker::Broker;
+use crate::partition::repair;
 use crate::share::{Shares, letters, status};
 use futures::Stream;
 use prost::Message;
@@ -16,7 +17,8 @@ use strandline_wire::peer::peer_server::Peer;
 use strandline_wire::peer::{
     CheckBucketReply, CheckBucketRequest, ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest,
     LinkCall, LinkReply, LogEndsReply, LogEndsRequest, ProbeReply, ProbeRequest, QueuesReply, QueuesRequest,
-    ReportReply, ReportRequest, SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
+    ReadRangeReply, ReadRangeRequest, RepairRangesReply, RepairRangesRequest, ReportReply, ReportRequest,
+    SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
 };
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
@@ -273,6 +275,20 @@ impl Peer for PeerService {
         request: Request<CheckBucketRequest>,
     ) -> Result<Response<CheckBucketReply>, Status> {
         Ok(Response::new(bucket::answer(self.context(), request.get_ref()).await))
+    }
+
+    async fn read_range(
+        &self,
+        request: Request<ReadRangeRequest>,
+    ) -> Result<Response<ReadRangeReply>, Status> {
+        repair::read_range(self.context(), request.into_inner()).await.map(Response::new)
+    }
+
+    async fn repair_ranges(
+        &self,
+        request: Request<RepairRangesRequest>,
+    ) -> Result<Response<RepairRangesReply>, Status> {
+        repair::repair_ranges(&self.broker, request.into_inner()).await.map(Response::new)
     }
 
     async fn link(&self, request: Request<LinkCall>) -> Result<Response<LinkReply>, Status> {

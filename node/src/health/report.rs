@@ -4,9 +4,13 @@ use crate::config::{KEYS, Listener, NodeConfig, without_secrets};
 use crate::context::Context;
 use crate::net::strangers;
 use crate::partition::broker::Broker;
+use crate::partition::repair::RangeState;
 use std::collections::BTreeMap;
 use strandline_raft::MemberProgress;
-use strandline_wire::v1::{ListenerReport, MetadataMember, NodeReport};
+use strandline_wire::v1::{DamagedRange, ListenerReport, MetadataMember, NodeReport};
+
+/// Most damaged ranges in one report.
+const RANGES_MAX: usize = 1000;
 
 /// Returns the report of this node. Figures are optional, because gathering them visits every partition.
 pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
@@ -34,7 +38,23 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         metadata_members: metadata_members(context),
         figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },
         listeners: context.config.client_listeners().iter().map(listener).collect(),
+        damaged_ranges: damaged_ranges(broker),
     }
+}
+
+fn damaged_ranges(broker: &Broker) -> Vec<DamagedRange> {
+    let suspects = broker.context().store.suspect_logs().into_iter().filter_map(|tp| broker.partition(tp));
+    let ranges = suspects.flat_map(|partition| {
+        partition.damaged_ranges().into_iter().map(move |range| DamagedRange {
+            topic: partition.topic().to_string(),
+            partition: partition.tp().partition.0,
+            from: range.offsets.start.0,
+            to: range.offsets.end.0,
+            lost: range.state == RangeState::Lost,
+            detail: range.state.to_string(),
+        })
+    });
+    ranges.take(RANGES_MAX).collect()
 }
 
 fn listener(listener: &Listener) -> ListenerReport {

@@ -53,7 +53,10 @@ pub(super) fn problems(broker: &Broker) -> Vec<String> {
         )
     });
     let damage = first(|report| &report.damage).map(|what| {
-        format!("records are missing in {what}. Put missing objects back, or delete the records up to there")
+        format!(
+            "records are missing in {what}. Put missing objects back; until then, the disks keep those of their \
+             records that they still have"
+        )
     });
     let reads = broker.context().remote.meters.recent_failure().map(|why| {
         format!("reads from the bucket fail: {why}. Readers wait until the bucket or the object is repaired")

@@ -1,5 +1,5 @@
-//! Repair of damaged logs. A damaged replica takes no role until the metadata records the damage; then its
-//! log is truncated and fetched again.
+//! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its
+//! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
 
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, State};
 use strandline_core::partition::DamageChange;
@@ -14,6 +14,7 @@ impl Partition {
         {
             let mut state = self.state.lock();
             let image = self.context.image();
+            self.tend_ranges(&mut state);
             self.note_damage(&mut state, &image);
             if state.replica.is_damaged() {
                 // From detection until the report is committed, the replica neither leads nor fetches.
@@ -64,12 +65,10 @@ impl Partition {
     /// stay. A follower empties a compacted log instead: beyond the damage there may have been tombstones that the
     /// other replicas have removed since.
     pub(super) fn repair(&self, state: &mut State, follows: bool) -> bool {
-        let empties =
-            follows && state.settings.log.compaction.is_some() && self.log.examine_damage().is_some();
+        let empties = follows && state.settings.log.compaction.is_some() && self.log.damaged().is_some();
         let repaired = match empties {
             true => self.log.reset_to(Offset::ZERO).map(|()| Offset::ZERO),
-            false if follows => self.log.repair(),
-            false => self.log.repair_as_leader(),
+            false => self.log.repair(),
         };
         match repaired {
             Ok(end) => {

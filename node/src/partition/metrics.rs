@@ -1,5 +1,6 @@
 //! Values of a replica for the metrics page.
 
+use super::repair::DamagedRange;
 use super::{Partition, RoleState};
 use crate::context::meters::TopicMeters;
 use std::sync::Arc;
@@ -19,6 +20,7 @@ pub struct PartitionMetrics {
     pub leader_epoch: Option<LeaderEpoch>,
     pub size_bytes: u64,
     pub damaged: bool,
+    pub damaged_ranges: Vec<DamagedRange>,
     pub leading: Option<LeaderMetrics>,
 }
 
@@ -68,6 +70,7 @@ impl Partition {
             leader_epoch,
             size_bytes: self.log.size_bytes(),
             damaged: offsets.damaged,
+            damaged_ranges: self.damaged_ranges(),
             leading,
         }
     }

@@ -6,10 +6,10 @@
 //! is released. Lock order: partition state, then the log's own lock, then the queue of a replication session
 //! or fetcher. No lock is held across an await or a read from disk.
 //!
-//! Invariants:
-//! * A replica has at most one role.
+//! Invariants, which `check_invariants` asserts after each event:
+//! * A replica has at most one role, and none once it is stopped or while a rewind cuts its log.
 //! * A role of an older leader epoch answers nothing once [`Partition::apply`] has seen a newer one.
-//! * The log is written only under the state lock.
+//! * The log's end changes only under the state lock, so the role knows it.
 //! * The log's retention bound is never above the high watermark of the role. It is lowered together with it,
 //!   under the lock, and raised from time to time.
 
@@ -22,6 +22,7 @@ mod fence;
 mod flush;
 mod follower_reads;
 mod following;
+mod invariants;
 mod leading;
 mod lookup;
 mod lost_tail;
@@ -31,6 +32,7 @@ pub mod orphans;
 mod produce;
 mod read;
 mod remote_reads;
+pub mod repair;
 pub mod replica;
 mod replicate;
 mod restore;
@@ -94,6 +96,8 @@ pub struct Partition {
     is_due: AtomicBool,
     log: Arc<PartitionLog>,
     state: Mutex<State>,
+    /// Held during a round of the repair of damaged ranges, also across awaits. No event takes it.
+    repair_round: tokio::sync::Mutex<()>,
     /// Whether the topic has a `dedup.key`.
     deduplicates: AtomicBool,
     /// Whether the topic checks the schema ids of keys or values.
@@ -109,10 +113,13 @@ struct State {
     settings: TopicSettings,
     /// Raft index of the newest image that was applied.
     image_index: u64,
+    /// The partition's leader epoch in that image.
+    leader_epoch: LeaderEpoch,
     /// When to apply the image again although it has not changed.
     retry_role_at_ms: Option<u64>,
     link: AppliedLink,
     rewind: RewindState,
+    repair: Option<repair::Repair>,
     /// The agreed part of the log that is in the bucket; `None` unless the topic is tiered.
     remote: Option<Arc<RemoteLog>>,
     waiters: Waiters,
@@ -171,14 +178,17 @@ impl Partition {
             confirmations,
             schedule,
             is_due: AtomicBool::new(false),
+            repair_round: tokio::sync::Mutex::default(),
             state: Mutex::new(State {
                 replica,
                 role: RoleState::Idle,
                 settings,
                 image_index: 0,
+                leader_epoch: LeaderEpoch(0),
                 retry_role_at_ms: None,
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
+                repair: None,
                 remote: image.remote_log(tp).cloned(),
                 waiters: Waiters::default(),
                 stopped: false,
@@ -219,7 +229,7 @@ impl Partition {
             if state.stopped || image.index < state.image_index {
                 return;
             }
-            state.image_index = image.index;
+            (state.image_index, state.leader_epoch) = (image.index, agreed.leader_epoch);
             self.apply_rewind(&mut state, image, agreed.unclean_epoch);
             self.apply_link(&mut state, image);
             self.apply_remote(&mut state, image);
@@ -367,6 +377,7 @@ impl Partition {
     }
 
     fn perform(&self, deferred: DeferredActions) {
+        self.check_invariants();
         for (completion, result) in deferred.done {
             completion.complete(result);
         }

@@ -37,6 +37,8 @@ pub struct PartitionOffsets {
     pub maximal_isr: Vec<BrokerId>,
     /// Whether the log is marked as damaged from some offset on.
     pub damaged: bool,
+    /// Offsets that this replica cannot read until they are repaired.
+    pub damaged_ranges: Vec<std::ops::Range<Offset>>,
 }
 
 impl Partition {
@@ -67,6 +69,7 @@ impl Partition {
             high_watermark,
             maximal_isr,
             damaged: self.log.damaged().is_some(),
+            damaged_ranges: self.log.damaged_ranges(),
         }
     }
 

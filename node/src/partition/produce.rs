@@ -136,6 +136,7 @@ impl Partition {
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
+        self.check_duplicates_are_known(state, bytes)?;
         if let Some(stamp) = checked.as_ref().ok().and_then(CheckedBatches::transactional)
             && let Err(refusal) = self.admit_to_transaction(state, stamp, transaction, deferred)
         {

@@ -365,6 +365,7 @@ impl Partition {
                 self.check_for_damage();
                 ServeError::Damaged(from)
             }
+            ReadError::DamagedRange { from, to } => self.range_error(from..to),
             error => ServeError::Storage(error.to_string()),
         }
     }

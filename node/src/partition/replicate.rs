@@ -153,6 +153,14 @@ impl Partition {
             _ => Vec::new(),
         };
         let mut state = self.state.lock();
+        let read = match read {
+            // The request stays outstanding, and the repair makes the partition ready again.
+            Err(ReadError::DamagedRange { .. }) => {
+                self.begin_repair(&mut state);
+                Ok(Vec::new())
+            }
+            read => read,
+        };
         let uncopied = state.link.uncopied();
         let leading = self.leading(&mut state, None).ok()?;
         if leading.core.epoch() != epoch {

@@ -11,6 +11,7 @@
 //! log knows of, and a disk that stalls, are no events of a partition: [`Broker::tick`] watches for those.
 
 use super::broker::Broker;
+use super::repair::RepairTurns;
 use super::tier::TierLimits;
 use super::{DeferredActions, Partition, RoleState, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,6 +38,7 @@ pub struct Schedule {
     is_unsaved: AtomicBool,
     /// The turns of tiered partitions at the bucket.
     pub(super) tiers: TierLimits,
+    pub(super) repairs: RepairTurns,
 }
 
 impl Schedule {
@@ -117,6 +119,7 @@ impl Partition {
         let mut deferred = DeferredActions::default();
         let next_ms = {
             let mut state = self.state.lock();
+            self.tend_ranges(&mut state);
             self.end_due_transactions(&mut state, now_ms, &mut deferred);
             // Logs whose appends are durable at once send no flush notification.
             self.note_flushed(&mut state, &mut deferred);

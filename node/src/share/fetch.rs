@@ -143,7 +143,11 @@ impl Fetch<'_> {
         let mut part = None;
         loop {
             let mut reader = Reader::new(queue).await?;
-            let is_filled = reader.fill(self.records_left.max(1)).await?;
+            let is_filled = match reader.fill(self.records_left.max(1)).await {
+                // The records in front of the range are delivered first.
+                Err(ServeError::DamagedRange(_)) if queue.inspect(|core| core.available() > 0) => true,
+                filled => filled?,
+            };
             let offsets = queue.inspect(|core| core.choose(self.records_left.max(1), is_first));
             if offsets.is_empty() && !is_filled && is_first && self.request.wait.is_zero() {
                 continue;

@@ -154,8 +154,11 @@ impl<'a> Reader<'a> {
         let (mut prepared, began) = (Prepared::default(), tokio::time::Instant::now());
         let last = offsets.last().copied();
         while !offsets.is_empty() && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME) {
-            let mut batch =
-                self.batch_for(offsets, (offsets.len() * RECORD_BYTES).min(READ_BYTES.start), false).await?;
+            let ahead = (offsets.len() * RECORD_BYTES).min(READ_BYTES.start);
+            let mut batch = match self.batch_for(offsets, ahead, false).await {
+                Err(ServeError::DamagedRange(_)) if prepared.bytes > 0 => break,
+                batch => batch?,
+            };
             let within;
             (within, offsets) =
                 offsets.split_at(offsets.partition_point(|it| *it < batch.header.next_offset()));

@@ -1,6 +1,7 @@
 //! The integration tests of the crate in one program, since each program links everything again.
 #![allow(clippy::disallowed_methods, reason = "tests drive real processes, files, ports and time")]
 
+mod accept_loss;
 mod access;
 mod backup;
 mod committed_reads;

@@ -188,7 +188,25 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found damaged records"
-          description: "The node removes them and fetches them again from other replicas. Check the disk: it returned other data than was written."
+          description: "The node fetches them from other replicas. Check the disk: it returned other data than was written."
+
+      - alert: StrandlineRecordsDamaged
+        expr: strandline_damaged_ranges - strandline_lost_ranges > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          finding: records-damaged
+          summary: "Records damaged: {{ $labels.instance }} has not repaired {{ $value }} ranges of offsets"
+          description: "`strandline cluster doctor` says what the repair waits for. A node that is down may have the only good copy."
+
+      - alert: StrandlineRecordsLost
+        expr: strandline_lost_ranges > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          finding: records-lost
+          summary: "Records lost: {{ $value }} damaged ranges of offsets on {{ $labels.instance }} have no good copy"
+          description: "Readers wait there. `strandline cluster doctor` names the offsets, and the command that accepts the loss."
 
       - alert: StrandlineGroupLagGrows
         expr: >-

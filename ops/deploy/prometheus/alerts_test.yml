@@ -527,6 +527,30 @@ tests:
         eval_time: 16m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineUploadsBehind",alertstate="firing",instance="a",severity="warning"}', value: 1}]
 
+  - name: StrandlineRecordsDamaged
+    interval: 15s
+    input_series:
+      - {series: 'strandline_damaged_ranges{instance="a"}', values: "1x80"}
+      - {series: 'strandline_lost_ranges{instance="a"}', values: "0x80"}
+      - {series: 'strandline_damaged_ranges{instance="b"}', values: "1x80"}
+      - {series: 'strandline_lost_ranges{instance="b"}', values: "1x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineRecordsDamaged",alertstate="firing"}
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineRecordsDamaged",alertstate="firing",instance="a",severity="warning"}', value: 1}]
+
+  - name: StrandlineRecordsLost
+    interval: 15s
+    input_series:
+      - {series: 'strandline_damaged_ranges{instance="a"}', values: "1x80"}
+      - {series: 'strandline_lost_ranges{instance="a"}', values: "0x80"}
+      - {series: 'strandline_damaged_ranges{instance="b"}', values: "1x80"}
+      - {series: 'strandline_lost_ranges{instance="b"}', values: "1x80"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineRecordsLost",alertstate="firing"}
+        eval_time: 6m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineRecordsLost",alertstate="firing",instance="b",severity="critical"}', value: 1}]
+
   - name: StrandlineRemoteReadsFail
     interval: 15s
     input_series:

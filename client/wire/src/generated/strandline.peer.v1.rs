@@ -559,6 +559,130 @@ pub struct CheckBucketReply {
     #[prost(string, optional, tag = "1")]
     pub failure: ::core::option::Option<::prost::alloc::string::String>,
 }
+/// From a replica with a damaged range to any other replica: a request for its batches from `from` on. Nodes that do not
+/// support metadata version 12 do not know this call and the next one.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRangeRequest {
+    /// the node that is meant
+    #[prost(uint64, tag = "1")]
+    pub broker_id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    #[prost(int64, tag = "4")]
+    pub from: i64,
+    /// exclusive
+    #[prost(int64, tag = "5")]
+    pub to: i64,
+    /// of the offset `from`, in the log that asks
+    #[prost(int32, tag = "6")]
+    pub leader_epoch: i32,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReadRangeReply {
+    #[prost(enumeration = "read_range_reply::Outcome", tag = "1")]
+    pub outcome: i32,
+    /// DATA: at least the batch that holds `from`
+    #[prost(bytes = "bytes", tag = "2")]
+    pub batches: ::prost::bytes::Bytes,
+    /// otherwise: the next offset that this replica may have
+    #[prost(int64, tag = "3")]
+    pub lacks_until: i64,
+    /// 0: not registered yet
+    #[prost(uint64, tag = "4")]
+    pub broker_epoch: u64,
+    /// DATA: compaction may have removed tombstones and markers below this offset
+    #[prost(int64, tag = "5")]
+    pub purged_to: i64,
+    /// DATA: how far compaction had got before the read
+    #[prost(int64, tag = "6")]
+    pub compacted_to: i64,
+}
+/// Nested message and enum types in `ReadRangeReply`.
+pub mod read_range_reply {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Outcome {
+        Data = 0,
+        Damaged = 1,
+        BelowLogStart = 2,
+        /// the log ends or diverges before `from`, and is not known to have lost its end
+        NotReceived = 3,
+    }
+    impl Outcome {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Data => "DATA",
+                Self::Damaged => "DAMAGED",
+                Self::BelowLogStart => "BELOW_LOG_START",
+                Self::NotReceived => "NOT_RECEIVED",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "DATA" => Some(Self::Data),
+                "DAMAGED" => Some(Self::Damaged),
+                "BELOW_LOG_START" => Some(Self::BelowLogStart),
+                "NOT_RECEIVED" => Some(Self::NotReceived),
+                _ => None,
+            }
+        }
+    }
+}
+/// For an operator: the replica tries to repair its damaged ranges now. Offsets of `give_up` of which it finds no copy become
+/// a gap, and it reads them back. Failures are a status.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairRangesRequest {
+    /// the node that is meant
+    #[prost(uint64, tag = "1")]
+    pub broker_id: u64,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    /// the answer is based on metadata at least as new
+    #[prost(uint64, tag = "4")]
+    pub metadata_index: u64,
+    #[prost(message, repeated, tag = "5")]
+    pub give_up: ::prost::alloc::vec::Vec<LostOffsets>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RepairRangesReply {
+    /// damaged here, and every other replica and the bucket lack them
+    #[prost(message, repeated, tag = "1")]
+    pub lost: ::prost::alloc::vec::Vec<LostOffsets>,
+    /// why further offsets are neither repaired nor known to be lost
+    #[prost(string, optional, tag = "2")]
+    pub undecided: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "3")]
+    pub given_up: ::prost::alloc::vec::Vec<LostOffsets>,
+    /// first offsets of the transactions that count as aborted because of that
+    #[prost(int64, repeated, tag = "4")]
+    pub aborted: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LostOffsets {
+    #[prost(int64, tag = "1")]
+    pub from: i64,
+    #[prost(int64, tag = "2")]
+    pub to: i64,
+}
 crate::rpc::stubs::message!(ProbeRequest);
 crate::rpc::stubs::message!(ProbeReply);
 crate::rpc::stubs::message!(Introduction);
@@ -578,6 +702,10 @@ crate::rpc::stubs::message!(QueuesRequest);
 crate::rpc::stubs::message!(QueuesReply);
 crate::rpc::stubs::message!(CheckBucketRequest);
 crate::rpc::stubs::message!(CheckBucketReply);
+crate::rpc::stubs::message!(ReadRangeRequest);
+crate::rpc::stubs::message!(ReadRangeReply);
+crate::rpc::stubs::message!(RepairRangesRequest);
+crate::rpc::stubs::message!(RepairRangesReply);
 crate::rpc::stubs::service! {
     #[doc = "Replication streams use separate connections."] Peer,
     peer_client::PeerClient, peer_server::PeerServer, "strandline.peer.v1.Peer";
@@ -595,5 +723,8 @@ crate::rpc::stubs::service! {
     "/strandline.peer.v1.Peer/WriteLetters"; unary queues(QueuesRequest) -> QueuesReply,
     QueuesStream, "/strandline.peer.v1.Peer/Queues"; unary
     check_bucket(CheckBucketRequest) -> CheckBucketReply, CheckBucketStream,
-    "/strandline.peer.v1.Peer/CheckBucket";
+    "/strandline.peer.v1.Peer/CheckBucket"; unary read_range(ReadRangeRequest) ->
+    ReadRangeReply, ReadRangeStream, "/strandline.peer.v1.Peer/ReadRange"; unary
+    repair_ranges(RepairRangesRequest) -> RepairRangesReply, RepairRangesStream,
+    "/strandline.peer.v1.Peer/RepairRanges";
 }

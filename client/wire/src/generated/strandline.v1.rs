@@ -1431,6 +1431,28 @@ pub struct NodeReport {
     /// for clients
     #[prost(message, repeated, tag = "17")]
     pub listeners: ::prost::alloc::vec::Vec<ListenerReport>,
+    /// at most 1000
+    #[prost(message, repeated, tag = "18")]
+    pub damaged_ranges: ::prost::alloc::vec::Vec<DamagedRange>,
+}
+/// Offsets that a replica cannot read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DamagedRange {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(int64, tag = "3")]
+    pub from: i64,
+    /// exclusive
+    #[prost(int64, tag = "4")]
+    pub to: i64,
+    /// every other replica and the bucket lack them too
+    #[prost(bool, tag = "5")]
+    pub lost: bool,
+    /// the state of the repair, in words
+    #[prost(string, tag = "6")]
+    pub detail: ::prost::alloc::string::String,
 }
 /// A listener for clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1593,6 +1615,33 @@ pub struct TopicReplication {
     /// in-sync replicas that writes with acks=all need now, of partition 0, 1, …
     #[prost(uint32, repeated, tag = "4")]
     pub minimums: ::prost::alloc::vec::Vec<u32>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptLossRequest {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
+    #[prost(bool, tag = "3")]
+    pub dry_run: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AcceptLossResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// the offsets that were given up, or would be
+    #[prost(message, repeated, tag = "2")]
+    pub ranges: ::prost::alloc::vec::Vec<AcceptedGap>,
+    /// first offsets of the transactions whose outcome was lost; none in a dry run
+    #[prost(int64, repeated, tag = "3")]
+    pub aborted: ::prost::alloc::vec::Vec<i64>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AcceptedGap {
+    #[prost(int64, tag = "1")]
+    pub from: i64,
+    #[prost(int64, tag = "2")]
+    pub to: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ElectRequest {
@@ -1775,6 +1824,8 @@ crate::rpc::stubs::message!(CancelMovesResponse);
 crate::rpc::stubs::message!(ElectRequest);
 crate::rpc::stubs::message!(DescribeElectionRequest);
 crate::rpc::stubs::message!(DescribeElectionResponse);
+crate::rpc::stubs::message!(AcceptLossRequest);
+crate::rpc::stubs::message!(AcceptLossResponse);
 crate::rpc::stubs::message!(CordonRequest);
 crate::rpc::stubs::message!(DrainRequest);
 crate::rpc::stubs::message!(DrainProgressRequest);
@@ -1804,9 +1855,11 @@ crate::rpc::stubs::service! {
     "/strandline.v1.Operations/Elect"; #[doc =
     "Returns what an unclean election could choose, and what it would give up."] unary
     describe_election(DescribeElectionRequest) -> DescribeElectionResponse,
-    DescribeElectionStream, "/strandline.v1.Operations/DescribeElection"; unary
-    cordon(CordonRequest) -> AdminResponse, CordonStream,
-    "/strandline.v1.Operations/Cordon"; #[doc =
+    DescribeElectionStream, "/strandline.v1.Operations/DescribeElection"; #[doc =
+    "Turns damaged offsets of which no replica and no bucket has a copy into a gap that readers pass."]
+    unary accept_loss(AcceptLossRequest) -> AcceptLossResponse, AcceptLossStream,
+    "/strandline.v1.Operations/AcceptLoss"; unary cordon(CordonRequest) -> AdminResponse,
+    CordonStream, "/strandline.v1.Operations/Cordon"; #[doc =
     "Moves leadership, then replicas away from a node, which stays in the cluster."]
     unary drain(DrainRequest) -> MovesResponse, DrainStream,
     "/strandline.v1.Operations/Drain"; unary drain_progress(DrainProgressRequest) ->

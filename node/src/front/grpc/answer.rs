@@ -46,6 +46,7 @@ replies! {
     // The cluster.
     UpgradeResponse, DescribeQuotasResponse, DescribeNodesResponse, MovesResponse, DescribeReplicationResponse,
     ListMovesResponse, CancelMovesResponse, DescribeElectionResponse, DrainProgressResponse, ListSettingsResponse,
+    AcceptLossResponse,
     // Users and rules.
     ListUsersResponse, ExportUsersResponse, DeleteUserResponse, ListAclsResponse, RemoveAclsResponse,
     CheckAccessResponse,

@@ -101,12 +101,14 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::ProducerFenced(_) => ErrorCode::ProducerFenced,
         ServeError::UnknownProducerId(_) => ErrorCode::UnknownProducerId,
         ServeError::TimedOut => ErrorCode::RequestTimedOut,
-        ServeError::Deposed | ServeError::WriteFailed(_) | ServeError::ProposalUnknown(_) => {
-            ErrorCode::OutcomeUnknown
-        }
+        ServeError::Deposed
+        | ServeError::WriteFailed(_)
+        | ServeError::LossUnconfirmed(_)
+        | ServeError::ProposalUnknown(_) => ErrorCode::OutcomeUnknown,
         ServeError::StorageFull => ErrorCode::StorageFull,
         ServeError::KeysNotRead => ErrorCode::LeaderNotAvailable,
         ServeError::Damaged(_)
+        | ServeError::DamagedRange(_)
         | ServeError::Storage(_)
         | ServeError::Bucket(_)
         | ServeError::NotOpened(_) => ErrorCode::StorageError,

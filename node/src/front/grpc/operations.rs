@@ -9,6 +9,7 @@ use crate::controller::settings::{Settings, SettingsChange};
 use crate::controller::{Controller, Move, awaited, removal_cancelled};
 use crate::error::ServeError;
 use crate::health::report;
+use crate::partition::repair;
 use crate::service::Service;
 use prost::Message;
 use std::sync::Arc;
@@ -227,6 +228,14 @@ impl Operations for OperationsFront {
             Ok(DescribeElectionResponse { error: None, choices: choices.collect() })
         };
         self.answer(described.await)
+    }
+
+    async fn accept_loss(&self, request: Request<AcceptLossRequest>) -> Answer<AcceptLossResponse> {
+        let AcceptLossRequest { topic, partition, dry_run } = request.into_inner();
+        self.answer(match self.partition(&topic, partition).await {
+            Ok(tp) => repair::accept_loss(self.service.context(), tp, dry_run).await,
+            Err(error) => Err(error),
+        })
     }
 
     async fn cordon(&self, request: Request<CordonRequest>) -> Answer<AdminResponse> {

@@ -71,6 +71,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("CancelMoves", Cluster(MOVE_PARTITIONS)),
             ("Elect", Cluster(MOVE_PARTITIONS)),
             ("DescribeElection", Cluster(Describe)),
+            ("AcceptLoss", Cluster(MOVE_PARTITIONS)),
             ("Cordon", Cluster(Alter)),
             ("Drain", Cluster(Alter)),
             ("DrainProgress", Cluster(Describe)),

@@ -31,7 +31,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::DuplicateSequence => DuplicateSequenceNumber,
         ServeError::ProducerFenced(_) => InvalidProducerEpoch,
         ServeError::UnknownProducerId(_) => UnknownProducerId,
-        ServeError::TimedOut => RequestTimedOut,
+        ServeError::TimedOut | ServeError::LossUnconfirmed(_) => RequestTimedOut,
         // The batch may be in the log: a producer sends it again, and an idempotent one does so without a
         // duplicate.
         ServeError::Deposed => NotLeaderOrFollower,
@@ -41,6 +41,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::StorageFull => KafkaStorageError,
         ServeError::KeysNotRead => LeaderNotAvailable,
         ServeError::Damaged(_)
+        | ServeError::DamagedRange(_)
         | ServeError::Storage(_)
         | ServeError::Bucket(_)
         | ServeError::NotOpened(_) => KafkaStorageError,
@@ -283,6 +284,7 @@ mod tests {
             ServeError::WriteFailed(String::new()),
             ServeError::StorageFull,
             ServeError::Damaged(Offset(1)),
+            ServeError::DamagedRange(String::new()),
             ServeError::ShuttingDown,
             ServeError::ClusterNotReady(String::new()),
             ServeError::NotCoordinator(None),

@@ -4,6 +4,7 @@ use super::table::*;
 use crate::context::Context;
 use crate::net::strangers;
 use crate::partition::broker::Broker;
+use crate::partition::repair::RangeState;
 use crate::partition::{LeaderMetrics, PartitionMetrics};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -72,6 +73,9 @@ fn sums(image: &Image, partitions: &[PartitionMetrics], page: &mut Page) {
     page.add(&UNDER_MIN_ISR, &[], leading().filter(|led| led.isr < led.min_insync).count());
     page.add(&AT_MIN_ISR, &[], partitions.iter().filter(lacks).filter(at_minimum).count());
     page.add(&DAMAGED, &[], partitions.iter().filter(|partition| partition.damaged).count());
+    let ranges = || partitions.iter().flat_map(|partition| &partition.damaged_ranges);
+    page.add(&DAMAGED_RANGES, &[], ranges().count());
+    page.add(&LOST_RANGES, &[], ranges().filter(|range| range.state == RangeState::Lost).count());
     let lags = leading().flat_map(|led| &led.followers).filter_map(|(_, behind)| *behind);
     page.add(&FOLLOWER_LAG_MAX, &[], lags.max().unwrap_or(0));
     let mut lag: BTreeMap<BrokerId, i64> = BTreeMap::new();

@@ -86,11 +86,15 @@ table! {
         "Partitions without a leader in the whole cluster, according to the metadata of this node");
     UNOPENED = gauge("strandline_unopened_partitions", &[], "Partitions on this node whose log cannot be opened");
     DAMAGED = gauge("strandline_damaged_partitions", &[],
-        "Replicas on this node that are damaged and wait for repair");
+        "Replicas on this node that have lost the end of their log and wait for repair");
+    DAMAGED_RANGES = gauge("strandline_damaged_ranges", &[],
+        "Ranges of offsets that replicas on this node cannot read, including the lost ones");
+    LOST_RANGES = gauge("strandline_lost_ranges", &[],
+        "Damaged ranges on this node of which no other replica and no bucket has a copy");
     DAMAGE_FOUND = counter("strandline_damage_found_total", &[],
         "Times that damage was found in a log, by a read, the background check or at startup");
     DAMAGE_REPAIRED = counter("strandline_damage_repaired_total", &[],
-        "Times that damaged records were removed, to be fetched again from another replica");
+        "Times that damaged records were replaced by a good copy, or removed to be fetched again");
     ROLES_BEGUN = counter("strandline_roles_begun_total", &["role"],
         "Times that this node became leader or follower of a partition; a step shows elections");
     FOLLOWER_LAG = gauge("strandline_follower_lag_records", &["follower"],

@@ -6,6 +6,7 @@ use super::TierLeader;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use strandline_bucket::{BucketError, Entry, Listed, ObjectName};
 use strandline_metadata::tier::{RemoteLog, Run};
@@ -90,9 +91,10 @@ impl TierLeader {
         };
         let listing = bucket.list(&self.dir.path()).await.map_err(report)?;
         self.verify_bucket().await?;
-        let damage = self.find_damage(remote, &listing);
+        let (missing, damage) = self.find_damage(remote, &listing);
         let (mut settled_at, mut objects) = (damage.is_none().then_some(log_start), listing.len() as u64);
         self.progress.lock().damage = damage;
+        self.progress.lock().missing = Some(missing);
         // A later leader may have lowered the log start in a rewind.
         let is_obsolete = |listed: &&Listed| match self.dir.parse(&listed.path) {
             Some(Entry::Object(run, name)) => run.epoch <= self.epoch && name.end <= log_start,
@@ -112,12 +114,18 @@ impl TierLeader {
         Ok(Pass { settled_at, at_ms: context.now_ms(), objects })
     }
 
-    fn find_damage(&self, remote: &RemoteLog, listing: &[Listed]) -> Option<String> {
+    /// Returns the agreed offsets that the listing lacks, and a text about the first of them.
+    fn find_damage(&self, remote: &RemoteLog, listing: &[Listed]) -> (Vec<Range<Offset>>, Option<String>) {
         let (listed, log_start) = (self.entries(listing), remote.log_start);
-        remote.runs.iter().find_map(|run| {
-            let offset = first_missing(&objects_of(&listed, run, log_start), run, log_start)?;
-            Some(format!("the bucket lacks the object with offset {offset} in {}", self.dir.run(run.name)))
-        })
+        let (mut all, mut text) = (Vec::<Range<Offset>>::new(), None);
+        for run in &remote.runs {
+            all.extend(missing(&objects_of(&listed, run, log_start), run, log_start));
+            if let (Some(first), None) = (all.first(), &text) {
+                let (offset, path) = (first.start, self.dir.run(run.name));
+                text = Some(format!("the bucket lacks the object with offset {offset} in {path}"));
+            }
+        }
+        (all, text)
     }
 
     pub(super) fn entries(&self, listing: &[Listed]) -> ListedRuns {
@@ -137,9 +145,14 @@ pub(super) fn objects_of(listed: &ListedRuns, run: &Run, log_start: Offset) -> V
     objects.filter(|(name, _)| name.end > log_start && name.base < run.end).collect()
 }
 
-/// Returns the first offset of `run` from `log_start` on that none of its `objects` holds.
-pub(super) fn first_missing(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) -> Option<Offset> {
-    let cover =
-        |end: Offset, (name, _): &(ObjectName, u64)| if name.base <= end { name.end.max(end) } else { end };
-    Some(objects.iter().fold(run.name.base.max(log_start), cover)).filter(|end| *end < run.end)
+/// Returns the offsets of `run` from `log_start` on that none of its `objects` holds.
+pub(super) fn missing(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) -> Vec<Range<Offset>> {
+    let (mut gaps, mut next) = (Vec::new(), run.name.base.max(log_start));
+    for (base, end) in objects.iter().map(|(name, _)| (name.base, name.end)).chain([(run.end, run.end)]) {
+        if next < base {
+            gaps.push(next..base);
+        }
+        next = next.max(end);
+    }
+    gaps
 }

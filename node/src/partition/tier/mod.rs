@@ -8,7 +8,8 @@
 //! ```
 //!
 //! Invariant: the leader raises its local start only to an *agreed* remote end, and deletes objects only
-//! below an *agreed* log start. Both stay safe however stale the leader is.
+//! below an *agreed* log start. Both stay safe however stale the leader is. Local retention passes no offset
+//! that the bucket is known to lack.
 //! `ops/docs/internals/design/tiering.md` has the rules.
 
 mod align;
@@ -21,6 +22,7 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::env::throttle::Throttle;
 use crate::error::ServeError;
 use parking_lot::Mutex;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 use strandline_bucket::PartitionDir;
 use strandline_core::tier::Retention;
@@ -104,6 +106,8 @@ struct Progress {
     upload_error: Option<String>,
     held_by: Option<&'static str>,
     damage: Option<String>,
+    /// The agreed offsets that the last listing lacked, in order; `None` before this leadership's first listing.
+    missing: Option<Vec<Range<Offset>>>,
     /// The log start that a link asks for.
     wanted_start: Option<Offset>,
 }

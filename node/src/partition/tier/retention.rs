@@ -1,7 +1,7 @@
 //! Retention of a tiered partition. The log start is agreed before any record goes, so that no failover
 //! undoes it. Local retention only moves the local start, which the followers adopt.
 
-use super::cleanup::{first_missing, objects_of};
+use super::cleanup::{missing, objects_of};
 use super::{TierLeader, View};
 use crate::error::ServeError;
 use crate::partition::{Partition, State};
@@ -128,8 +128,8 @@ impl TierLeader {
             *bytes = 0;
         }
         // The age of a missing object is unknown, so its run can only expire as a whole.
-        first_missing(&objects, run, log_start)
-            .map_or(Ok(objects), |_| Err(format!("{path} lacks an object")))
+        let is_whole = missing(&objects, run, log_start).is_empty();
+        if is_whole { Ok(objects) } else { Err(format!("{path} lacks an object")) }
     }
 
     /// Returns the log start that retention asks for, given the oldest `extents` of the log.
@@ -175,6 +175,7 @@ impl TierLeader {
                 (view.remote.end(), "uploads"),
                 (kept.keys, "dedup.window.ms"),
                 (kept.retries, "idempotent producers, which may repeat their last batches for 10 minutes"),
+                self.listed_end(&view),
             ] {
                 if expired(bound) < start {
                     (start, held_by) = (expired(bound), Some(name));
@@ -187,6 +188,18 @@ impl TierLeader {
         let is_current = state.tier_leader().is_some_and(|leader| std::ptr::eq(&*leader, self));
         if is_current && let Err(error) = partition.move_local_start(&mut state, start) {
             tracing::debug!(partition = %self.dir.tp, %error, "cannot raise the local start");
+        }
+    }
+
+    /// Returns the first local offset of which the disks may have the only copy although it was uploaded, and why.
+    fn listed_end(&self, view: &View) -> (Offset, &'static str) {
+        let start = self.partition.log.log_start().max(view.remote.log_start);
+        match &self.progress.lock().missing {
+            Some(missing) => {
+                let first = missing.iter().find(|offsets| offsets.end > start);
+                (first.map_or(view.bound, |offsets| offsets.start), "objects that the bucket lacks")
+            }
+            None => (start, "this leader's first listing of the bucket"),
         }
     }
 }

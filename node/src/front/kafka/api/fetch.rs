@@ -64,6 +64,7 @@ struct Read {
 #[derive(Default)]
 struct BucketUse {
     has_served: bool,
+    /// Also set for a damaged range, whose repair wakes the fetch.
     has_failed: bool,
     load: Option<Load>,
 }
@@ -363,7 +364,9 @@ async fn read_one(
     }
     match &read {
         Ok(fetched) => (bucket.has_served, bucket.load) = (fetched.is_remote(), fetched.load()),
-        Err(error) => bucket.has_failed = matches!(error, ServeError::Bucket(_)),
+        Err(error) => {
+            bucket.has_failed = matches!(error, ServeError::Bucket(_) | ServeError::DamagedRange(_))
+        }
     }
     match read {
         Ok(fetched) if call.version < KNOWS_ZSTD && has_zstd(&fetched) => {
@@ -496,6 +499,7 @@ mod tests {
             high_watermark: Offset(5),
             maximal_isr: Vec::new(),
             damaged: false,
+            damaged_ranges: Vec::new(),
         };
         let marks = || (offsets(), Offset(3));
         let told = nothing_new(Err(ServeError::OffsetNotAvailable), Offset(5), marks).unwrap();

@@ -1,5 +1,6 @@
 //! `strandline topic`.
 
+mod accept_loss;
 mod describe;
 mod elect;
 mod reassign;
@@ -98,6 +99,7 @@ Examples:
     },
     Reassign(reassign::ReassignArgs),
     ElectLeader(elect::ElectArgs),
+    AcceptLoss(accept_loss::AcceptLossArgs),
     /// Add partitions to a topic; new records with a key may then go to another partition than before
     #[command(after_help = "Example:\n    strandline topic add-partitions orders --partitions 24")]
     AddPartitions {
@@ -196,6 +198,7 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
         TopicCommand::Describe { name, no_offsets } => describe::show(&name, no_offsets, &admin, out).await,
         TopicCommand::Reassign(args) => reassign::run(&args, &admin, out, watch).await,
         TopicCommand::ElectLeader(args) => elect::run(&args, &admin, out).await,
+        TopicCommand::AcceptLoss(args) => accept_loss::run(&args, &admin, out).await,
         TopicCommand::Alter { name, replication: Some(replicas), dry_run, no_wait, .. } => {
             reassign::set_replication(&name, replicas, [dry_run, no_wait], &admin, out, watch).await
         }

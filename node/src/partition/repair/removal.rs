@@ -1,0 +1,64 @@
+//! Keeps the controller from removing a replica that may have the only good copy of a damaged range.
+
+use crate::context::Context;
+use futures::future::join_all;
+use prost::Message;
+use std::collections::BTreeSet;
+use std::time::Duration;
+use strandline_metadata::{Command, Image};
+use strandline_record::{BrokerId, PartitionId, TopicPartition};
+use strandline_wire::peer::ReportRequest;
+use strandline_wire::v1::NodeReport;
+
+/// Time for a node to report its ranges. A node that does not respond holds up no removal.
+const DEADLINE: Duration = Duration::from_millis(500);
+
+/// Leaves out the removals from partitions in which a replica that stays waits for a copy. The controller proposes
+/// them again later. `None`: nothing is left.
+pub async fn without_risky_removals(context: &Context, command: Command) -> Option<Command> {
+    let image = &*context.image();
+    let parts = match &command {
+        Command::Batch(parts) => &parts[..],
+        single => std::slice::from_ref(single),
+    };
+    let staying: BTreeSet<BrokerId> =
+        parts.iter().filter_map(|part| removal(image, part)).flat_map(|(_, ids)| ids.to_vec()).collect();
+    let asked: Vec<_> = staying.into_iter().map(|id| repairs_of(context, image, id)).collect();
+    let repairs: BTreeSet<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
+    let is_safe = |part: &Command| {
+        removal(image, part)
+            .is_none_or(|(tp, staying)| staying.iter().all(|id| !repairs.contains(&(tp, *id))))
+    };
+    match command {
+        Command::Batch(mut parts) => {
+            parts.retain(is_safe);
+            (!parts.is_empty()).then_some(Command::Batch(parts))
+        }
+        single => Some(single).filter(is_safe),
+    }
+}
+
+/// Returns the partition from which a command removes a replica, and the replicas that stay. A node that is down and
+/// being drained does not count: an operator has declared it lost, and a repair would wait for it forever.
+fn removal<'a>(image: &Image, command: &'a Command) -> Option<(TopicPartition, &'a [BrokerId])> {
+    let Command::SetReplicas { tp, replicas, .. } = command else { return None };
+    let may_respond = |id: BrokerId| image.broker(id).is_some_and(|it| !(it.fenced && it.draining));
+    let removes = image.partition(*tp)?.replicas.iter().any(|id| !replicas.contains(id) && may_respond(*id));
+    removes.then_some((*tp, &replicas[..]))
+}
+
+async fn repairs_of(
+    context: &Context,
+    image: &Image,
+    id: BrokerId,
+) -> Option<Vec<(TopicPartition, BrokerId)>> {
+    let broker = image.broker(id).filter(|broker| !broker.fenced)?;
+    let mut peer = context.peers.client(&broker.endpoints.peer).ok()?;
+    let reply = tokio::time::timeout(DEADLINE, peer.report(ReportRequest::default())).await.ok()?.ok()?;
+    let ranges = NodeReport::decode(reply.into_inner().report).ok()?.damaged_ranges;
+    let repairs = ranges.iter().filter(|range| !range.lost).filter_map(|range| {
+        let topic = image.topic_by_name(&range.topic)?.id;
+        Some((TopicPartition { topic, partition: PartitionId(range.partition) }, id))
+    });
+    Some(repairs.collect())
+}
