@@ -57,5 +57,5 @@ fn a_lost_batch_stops_only_its_readers_until_one_command_gives_it_up() {
     assert_eq!(node.cli.read("t"), rest);
     let gateway = Gateway::start(&node.cli.bootstrap);
     let page = http::get(&gateway.address, "/v1/topics/t/records?partition=0&offset=1").expect(200);
-    assert_eq!(page["records"][0]["offset"], 2, "{page}");
+    assert_eq!(page["events"][0]["offset"], 2, "{page}");
 }
