@@ -75,6 +75,8 @@ pub(crate) struct State {
     pub(crate) calls: Vec<String>,
     /// Answers to the next calls of `DescribeNodes`.
     pub(crate) nodes: VecDeque<DescribeNodesResponse>,
+    /// The assignment that members get, as if another member led the group.
+    pub(crate) assignment: Option<Bytes>,
     pub(crate) transactions: transactions::Transactions,
     faults: BTreeMap<&'static str, VecDeque<Fault>>,
     generation: i32,

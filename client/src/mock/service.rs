@@ -87,7 +87,7 @@ impl Strandline for Service {
                 if let Some(own) = asked.assignments.into_iter().find(|own| own.member_id == member.id) {
                     member.assignment = own.assignment;
                 }
-                assignment = member.assignment.clone();
+                assignment = state.assignment.as_ref().unwrap_or(&member.assignment).clone();
             }
             SyncGroupResponse { error, assignment, protocol: String::new() }
         };

@@ -244,7 +244,10 @@ impl Driver {
                 continue;
             }
             let failure = match self.join(closing).await {
-                Ok(assignment) => {
+                Ok(mut assignment) => {
+                    // Another member has written the assignment, and may have fewer permissions than this one.
+                    let subscribed = self.shared.group.subscription();
+                    assignment.retain(|tp| subscribed.contains(&*tp.topic));
                     self.backoff.reset();
                     // If the group removed this member while it joined, its old partitions may have had
                     // another owner since.

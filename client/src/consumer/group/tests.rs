@@ -48,6 +48,22 @@ fn commits(broker: &Broker) -> Vec<i64> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_assigned_topic_is_not_read_without_a_subscription() {
+    use strandline_wire::assign;
+    let (broker, _server, client) = Broker::start();
+    let partitions = ["foreign", "own"].map(|topic| {
+        broker.create(topic, &[1]);
+        (topic.to_owned(), 0)
+    });
+    let assignment = assign::Assignment { partitions: partitions.into(), user_data: None };
+    broker.state.lock().assignment = Some(assignment.encode().unwrap().into());
+    let mut consumer = member(client).build().unwrap();
+    consumer.subscribe(["own"]).unwrap();
+    assert_eq!(read(&mut consumer, 1).await, [("own-0".to_owned(), 0)]);
+    assert_eq!(Vec::from_iter(consumer.assignment()), [tp("own", 0)]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_older_commit_never_overwrites_a_newer_one() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
