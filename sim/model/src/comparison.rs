@@ -3,7 +3,6 @@
 use crate::log::Log;
 use crate::metadata::{BROKERS, NONE, has};
 use crate::model::Replication;
-use crate::replica::Role;
 use crate::state::{Action, State};
 
 impl Replication {
@@ -16,7 +15,9 @@ impl Replication {
         let responding = (0..BROKERS).filter(|&b| {
             let replica = &s.replicas[b];
             let is_current = replica.up && replica.broker_epoch == agreed.broker_epoch[b];
-            is_current && replica.role == Role::Idle && has(agreed.replicas & !agreed.fenced, b)
+            is_current
+                && s.image(b).leader_epoch == agreed.leader_epoch
+                && has(agreed.replicas & !agreed.fenced, b)
         });
         let members = responding.clone().filter(|&b| has(agreed.elr, b)).map(|b| s.replicas[b].log);
         let Some(best) = members.clone().max_by_key(|log| (log.last_epoch(), log.end())) else { return };
