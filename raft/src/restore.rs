@@ -22,7 +22,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_metadata::snapshot;
-use strandline_storage::disk::{Disk, PatientReads};
+use strandline_storage::disk::{Disk, OpenMode, PatientReads, is_device_error};
 use strandline_storage::worker::WorkerHost;
 
 const ASIDE_PREFIX: &str = "damaged-";
@@ -52,7 +52,13 @@ pub fn open(
         last_log_id: state.applied.log_id,
         last_membership: state.applied.membership.clone(),
     });
-    let salvage = Salvage::read(&**disk, &dir)?;
+    let mut salvage = Salvage::read(&**disk, &dir)?;
+    if !salvage.unreadable.is_empty() {
+        check_disk(&**disk, &config.dir)?;
+        if salvage.unreadable.iter().any(|path| disk.read_file(path, u64::MAX).is_ok()) {
+            salvage = Salvage::read(&**disk, &dir)?;
+        }
+    }
     let earlier = Loss::read(&**disk, &dir)?;
     let open_log = || LogStore::open(disk.clone(), host, &dir, &config.log, config.seed);
     let damage = match find_damage(config, &salvage, &base, earlier.is_some()) {
@@ -82,7 +88,12 @@ pub fn open(
 fn readable_snapshot(disk: &dyn Disk, dir: &Path, snapshots: &SnapshotStore) -> io::Result<SnapshotMeta> {
     let reads = PatientReads::new(disk);
     loop {
-        match reads.repeat(|| snapshots.load()) {
+        let mut loaded = reads.repeat(|| snapshots.load());
+        if loaded.as_ref().is_err_and(is_device_error) {
+            check_disk(disk, dir)?;
+            loaded = snapshots.load();
+        }
+        match loaded {
             Ok(found) => return Ok(found.map(|(meta, _)| meta).unwrap_or_default()),
             Err(error) if is_damaged(&error) => {
                 let aside = next_aside(disk, dir)?;
@@ -92,6 +103,18 @@ fn readable_snapshot(disk: &dyn Disk, dir: &Path, snapshots: &SnapshotStore) -> 
             Err(error) => return Err(error),
         }
     }
+}
+
+/// Fails if the disk cannot read a new file either. The old ones may then be intact, and must stay for the next start.
+fn check_disk(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
+    let path = dir.join("read-test");
+    disk.write_file_atomically(&path, &[1])?;
+    let read = disk.open(&path, OpenMode::Read).and_then(|file| {
+        file.advise_dont_need(0, 0);
+        file.read_vec_at(1, 0)
+    });
+    disk.remove_file(&path)?;
+    read.map(drop)
 }
 
 /// Finds the damage that opening the log would miss, or take for a torn tail.
@@ -107,6 +130,8 @@ fn find_damage(
     let is_only_voter = base.last_membership.voter_ids().eq([config.id]);
     if log.is_corrected {
         Some("a bit has flipped in the raft log")
+    } else if !log.unreadable.is_empty() {
+        Some("the disk does not return a part of the raft log")
     } else if is_blank && config.cluster.is_some() && !has_loss {
         Some("the raft log is missing or unreadable")
     } else if log.is_short()

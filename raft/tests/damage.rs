@@ -5,6 +5,7 @@ use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use strandline_raft::{LossStatus, RaftConfig};
+use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_testbed::{block_on, run_for};
 use uuid::Uuid;
@@ -280,6 +281,31 @@ fn a_single_voter_survives_any_flipped_bit_of_its_log() {
         cluster.node(1).start();
         assert_complete(&cluster, 3);
         cluster.node(1).kill();
+    }
+}
+
+#[test]
+fn a_disk_that_reads_nothing_for_a_while_costs_no_file() {
+    for count in [5, 110] {
+        let mut cluster = filled(1, count, eager_snapshots);
+        cluster.node(1).kill();
+        disk(&cluster, 1).inject(SimFault::eio(SimOp::Read).always());
+        assert!(cluster.node(1).try_start().is_err());
+        disk(&cluster, 1).clear_faults();
+        cluster.node(1).start();
+        assert_complete(&cluster, count);
+    }
+}
+
+#[test]
+fn a_voter_with_a_bad_sector_returns() {
+    for suffix in [".raftlog", ".snapshot"] {
+        let mut cluster = filled(3, 110, eager_snapshots);
+        cluster.node(2).kill();
+        let disk = disk(&cluster, 2);
+        disk.spoil(files(&disk, suffix).last().unwrap(), 0, None).unwrap();
+        cluster.node(2).start();
+        assert_complete(&cluster, 110);
     }
 }
 

@@ -186,3 +186,38 @@ fn is_up(cluster: &Cluster, id: usize) -> bool {
     let brokers = status["brokers"].as_array().cloned().unwrap_or_default();
     brokers.iter().any(|broker| broker["id"] == id && broker["fenced"] == false)
 }
+
+#[test]
+fn a_single_node_with_a_damaged_log_uses_its_state_store_or_names_the_recovery() {
+    let dir = tempfile::tempdir().unwrap();
+    let plain = NodeFlags::new(1, dir.path().join("node"), &[]);
+    let flags = plain.with(&["--form-cluster", &format!("1=127.0.0.1:{}", plain.peer)]);
+    let cli = Cli::of(std::slice::from_ref(&flags));
+    let node = Node::start(&flags);
+    let create = ["topic", "create", "kept", "--if-not-exists", "--timeout", "5s"];
+    wait_for("the node to take a topic", || cli.run(&create).status.success());
+    cli.ok(&["topic", "create", "destroyed"]);
+    cli.ok(&["topic", "create", "later"]);
+    cli.produce_ok(&["later"], "acknowledged\n");
+    assert_eq!(node.stop(), Some(0));
+    let segment = flags.dir.join(format!("raft/log/{:020}.raftlog", 0));
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let at = bytes.windows(9).position(|name| name == b"destroyed").unwrap();
+    bytes[at..at + 9].fill(0);
+    std::fs::write(&segment, bytes).unwrap();
+    let damaged = copy(&flags.dir, dir.path().join("damaged"));
+    let read = ["consume", "later", "--from", "earliest", "--exit-at-end", "--timeout", "5s"];
+
+    let node = Node::start(&flags);
+    wait_for("the record", || cli.run(&read).stdout == b"acknowledged\n");
+    cli.ok(&["topic", "describe", "destroyed"]);
+    node.kill();
+
+    copy(&damaged, flags.dir.clone());
+    std::fs::remove_dir_all(flags.dir.join("raft/state")).unwrap();
+    flags.refused(1, &["keep the data directory", "strandline cluster recover"]);
+    let text = cli.ok(&["cluster", "recover", "--yes", "--data-dir", flags.dir.to_str().unwrap()]);
+    assert!(text.contains("This copy is damaged") && text.contains("2 topics"), "{text}");
+    let _node = Node::start(&flags);
+    wait_for("the record", || cli.run(&read).stdout == b"acknowledged\n");
+}

@@ -12,7 +12,7 @@ use super::recovery::{LogError, list_segments, segment_path};
 use crate::types::{Entry, LogId, Vote};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use strandline_storage::disk::{Disk, OpenMode, PatientReads};
 
 /// The readable content of a log.
@@ -33,6 +33,8 @@ pub struct Salvage {
     pub is_tail_readable: bool,
     /// Whether a bit was corrected.
     pub is_corrected: bool,
+    /// Segments of which the disk has not returned a part.
+    pub unreadable: Vec<PathBuf>,
 }
 
 impl Salvage {
@@ -48,6 +50,7 @@ impl Salvage {
             let file = disk.open(&path, OpenMode::Read)?;
             let mut bytes = vec![0; usize::try_from(file.len()?).expect("a segment fits into memory")];
             let is_whole = reads.read_around(&*file, &mut bytes, 0)?.gaps.is_empty();
+            salvage.unreadable.extend((!is_whole).then(|| path.clone()));
             let header =
                 SegmentHeader::decode(&bytes).map_err(|version| LogError::Version { path, version })?;
             let salt = header.or_else(|| SegmentHeader::correct(&mut bytes)).map(|header| header.salt);
