@@ -117,7 +117,7 @@ fn fail_syncs_at(harness: &mut Harness<'_>, places: &[&str]) -> Result<(), Failu
             // The failed frame must be small and span two pages. Later writes then touch the second page
             // again, but not the first.
             let crosses = |harness: &Harness<'_>| {
-                let newest = harness.world.node(leader).machine().disk.last_write(place);
+                let newest = harness.world.node(leader).machine().disk.last_write(".raftlog");
                 newest.is_some_and(|(_, end)| end % 4096 > 4096 - 64)
             };
             harness.require(seconds(60), "a page of Raft's log was nearly full", crosses)?;
