@@ -5,6 +5,7 @@
 //! The content of the file has no meaning. It may be missing (already given up, or never written) and is
 //! written again once there is room.
 
+use crate::disk::OpenMode;
 use crate::shared::Shared;
 use std::io;
 
@@ -29,13 +30,17 @@ pub(crate) fn give_up(shared: &Shared) -> bool {
     }
 }
 
-/// Writes the file if it is missing and there is room beyond the reserve. Errors are only logged, since the
+/// Writes the file if it is missing or short and there is room beyond the reserve. Errors are only logged, since the
 /// next checkpoint tries again.
 pub(crate) fn restore(shared: &Shared) {
     let path = shared.root.join(NAME);
     let room = || -> io::Result<bool> {
         let free = shared.disk.free_bytes(&shared.root)?;
-        Ok(free >= shared.config.reserved_bytes + 2 * BYTES as u64 && !shared.disk.exists(&path)?)
+        let len = match shared.disk.open(&path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => 0,
+            file => file?.len()?,
+        };
+        Ok(free >= shared.config.reserved_bytes + 2 * BYTES as u64 && len < BYTES as u64)
     };
     let restored = room().and_then(|room| match room {
         true => shared.disk.write_file_atomically(&path, &vec![0; BYTES]),

@@ -43,10 +43,10 @@ impl JournalEnd {
 
     /// `None`: the file is missing or damaged, or belongs to another directory.
     pub fn read(disk: &dyn Disk, root: &Path, directory: Uuid) -> Option<JournalEnd> {
-        let bytes = disk.read_file(&Self::path(root), BLOCK as u64).ok()?;
+        let bytes = disk.open(&Self::path(root), OpenMode::Read).ok()?.read_vec_at(CRC_AT + 4, 0).ok()?;
         let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
         let end = JournalEnd { generation: number(24)?, seq: number(32)? };
-        bytes.starts_with(&end.encode(directory)[..CRC_AT + 4]).then_some(end)
+        end.encode(directory).starts_with(&bytes).then_some(end)
     }
 
     /// Returns a whole block, because the system would have to read a page of which only a part is written.
