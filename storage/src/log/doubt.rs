@@ -109,13 +109,6 @@ impl PartitionLog {
         };
     }
 
-    /// Reads the doubtful places and damaged ranges again at once. Returns the mark of a lost end.
-    pub fn examine_damage(self: &Arc<Self>) -> Option<Offset> {
-        self.examine_doubt();
-        self.examine_holes();
-        self.damaged()
-    }
-
     fn examine_doubt(&self) {
         let Some(Doubt { from, since_ms }) = self.lock().doubt else { return };
         let now_ms = self.shared.uptime_ms();

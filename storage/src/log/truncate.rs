@@ -6,7 +6,7 @@
 
 use super::{Health, Inner, PartitionLog, StorageFault};
 use crate::damage::{Piece, keep_copies};
-use crate::error::LogError;
+use crate::error::{LogError, RepairError};
 use crate::journal::Op;
 use crate::numbers;
 use crate::segment::Segment;
@@ -105,20 +105,19 @@ impl PartitionLog {
     /// `orphaned/`. Call it only after the controller's image shows that the damage was reported. Returns the new log end.
     pub fn repair(self: &Arc<Self>) -> Result<Offset, LogError> {
         if let Some(from) = self.damaged() {
-            let cut: Vec<Segment> = self.lock().segments.iter().filter(|it| it.end > from).copied().collect();
-            if !cut.is_empty() {
-                keep_copies(self, &cut).map_err(|error| LogError::Failed(error.to_string()))?;
-            }
+            self.keep_segments(from).map_err(|error| LogError::Failed(error.to_string()))?;
         }
         self.cut_damage()
     }
 
-    /// The same as [`repair`](Self::repair).
-    pub fn repair_as_leader(self: &Arc<Self>) -> Result<Offset, LogError> {
-        self.repair()
+    /// Copies the segments with records from `from` on durably to `orphaned/`: the slow half of [`repair`](Self::repair).
+    pub fn keep_segments(&self, from: Offset) -> Result<(), RepairError> {
+        let kept: Vec<Segment> = self.lock().segments.iter().filter(|it| it.end > from).copied().collect();
+        if kept.is_empty() { Ok(()) } else { keep_copies(self, &kept).map(drop) }
     }
 
-    fn cut_damage(self: &Arc<Self>) -> Result<Offset, LogError> {
+    /// Like [`repair`](Self::repair), after [`keep_segments`](Self::keep_segments) has kept the batches behind the mark.
+    pub fn cut_damage(self: &Arc<Self>) -> Result<Offset, LogError> {
         let mut inner = self.lock();
         match inner.usable() {
             Ok(()) => return Ok(inner.end),
