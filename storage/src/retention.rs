@@ -125,9 +125,10 @@ impl Inner {
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         let bound = self.removal_bound();
         for segment in &self.segments {
-            // A leader deletes a segment up to the high watermark: followers may lack the space for its last records
+            // An expired segment goes up to the high watermark: followers may lack the space for its last records
             // until they have deleted the others.
-            let goes_in_part = ages.is_some() && bound == self.retention_bound && start < bound;
+            let goes_in_part =
+                self.has_expired(segment, ages) && bound == self.retention_bound && start < bound;
             if !segment.closed || segment.end > bound && !goes_in_part {
                 break;
             }

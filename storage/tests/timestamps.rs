@@ -37,6 +37,10 @@ fn retention_removes_whole_segments_by_time_and_size_but_nothing_above_its_bound
     assert_eq!(log.log_start(), Offset(8));
     // All segments are deleted once they are old enough, and their files are removed.
     log.set_config(LogConfig { retention_ms: Some(10_000), ..log_config() });
+    log.set_retention_bound(Offset(9));
+    node.store.maintain(Some(NOW + 100_000), |_| true);
+    assert_eq!(log.log_start(), Offset(9), "full followers cannot take the last record before that");
+    log.set_retention_bound(Offset(10));
     node.store.maintain(Some(NOW + 100_000), |_| true);
     assert_eq!((log.log_start(), log.log_end()), (Offset(10), Offset(10)));
     assert_eq!(log.last_epoch(), Some(LeaderEpoch(1)), "the epoch is still known");

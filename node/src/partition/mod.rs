@@ -72,7 +72,7 @@ use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role,
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::tier::RemoteLog;
 use strandline_metadata::{Command, Image, Response, Topic};
-use strandline_record::{Offset, TopicPartition};
+use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
 use transactions::Confirmations;
