@@ -9,6 +9,8 @@ pub mod cluster;
 #[doc(hidden)]
 pub mod conditions;
 #[doc(hidden)]
+pub mod copies;
+#[doc(hidden)]
 pub mod device;
 #[doc(hidden)]
 pub mod env;

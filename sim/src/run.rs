@@ -7,7 +7,7 @@
 
 use crate::conditions::{self, Condition};
 use crate::faults::plan::{self, PlannedFault, Scope};
-use crate::faults::{FaultCounters, FaultKind};
+use crate::faults::{FaultCounters, FaultKind, damage};
 use crate::harness::Harness;
 use crate::harness::schedule::Schedule;
 use crate::history::queues::{Decision, Protocol, QueueStep};
@@ -251,6 +251,9 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
     if let Some((condition, seed)) = options.condition() {
         (condition.setup)(&mut plan, seed);
     }
+    if scenario.is_none() && options.condition().is_none_or(|(condition, _)| condition.allows_damage()) {
+        damage::setup(&mut plan, seed.fork("damage"), options.condition().is_some());
+    }
     if !plan.releases.is_empty() {
         // Transactions need the newest metadata version.
         plan.transactions = None;
@@ -322,6 +325,7 @@ fn whole(
     harness.stop.set();
     harness.let_clients_end()?;
     harness.refused_none()?;
+    harness.await_repairs()?;
     harness.read_back()?;
     harness.finish_transactions()?;
     harness.until(LEVELLING, "the replicas are not identical", |harness| identical(harness.world.views()))?;
@@ -334,6 +338,7 @@ fn whole(
 fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault> {
     let scope = Scope { faulty_us: options.faulty_for.as_micros() as u64, nodes: harness.plan.nodes };
     let mut faults = plan::draw(Seed::new(options.seed).fork("faults"), scope);
+    damage::add_faults(&harness.plan, Seed::new(options.seed).fork("damage faults"), scope, &mut faults);
     faults.truncate(options.limits.faults);
     if harness.plan.has_queues {
         // Delays and backoffs wait for as long as no majority of the clocks agrees.
@@ -350,6 +355,9 @@ fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault>
 /// The phase with faults of an exploration.
 fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failure> {
     let begun = harness.world.now_us();
+    if let Some(reach) = harness.plan.damage {
+        harness.injector.allow_damage(reach);
+    }
     harness.schedule = Schedule::new(begun, draw_faults(harness, options));
     if let Some((condition, seed)) = options.condition() {
         options.trace.note("run", format_args!("condition: {}", condition.name));

@@ -1,5 +1,6 @@
 //! The plan of one run: its nodes, topics and clients, drawn from the seed.
 
+use crate::faults::damage::Reach;
 use crate::history::{Acks, TopicSettings};
 use crate::linked::LinkedPlan;
 use crate::pace::Pace;
@@ -52,6 +53,8 @@ pub struct RunPlan {
     pub has_queues: bool,
     /// The nodes have a bucket, and the topics are tiered.
     pub tiering: Option<TierPlan>,
+    /// Files are damaged at any time. `None`: only bits of logs flip, while all replicas are in sync.
+    pub damage: Option<Reach>,
     pub pace: Pace,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
     pub releases: BTreeMap<u64, u32>,
@@ -166,6 +169,7 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         has_applications: false,
         has_queues: false,
         tiering: None,
+        damage: None,
         pace: Pace::draw(seed.fork("pace")),
         releases: BTreeMap::new(),
         overrides: Overrides::default(),

@@ -67,6 +67,19 @@ impl Condition {
     /// Does nothing. Conditions take from it the steps that they do not need.
     pub const NONE: Condition =
         Condition { name: "", about: "", setup: |_, _| {}, script: |_, _| Ok(()), check: |_, _| Ok(()) };
+
+    /// Whether its script and its checks allow [damage](crate::faults::damage) at any time.
+    pub fn allows_damage(&self) -> bool {
+        let allowing = [
+            deaf_node::DEAF_NODE,
+            recovering_connections::RECOVERING_CONNECTIONS,
+            restart_alone::RESTART_ALONE,
+            slow_disks::SLOW_DISKS,
+            tiering::TIERING,
+            wrong_clock::WRONG_CLOCK_AT_START,
+        ];
+        allowing.iter().any(|condition| condition.name == self.name)
+    }
 }
 
 /// All conditions, each with the number of its share.

@@ -120,7 +120,7 @@ impl Run<'_, '_> {
             };
             if let Some(place) = places {
                 victim = Some(id);
-                self.harness.injector.spoil_sectors(&self.harness.world, id, &[place]);
+                self.harness.injector.spoil_sectors(&mut self.harness.world, id, &[place]);
                 if self.rng.random_bool(0.6) {
                     self.restart(id);
                 }
@@ -163,7 +163,7 @@ impl Run<'_, '_> {
         };
         let places: Vec<(PathBuf, u64)> =
             files.iter().map(|(path, len)| (path.clone(), self.rng.random_range(0..*len))).collect();
-        self.harness.injector.spoil_sectors(&self.harness.world, id, &places);
+        self.harness.injector.spoil_sectors(&mut self.harness.world, id, &places);
         // No other fault of this disk may end the start first.
         self.disk(id).clear_faults();
         self.disk(id).set_capacity(None);

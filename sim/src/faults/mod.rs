@@ -2,11 +2,11 @@
 //! record of what took effect ([`fault_log`]).
 //!
 //! Faults within the declared tolerance may cost time, and faults beyond it may cost availability, but
-//! neither may produce a wrong answer. Faults that destroy data (bit rot, a wiped disk) hit only one machine,
-//! and only while every partition has all its replicas in sync, because no broker survives the loss of all
-//! copies.
+//! neither may produce a wrong answer. Most explorations [`damage`] files at any time, and the oracle knows
+//! which good [copies](crate::copies) are left. A disk is wiped only while every partition has all its replicas in sync.
 
 pub mod bucket;
+pub mod damage;
 pub mod fault_log;
 pub mod inject;
 pub mod links;
@@ -74,7 +74,7 @@ kinds! {
     FsyncError = "fsync error",
     /// A disk has no space left for a while.
     DiskFull = "disk full",
-    /// Bits flip in stored files.
+    /// Bits flip in stored files. Explorations also count files that are zeroed, shortened, deleted or lose writes.
     BitRot = "bit rot",
     /// A machine comes back with an empty disk.
     WipedDisk = "wiped disk",

@@ -129,11 +129,11 @@ impl Harness<'_> {
     }
 
     pub fn rot(&mut self, id: u64, path_contains: &str, flips: usize) -> usize {
-        self.injector.rot_files(&self.world, id, path_contains, flips)
+        self.injector.rot_files(&mut self.world, id, path_contains, flips)
     }
 
     pub fn rot_places(&mut self, id: u64, path: &Path, places: &[u64]) {
-        self.injector.rot_places(&self.world, id, path, places);
+        self.injector.rot_places(&mut self.world, id, path, places);
     }
 
     /// Records a fault that the caller brings about and ends itself. It counts until [`Harness::repair`].

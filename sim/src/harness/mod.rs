@@ -47,6 +47,8 @@ use transactions::TransactionProgress;
 const FORMING: Duration = Duration::from_secs(30);
 /// Time limit for clients to end: a producer's delivery timeout (20 s) and a margin.
 const ENDING: Duration = Duration::from_secs(60);
+/// Time limit for finding and repairing all damage: two rounds of the slowest scrub.
+const REPAIRING: Duration = Duration::from_secs(90);
 const READING_BACK: Duration = Duration::from_secs(60);
 
 pub struct Harness<'a> {
@@ -482,6 +484,19 @@ impl Harness<'_> {
                 false => Err(format!("{} still run", running.join(", "))),
             }
         })
+    }
+
+    /// Waits until the copy of every replica is whole (I54).
+    pub fn await_repairs(&mut self) -> Result<(), Failure> {
+        let until = self.world.now_us() + REPAIRING.as_micros() as u64;
+        while let Err(violation) = invariants::i54_whole_copies::whole(&self.world) {
+            if self.world.now_us() >= until {
+                self.describe();
+                return Err(Failure::Liveness(violation));
+            }
+            self.run_for(Duration::from_millis(500))?;
+        }
+        Ok(())
     }
 
     pub fn read_back(&mut self) -> Result<(), Failure> {

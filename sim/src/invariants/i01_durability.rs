@@ -13,6 +13,7 @@
 //! * Only acks=all with an offset counts, in any flush mode. A replica that loses its tail with the power
 //!   leaves ISR and ELR, so the partition waits and forgets nothing.
 //! * An unclean election voids acknowledged records above what its new leader kept ([`super::ledger`]).
+//! * A record may be lost if a fault has destroyed its last good [copy](crate::copies).
 //! * A deletion counts from its request on, whatever its outcome.
 //! * A topic with retention may raise its log start while the configured amount of data remains.
 //! * In a compacted topic a record may disappear once a later one of its key was seen. Tombstones outlive a
@@ -119,6 +120,7 @@ impl Durability {
             let Some((acknowledged, _)) = told.ended.as_ref().filter(|(at, _)| *at < asked) else { continue };
             let now = match read.get(offset) {
                 Some(Some(found)) if found == attempt => continue,
+                None if partition.lost.contains(offset) => continue,
                 None if partition.may_be_compacted(*offset, told.key) => continue,
                 Some(found) => format!("the offset held {found:?}"),
                 None if *offset >= end => format!("the log ended at {end}"),
@@ -132,7 +134,7 @@ impl Durability {
         }
         // Readers of a compacted topic rely on the last record of each key, regardless of who wrote it.
         let mut last = partition.latest.iter().filter(|(_, last)| **last >= start);
-        match last.find(|(_, last)| !read.contains_key(last)) {
+        match last.find(|(_, last)| !read.contains_key(last) && !partition.lost.contains(last)) {
             Some((key, last)) => {
                 violated(format!("{tp}: the last record of key {key}, at offset {last}, is gone"))
             }

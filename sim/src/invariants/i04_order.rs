@@ -12,6 +12,7 @@
 //!   missing if somebody else has seen it, unless a later record of its key is known by the end of the run.
 //! * A gap may reach up to what may have been deleted. A group member with `auto.offset.reset` continues at
 //!   the log start automatically.
+//! * Records without a good copy leave a gap once the operator has accepted their loss.
 //! * An assignment, a seek and an out-of-range response start anew, and an unclean election resets both
 //!   orders.
 //!
@@ -105,7 +106,7 @@ impl Order {
         let ledger = self.ledger.borrow();
         let Some(partition) = ledger.partition(tp) else { return Ok(()) };
         let has_holes = partition.settings.is_some_and(|settings| !settings.is_dense());
-        if offset == expected || offset <= partition.deletable_below {
+        if (expected..offset).all(|skipped| partition.may_be_gone(skipped)) {
             return Ok(());
         }
         if has_holes {

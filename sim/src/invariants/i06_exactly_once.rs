@@ -36,7 +36,11 @@ impl ExactlyOnce {
             Some(epoch) => !partition.unclean.unsettled && epoch >= partition.unclean.epoch,
             None => partition.is_current(sent.begun),
         };
-        if !judged || history != partition.unclean.epoch || first == offset || first < partition.skipped_below
+        if !judged
+            || history != partition.unclean.epoch
+            || first == offset
+            || first < partition.skipped_below
+            || partition.lost.contains(&first)
         {
             return Ok(());
         }
@@ -48,9 +52,9 @@ impl ExactlyOnce {
     }
 }
 
-/// Checks that no sequence number is repeated, and that none is missing except where compaction removed
+/// Checks that no sequence number is repeated, and that none is missing except where compaction or damage removed
 /// batches.
-fn check_log(tp: &Tp, node: u64, batches: &[Batch], compacted: bool) -> Check {
+fn check_log(tp: &Tp, node: u64, batches: &[Batch], has_gaps: bool) -> Check {
     let mut last: BTreeMap<(i64, i16), (i64, i64)> = BTreeMap::new();
     for batch in batches.iter().filter(|batch| batch.producer_id >= 0 && batch.base_sequence >= 0) {
         let producer = (batch.producer_id, batch.producer_epoch);
@@ -59,7 +63,7 @@ fn check_log(tp: &Tp, node: u64, batches: &[Batch], compacted: bool) -> Check {
         let end = first + batch.last - batch.base + 1;
         if let Some((expected, at)) = last.insert(producer, (end % (1 << 31), batch.last))
             && expected != first
-            && (!compacted || first < expected)
+            && (!has_gaps || first < expected)
         {
             let what = if first < expected { "repeats" } else { "skips" };
             return violated(format!(
@@ -100,7 +104,8 @@ impl Invariant for ExactlyOnce {
             }
             for (node, log) in final_logs {
                 if let Ok((_, batches)) = log {
-                    check_log(tp, *node, batches, ledger.is_compacted(tp))?;
+                    let has_losses = ledger.partition(tp).is_some_and(|partition| !partition.lost.is_empty());
+                    check_log(tp, *node, batches, ledger.is_compacted(tp) || has_losses)?;
                 }
             }
         }

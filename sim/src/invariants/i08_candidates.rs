@@ -11,6 +11,9 @@
 //! not registered again. The leader's high watermark counts only if its epoch is the agreed one, because only
 //! then does its maximal ISR contain the agreed ISR. After an unclean election nothing is checked until the
 //! election has settled.
+//!
+//! A member of the ELR whose disk was damaged may be short without knowing it. It must not be elected then, which shows
+//! as soon as it is in the ISR.
 
 use super::ledger::{PartitionLedger, ReplicaState, Shared};
 use super::{Check, Invariant, Observation, named};
@@ -54,7 +57,7 @@ impl Invariant for Candidates {
                 continue;
             };
             let shown = leaders_high_watermark(partition);
-            for node in agreed.isr.iter().chain(&agreed.elr) {
+            for node in agreed.isr.iter().chain(agreed.elr.difference(&partition.bad_disks)) {
                 let Some(seen) = partition.replicas.get(node).filter(|seen| current(*node, seen)) else {
                     continue;
                 };

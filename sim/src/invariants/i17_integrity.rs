@@ -1,5 +1,5 @@
 //! I17: no served or replicated byte fails its checksum; corruption of some replicas loses nothing (checked
-//! by I1); corruption of all replicas stops the partition explicitly; and the broker never causes corruption
+//! by I1); a filler stands only for records without a good copy; and the broker never causes corruption
 //! itself. Source: hazards 35 and 36 in hazards.md; *Protocol-Aware Recovery for Consensus-Based Storage*
 //! (FAST '18).
 //!
@@ -32,8 +32,14 @@ impl Integrity {
 }
 
 /// `has_holes`: compaction replaces removed batches by empty ones with the same offsets, and deduplication by
-/// key leaves offsets without a record.
-fn check_log(tp: &Tp, node: u64, seen: &ReplicaState, batches: &[Batch], has_holes: bool) -> Check {
+/// key leaves offsets without a record. Otherwise only the filler of an accepted loss has holes.
+fn check_log(
+    tp: &Tp,
+    node: u64,
+    seen: &ReplicaState,
+    batches: &[Batch],
+    has_holes: impl Fn(&Batch) -> bool,
+) -> Check {
     let mut next = None;
     let mut epoch = i32::MIN;
     for batch in batches {
@@ -43,7 +49,7 @@ fn check_log(tp: &Tp, node: u64, seen: &ReplicaState, batches: &[Batch], has_hol
             format!("its base offset should be {next:?}")
         } else if batch.leader_epoch < epoch {
             format!("leader epoch {} after {epoch}", batch.leader_epoch)
-        } else if i64::from(batch.count) != batch.last - batch.base + 1 && !has_holes {
+        } else if i64::from(batch.count) != batch.last - batch.base + 1 && !has_holes(batch) {
             format!("{} records", batch.count)
         } else {
             (next, epoch) = (Some(batch.last + 1), batch.leader_epoch);
@@ -95,8 +101,12 @@ impl Invariant for Integrity {
             for (node, log) in final_logs {
                 let seen = ledger.partition(tp).and_then(|partition| partition.replicas.get(node));
                 let Some(seen) = seen.filter(|seen| seen.live && !seen.view.damaged) else { continue };
+                let is_gone = |offset| ledger.partitions[tp].may_be_gone(offset);
+                let has_holes = |batch: &Batch| {
+                    ledger.has_holes(tp) || batch.count == 0 && (batch.base..=batch.last).all(is_gone)
+                };
                 match log {
-                    Ok((_, batches)) => check_log(tp, *node, seen, batches, ledger.has_holes(tp))?,
+                    Ok((_, batches)) => check_log(tp, *node, seen, batches, has_holes)?,
                     Err(LogReadError::Damaged) if observed.nodes.get(node).is_none_or(|view| view.rotten) => {
                     }
                     Err(LogReadError::Damaged) => return sound_disk(tp, *node),

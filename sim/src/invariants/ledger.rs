@@ -14,6 +14,7 @@ use super::batch::{self, Batch};
 use super::tier_ledger::TierLedger;
 use super::transaction_ledger::TransactionLedger;
 use super::{Check, Invariant, Observation};
+use crate::copies::LostOffsets;
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, TopicSettings, Tp};
 use crate::observe::{ImageView, LogReadError, Replicas, Role, TopicView};
 use std::cell::RefCell;
@@ -160,6 +161,9 @@ impl Ledger {
         self.touched.retain(|tp| !self.reused.contains(&tp.topic));
         for tp in self.touched.clone() {
             let partition = self.partitions.get_mut(&tp).expect("what is touched is known");
+            let rotten = seen.nodes.values().filter(|view| view.rotten && view.replicas.contains_key(&tp));
+            partition.bad_disks.extend(rotten.map(|view| view.node));
+            partition.allows_unclean |= self.newest.unclean_topics.contains(&tp.topic);
             partition.update(self.now);
             if let Some(dropped) = self.tiers.dropped_below.get(&tp) {
                 partition.deletable_below = partition.deletable_below.max(*dropped);
@@ -181,7 +185,7 @@ impl Ledger {
             let key = self.attempts.get(&sight.attempt).and_then(|sent| sent.key);
             let may_be_followed = partition.may_be_followed(sight.attempt, key);
             let passed = SkippedRecord { offset: *offset, attempt: sight.attempt, key, may_be_followed };
-            (!partition.may_be_compacted(*offset, key)).then_some(passed)
+            (!partition.may_be_compacted(*offset, key) && !partition.may_be_gone(*offset)).then_some(passed)
         });
         kept.collect()
     }
@@ -280,6 +284,13 @@ impl Ledger {
             });
             let visible = if after_unclean { 0 } else { view.high_watermark };
             let visible_end = known.map_or(0, |seen| seen.visible_end).max(visible).min(view.log_end);
+            let end_before_leading = match known.filter(|seen| seen.life == life) {
+                Some(seen) if matches!(view.role, Role::Leader { .. }) && seen.view.role == view.role => {
+                    seen.end_before_leading
+                }
+                Some(seen) if matches!(view.role, Role::Leader { .. }) => seen.view.log_end.min(view.log_end),
+                _ => view.log_end,
+            };
             let seen = ReplicaState {
                 life,
                 view: view.clone(),
@@ -291,6 +302,7 @@ impl Ledger {
                 damaged_end,
                 max_held,
                 visible_end,
+                end_before_leading,
             };
             partition.replicas.insert(node, seen);
             self.touched.insert(tp.clone());
@@ -451,6 +463,12 @@ impl Invariant for LedgerKeeper {
     fn observe(&mut self, seen: &Observation<'_>) -> Check {
         self.0.borrow_mut().observe(seen);
         Ok(())
+    }
+
+    fn excuse(&mut self, lost: &LostOffsets) {
+        for (tp, partition) in &mut self.0.borrow_mut().partitions {
+            partition.lost = lost.get(tp).cloned().unwrap_or_default();
+        }
     }
 
     fn finish(&mut self, seen: &Observation<'_>) -> Check {

@@ -1,6 +1,6 @@
 //! The oracle: one invariant per file, each with its source. It shares no code with the broker. It relies
 //! only on what clients were told ([`crate::history`]) and on the observed state of the nodes
-//! ([`crate::observe`]).
+//! ([`crate::observe`]) and their disks ([`crate::copies`]).
 
 pub mod batch;
 mod commits;
@@ -59,6 +59,7 @@ mod i50_objects;
 mod i51_remote_answers;
 mod i52_restorable;
 pub(crate) mod i53_tier_bounds;
+pub mod i54_whole_copies;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
@@ -71,6 +72,7 @@ mod testkit;
 mod tier_ledger;
 mod transaction_ledger;
 
+use crate::copies::LostOffsets;
 use crate::history::Event;
 use crate::observe::NodeView;
 use std::collections::BTreeMap;
@@ -115,6 +117,9 @@ pub trait Invariant {
     fn observe(&mut self, _seen: &Observation<'_>) -> Check {
         Ok(())
     }
+
+    /// Receives all offsets that have no good copy, whenever they change.
+    fn excuse(&mut self, _lost: &LostOffsets) {}
 
     /// Final check, after the run has healed and everything was read back.
     fn finish(&mut self, _seen: &Observation<'_>) -> Check {

@@ -14,6 +14,9 @@
 //! records that it knew to be visible stay binding; those above are void. Responses count again once all
 //! leaders of older epochs have stopped ([`PartitionLedger::unclean`]).
 //!
+//! Damage voids only the records that have no good [copy](crate::copies), even if it leads to an unclean election. If the
+//! end of a log is lost without a trace, the next leader starts a new history too, although the cluster cannot know.
+//!
 //! Retention may raise the log start of a replica only if it still has as many bytes as the topic must keep.
 //! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
 
@@ -58,6 +61,8 @@ pub struct ReplicaState {
     pub max_held: i64,
     /// Everything below was visible as far as this replica knew, and has stayed in its log since.
     pub visible_end: i64,
+    /// The log end, without what it has appended as the leader of its current epoch.
+    pub end_before_leading: i64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -89,6 +94,14 @@ pub struct PartitionLedger {
     /// The highest of these offsets among the replicas that have led since.
     pub skipped_below: i64,
     pub unclean: UncleanElection,
+    /// Its topic has allowed unclean elections at some time.
+    pub allows_unclean: bool,
+    /// Nodes that have had a replica on a damaged disk.
+    pub bad_disks: BTreeSet<u64>,
+    /// Offsets whose last good copy a fault has destroyed.
+    pub lost: BTreeSet<i64>,
+    /// The last epoch whose leader was seen to lead.
+    led_epoch: i32,
     /// First record seen at each offset, in the current history.
     pub known_records: BTreeMap<i64, KnownRecord>,
     /// Attempts acknowledged with acks=all, by offset.
@@ -135,9 +148,9 @@ impl PartitionLedger {
         unplaced.is_some_and(|others| others.iter().any(|other| *other != attempt))
     }
 
-    /// Whether the record may have been deleted.
+    /// Whether the record may have been deleted, or has no good copy.
     pub fn may_be_gone(&self, offset: i64) -> bool {
-        offset < self.deletable_below
+        offset < self.deletable_below || self.lost.contains(&offset)
     }
 
     pub fn live(&self) -> impl Iterator<Item = (u64, &ReplicaState)> {
@@ -162,7 +175,11 @@ impl PartitionLedger {
     /// Updates the bounds after a change of the replicas or the agreed state.
     pub(super) fn update(&mut self, now: Moment) {
         let Some(agreed) = self.agreed.clone() else { return };
-        if agreed.unclean_epoch > self.unclean.epoch {
+        let is_unclean = agreed.unclean_epoch > self.unclean.epoch;
+        let is_durable = !self.allows_unclean && self.settings.is_some_and(|settings| settings.flush_ack);
+        if is_unclean && is_durable && !self.bad_disks.is_empty() {
+            self.void_lost_records(agreed.unclean_epoch);
+        } else if is_unclean {
             let kept = self.kept_by(&agreed);
             self.unclean =
                 UncleanElection { epoch: agreed.unclean_epoch, unsettled: true, settled: None, kept };
@@ -171,6 +188,7 @@ impl PartitionLedger {
             self.latest.clear();
             (self.proven, self.proof) = (0, String::new());
         }
+        self.see_lost_end(&agreed);
         if self.unclean.unsettled {
             let old = |seen: &ReplicaState| matches!(seen.view.role, Role::Leader { epoch } if epoch < self.unclean.epoch);
             if !self.live().any(|(_, seen)| old(seen)) {
@@ -186,6 +204,36 @@ impl PartitionLedger {
         if let Some(end) = ends.min() {
             self.ceiling = self.ceiling.max(end);
         }
+    }
+
+    /// Starts a new history if a new leader's log ends at a committed record that has no good copy.
+    fn see_lost_end(&mut self, agreed: &PartitionView) {
+        let epoch = agreed.leader_epoch;
+        let leader = agreed.leader.and_then(|leader| self.replicas.get(&leader));
+        let Some(leader) = leader.filter(|seen| seen.live && epoch > self.led_epoch) else { return };
+        let end = leader.end_before_leading;
+        if leader.view.role == (Role::Leader { epoch }) {
+            self.led_epoch = epoch;
+        }
+        if epoch > self.unclean.epoch
+            && end < self.ceiling
+            && self.lost.contains(&end)
+            && !self.bad_disks.is_empty()
+        {
+            self.void_lost_records(epoch);
+        }
+    }
+
+    /// Starts a new history in which every record that has a good copy stays binding.
+    fn void_lost_records(&mut self, epoch: i32) {
+        let kept = self.lost.first().map_or(self.proven, |first| self.proven.min(*first));
+        self.unclean = UncleanElection { epoch, unsettled: true, settled: None, kept };
+        self.known_records.retain(|offset, _| !self.lost.contains(offset));
+        self.promised.retain(|offset, _| !self.lost.contains(offset));
+        let last = self.known_records.range(self.deletable_below..).next_back();
+        self.proven = last.map_or(0, |(offset, _)| offset + 1);
+        self.proof =
+            format!("a client was told of offset {}, of which the faults left a good copy", self.proven - 1);
     }
 
     /// End of the acknowledged records that the leader of an unclean election keeps: those that it knew to be

@@ -41,7 +41,7 @@ pub struct NodeView {
     pub raft: RaftView,
     pub image: Arc<ImageView>,
     pub replicas: Arc<Replicas>,
-    /// Bits on its disk have flipped at rest, or sectors have gone bad, in this life or an earlier one.
+    /// Files on its disk were damaged, or sectors have gone bad, in this life or an earlier one.
     pub rotten: bool,
     /// Number of times its disk was replaced by an empty one.
     pub wipes: u64,
@@ -221,7 +221,7 @@ pub struct BrokerView {
     pub fenced: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct PartitionView {
     pub replicas: Vec<u64>,
     pub leader: Option<u64>,

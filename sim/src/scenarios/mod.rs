@@ -3,6 +3,7 @@
 
 mod access;
 pub(crate) mod common;
+mod copies;
 mod disk;
 mod failover;
 mod groups;
@@ -134,6 +135,10 @@ static SCENARIOS: &[Scenario] = &[
     links::INTERRUPTED_REWIND,
     links::MOVED_GROUP,
     links::LOST_PRIMARY,
+    copies::SHORT_REPLICA,
+    copies::SCATTERED_DAMAGE,
+    copies::ONLY_COPY,
+    copies::BAD_JOURNAL_COPY,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -201,7 +206,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/internals/hazards.md`.
-    const HAZARDS: u8 = 70;
+    const HAZARDS: u8 = 73;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

@@ -27,6 +27,9 @@ pub enum AdminCommand {
     ElectPreferred {
         tp: Tp,
     },
+    ElectUnclean {
+        tp: Tp,
+    },
     AlterTopic {
         name: String,
         set: Vec<(String, String)>,
@@ -207,6 +210,9 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
         }
         AdminCommand::ElectPreferred { tp } => {
             admin.elect_leader(&TopicPartition::new(tp.topic, tp.partition), false).await.map_err(text)
+        }
+        AdminCommand::ElectUnclean { tp } => {
+            admin.elect_leader(&TopicPartition::new(tp.topic, tp.partition), true).await.map_err(text)
         }
         AdminCommand::AlterTopic { name, set } => admin.alter_topic(&name, set, []).await.map_err(text),
         AdminCommand::TransferLeadership { to } => admin.transfer_leadership(Some(to)).await.map_err(text),

@@ -1,6 +1,6 @@
 //! Faults of single hosts, disks and links. `crate::faults` combines them, and ends them in time.
 
-use super::World;
+use super::{NodeState, World};
 use crate::net::Connections;
 use std::time::Duration;
 use strandline_storage::disk::SimDisk;
@@ -27,8 +27,38 @@ impl World {
     /// are not told.
     pub fn power_loss(&mut self, id: u64, unsynced: UnsyncedData) {
         self.node(id).machine().interface.forget_connections();
+        // After damage, a record's last good copy may be in the page cache.
+        let before = self.copies.has_damage().then(|| self.node(id).machine().disk.fork(0));
         self.kill(id, |disk| disk.power_loss_with(unsynced));
+        if let Some(before) = before {
+            self.compare_disk(id, &before);
+        }
         self.trace.note(self.node(id).name(), format_args!("lost power"));
+    }
+
+    /// Applies a fault that destroys stored data, and lets the oracle see what is left.
+    pub fn damage<T>(&mut self, id: u64, fault: impl FnOnce(&SimDisk) -> T) -> T {
+        let disk = &self.node(id).machine().disk;
+        let (before, result) = (disk.fork(0), fault(disk));
+        self.compare_disk(id, &before);
+        result
+    }
+
+    fn compare_disk(&mut self, id: u64, before: &SimDisk) {
+        let known = self.copies.lost();
+        self.copies.compare(id, before, self.node(id).state() == NodeState::Down);
+        for (tp, offsets) in self.copies.lost().iter().filter(|(tp, lost)| known.get(tp) != Some(lost)) {
+            let offsets = Vec::from_iter(offsets);
+            let runs = offsets.chunk_by(|one, next| **one + 1 == **next);
+            let ranges: Vec<_> = runs.map(|run| *run[0]..run[0] + run.len() as i64).collect();
+            self.trace.note("fault", format_args!("{tp} has no good copy of the offsets {ranges:?}"));
+        }
+        self.report_losses();
+    }
+
+    pub(super) fn report_losses(&mut self) {
+        let lost = self.copies.lost();
+        self.invariants.iter_mut().for_each(|invariant| invariant.excuse(&lost));
     }
 
     /// Ends a process. `disk`: applied before its tasks are dropped, so that nothing that they write
@@ -92,8 +122,11 @@ impl World {
     pub fn wipe(&mut self, id: u64) {
         let node = self.node(id);
         assert!(!node.is_up(), "a disk is not replaced under a running node");
-        node.machine().disk.wipe();
-        self.trace.note(node.name(), format_args!("has an empty disk"));
+        match self.copies.has_damage() {
+            true => self.damage(id, SimDisk::wipe),
+            false => node.machine().disk.wipe(),
+        }
+        self.trace.note(self.node(id).name(), format_args!("has an empty disk"));
         self.provide_files(id);
     }
 }

@@ -17,6 +17,7 @@ pub use faults::CrashPoint;
 pub use node::{NodeHost, NodeState};
 pub use recorder::Recorder;
 
+use crate::copies::Copies;
 use crate::history::Event;
 use crate::hosts::Hosts;
 use crate::interpose::SimulatedTime;
@@ -40,6 +41,8 @@ use strandline_testbed::bucket::SimBucket;
 pub const STEP: Duration = Duration::from_millis(1);
 /// Range of latencies between hosts without faults.
 pub const LATENCY: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(4));
+/// Interval between searches for new copies of lost records.
+const REVIEW_EVERY_US: u64 = 500_000;
 pub const GRPC_PORT: u16 = 7070;
 pub const PEER_PORT: u16 = 7170;
 /// Port of nodes that are configured to listen for Kafka clients.
@@ -96,6 +99,7 @@ pub struct World {
     /// Events that the oracle has checked, until [`World::take_events`].
     checked: Vec<Event>,
     invariants: Vec<Box<dyn Invariant>>,
+    copies: Copies,
     now_us: u64,
     step: Duration,
     /// Declared last, because everything that is dropped before it must still see simulated time.
@@ -136,6 +140,7 @@ impl World {
             crash_points: Vec::new(),
             checked: Vec::new(),
             invariants,
+            copies: Copies::default(),
             now_us: 0,
             step,
             time,
@@ -232,8 +237,12 @@ impl World {
         self.views.clear();
         for (id, node) in &mut self.nodes {
             if let Some(view) = node.look() {
+                self.copies.see(&view.image);
                 self.views.insert(*id, view);
             }
+        }
+        if self.now_us % REVIEW_EVERY_US < self.step.as_micros() as u64 && self.copies.review() {
+            self.report_losses();
         }
         let seen = Observation { now_us: self.now_us, nodes: &self.views };
         for invariant in &mut self.invariants {
@@ -274,6 +283,7 @@ impl World {
     pub fn dismiss_oracle(&mut self) -> Result<(), Failure> {
         self.finish()?;
         self.invariants.clear();
+        self.copies = Copies::default();
         Ok(())
     }
 
@@ -286,6 +296,10 @@ impl World {
     /// Lets a further invariant check the run from now on.
     pub fn add_invariant(&mut self, invariant: Box<dyn Invariant>) {
         self.invariants.push(invariant);
+    }
+
+    pub fn copies(&self) -> &Copies {
+        &self.copies
     }
 
     pub fn seed(&self) -> Seed {
@@ -386,6 +400,7 @@ impl World {
             NodeHost::new(config, &self.network, bucket, self.seed.fork("node").nth(id), self.trace.clone());
         let (name, software) = (node.name().to_owned(), node.software());
         self.hosts.add(&name, software);
+        self.copies.add_disk(id, node.machine().disk.clone());
         self.trace.note(&name, format_args!("starts for the first time"));
         assert!(self.nodes.insert(id, node).is_none(), "node {id} was added twice");
         self.provide_files(id);

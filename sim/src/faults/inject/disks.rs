@@ -37,12 +37,13 @@ impl Injector {
     }
 
     /// Makes the pages with these bytes unreadable until they are overwritten.
-    pub fn spoil_sectors(&mut self, world: &World, id: u64, places: &[(PathBuf, u64)]) {
-        let machine = world.node(id).machine();
-        machine.device.set_bad_sectors(BadSectors::Lasting);
-        for (path, offset) in places {
-            machine.disk.spoil(path, *offset, None).expect("the file has this byte");
-        }
+    pub fn spoil_sectors(&mut self, world: &mut World, id: u64, places: &[(PathBuf, u64)]) {
+        world.node(id).machine().device.set_bad_sectors(BadSectors::Lasting);
+        world.damage(id, |disk| {
+            for (path, offset) in places {
+                disk.spoil(path, *offset, None).expect("the file has this byte");
+            }
+        });
         let places: Vec<String> =
             places.iter().map(|(path, at)| format!("{}@{at}", path.display())).collect();
         let (fault, details) = (self.begin(), format!("{}: {}", name(id), places.join(" ")));

@@ -1,5 +1,6 @@
 //! Injects planned faults, ends them when their time is up, restarts dead nodes, and heals the whole cluster.
 
+mod damage;
 mod disks;
 mod ending;
 mod membership;
@@ -30,7 +31,6 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_storage::disk::SimDisk;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 
 #[derive(Debug)]
@@ -46,6 +46,7 @@ pub struct Injector {
     killed: BTreeSet<(u64, FaultId)>,
     /// The one node whose data faults may destroy.
     victim: u64,
+    damage: Option<damage::Damage>,
     operator: Operator,
     rolling: Option<RollingRestart>,
     moves: Vec<PendingReassignment>,
@@ -90,6 +91,7 @@ impl Injector {
             restarts: BTreeMap::new(),
             killed: BTreeSet::new(),
             victim,
+            damage: None,
             operator: Operator::default(),
             rolling: None,
             moves: Vec::new(),
@@ -122,6 +124,7 @@ impl Injector {
         self.count_moves(world);
         self.end_operations(world);
         self.roll(world);
+        self.continue_damage(world);
         self.restart(world);
     }
 
@@ -142,6 +145,10 @@ impl Injector {
     /// Injects `planned` now or arms it. Returns a description of its target, or `None` if no host can be hit
     /// now.
     pub fn inject(&mut self, world: &mut World, planned: &PlannedFault) -> Option<String> {
+        if planned.kind == FaultKind::BitRot && self.damage.is_some() {
+            self.inject_damage(world, planned.seed);
+            return Some("stored files".to_owned());
+        }
         let mut rng = planned.seed.rng();
         let until = world.now_us().saturating_add(planned.lasts_us);
         let fault = self.begin();
@@ -169,7 +176,10 @@ impl Injector {
             self.resume_paused(world, fault);
         }
         self.rolling = None;
-        self.operator.faults_ended();
+        if let Some(damage) = &mut self.damage {
+            damage.after_stop = None;
+        }
+        self.operator.faults_ended(world.now_us());
         self.finish_operations(world);
         self.fault_log.disarm();
         for id in world.node_ids() {
@@ -458,12 +468,13 @@ impl Injector {
             return None;
         }
         let id = self.victim(target);
-        let disk: &SimDisk = &world.node(id).machine().disk;
         let flips = rng.random_range(1..=3);
         let mut kinds = ["/data/logs/", ".log", ".index"];
         kinds.shuffle(rng);
         // A young log has no index files yet, so the next kind is tried.
-        let flipped = kinds.iter().map(|kind| disk.rot(kind, flips)).find(|flipped| !flipped.is_empty())?;
+        let flipped = world.damage(id, |disk| {
+            kinds.iter().map(|kind| disk.rot(kind, flips)).find(|flipped| !flipped.is_empty())
+        })?;
         let places: Vec<String> =
             flipped.iter().map(|(path, at, bit)| format!("{}@{at}.{bit}", path.display())).collect();
         Some(format!("{}: {}", name(id), places.join(" ")))

@@ -1,11 +1,9 @@
 //! Acts as an operator would after reading the cluster's status: removes a machine whose disk is gone or that
-//! must be replaced, lets it join again with an empty disk, and accepts the loss of data that only a lost or
-//! damaged copy had.
+//! must be replaced, lets it join again with an empty disk, and accepts the loss of records that have no good
+//! [copy](crate::copies).
 //!
-//! Unclean elections are allowed only for partitions where no eligible replica has an intact copy and a lost
-//! or damaged disk explains that. Any other partition without a leader is a bug and stays without one, so
-//! that I19 reports it. Unclean elections are forbidden again afterwards. Topics that always allow them are
-//! left as they are.
+//! Damage gets no help while a good copy exists: a partition that stays without a leader is a bug, and I19 reports it.
+//! During the removal of a lost disk, topics allow unclean elections if only that disk had an eligible replica.
 
 use super::Injector;
 use super::targets::name;
@@ -14,11 +12,11 @@ use crate::faults::links::FaultId;
 use crate::history::Tp;
 use crate::workload::admin::{AdminCommand, AdminCommands};
 use crate::world::{PEER_PORT, World};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use strandline_node::config::HostPort;
 
-/// Time after which the operator acts on a leaderless partition with a damaged copy in a healed cluster.
-const PATIENCE_US: u64 = 5_000_000;
+/// Interval at which the operator looks for lost records in a healed cluster.
+const PATIENCE_US: u64 = 3_000_000;
 /// Time after which a removed node that is still running is stopped. It may not have learned of its removal.
 const SWITCHED_OFF_US: u64 = 3_000_000;
 
@@ -26,13 +24,10 @@ const SWITCHED_OFF_US: u64 = 3_000_000;
 pub(super) struct Operator {
     /// The node that is being removed and will join again.
     readmission: Option<Readmission>,
-    /// All faults have ended.
-    healed: bool,
-    /// Time at which a partition that only a damaged copy could lead was first seen.
-    damaged_since: Option<u64>,
-    /// Topics that allow unclean elections for now because of damaged copies, with the number of the last
-    /// command that allowed them.
-    given_up: BTreeMap<String, u64>,
+    /// Time of the next look for lost records. `None` until all faults have ended.
+    next_look_us: Option<u64>,
+    /// The last command that accepts a loss.
+    accepting: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -95,59 +90,54 @@ impl Operator {
         self.readmission.as_ref().filter(is_wiped).map(|readmission| readmission.node)
     }
 
-    pub(super) fn faults_ended(&mut self) {
-        self.healed = true;
+    pub(super) fn faults_ended(&mut self, now_us: u64) {
+        self.next_look_us = Some(now_us + PATIENCE_US);
     }
 
     /// Partitions that stay leaderless until the operator accepts the loss of what only a lost or damaged
     /// copy had.
     pub(super) fn awaited_partitions(&self, world: &World) -> BTreeSet<Tp> {
         let back = self.readmission.as_ref().filter(|back| back.replaced.is_none());
-        partitions_to_give_up(world, back.map(|back| back.node))
+        let mut awaited = back.map(|back| partitions_to_give_up(world, back.node)).unwrap_or_default();
+        awaited.extend(leaderless_after_loss(world));
+        awaited
     }
 
     /// Whether the operator has nothing left to do.
     pub(super) fn is_done(&self) -> bool {
-        self.readmission.is_none() && self.given_up.is_empty()
+        self.readmission.is_none()
     }
 
-    /// Allows unclean elections for topics with a partition that only damaged replicas could lead. With
-    /// `min.insync.replicas=1` the damage of a single copy may exceed what a topic tolerates.
-    fn give_up_damaged(&mut self, world: &World, commands: &AdminCommands) {
-        let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else { return };
-        let damaged = topics_to_give_up(world, None);
-        if damaged.is_empty() {
-            self.damaged_since = None;
-        } else if world.now_us() >= *self.damaged_since.get_or_insert(world.now_us()) + PATIENCE_US {
-            for topic in damaged {
-                let last = self.given_up.get(&topic);
-                if last.is_none_or(|command| matches!(commands.result(*command), Some(Err(_)))) {
-                    world.trace().note(
-                        "fault",
-                        format_args!("unclean elections allowed for {topic}: only damaged replicas"),
-                    );
-                    let command = commands.submit_urgent(unclean_elections(&topic, true));
-                    self.given_up.insert(topic, command);
-                }
-            }
+    /// Accepts the loss of records whose last good copy a fault has destroyed.
+    fn accept_losses(&mut self, world: &World, commands: &AdminCommands) {
+        let is_busy = self.accepting.is_some_and(|command| commands.result(command).is_none());
+        if is_busy || self.next_look_us.is_none_or(|at| world.now_us() < at) {
+            return;
         }
-        self.given_up.retain(|topic, _| {
-            let mut partitions = newest.image.partitions.iter().filter(|(tp, _)| *tp.topic == **topic);
-            let is_led = partitions.all(|(_, partition)| partition.leader.is_some());
-            if is_led {
-                commands.submit_urgent(unclean_elections(topic, false));
-            }
-            !is_led
-        });
+        self.next_look_us = Some(world.now_us() + PATIENCE_US);
+        for tp in leaderless_after_loss(world) {
+            self.accepting = Some(commands.submit_urgent(AdminCommand::ElectUnclean { tp }));
+        }
     }
+}
+
+/// Partitions that have lost records and have no leader, although all their replicas run and one is damaged.
+fn leaderless_after_loss(world: &World) -> Vec<Tp> {
+    let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else { return Vec::new() };
+    let waiting = newest.image.partitions.iter().filter(|(tp, agreed)| {
+        let mut nodes = agreed.replicas.iter().map(|id| world.views().get(id));
+        agreed.leader.is_none()
+            && nodes.clone().all(|view| view.is_some_and(|view| view.broker_epoch.is_some()))
+            && nodes.any(|view| view.is_some_and(|view| view.rotten))
+            && world.copies().lost().contains_key(tp)
+    });
+    waiting.map(|(tp, _)| tp.clone()).collect()
 }
 
 impl Injector {
     pub(super) fn operate(&mut self, world: &mut World) {
         self.readmit(world);
-        if self.operator.healed {
-            self.operator.give_up_damaged(world, &self.commands);
-        }
+        self.operator.accept_losses(world, &self.commands);
     }
 
     /// Removes the node through the admin client, then lets it join with an empty disk.
@@ -208,7 +198,7 @@ impl Injector {
                     }
                     // `remove-node` names the partitions that block the removal, and an operator would act on
                     // that.
-                    for topic in topics_to_give_up(world, Some(node)) {
+                    for topic in topics_to_give_up(world, node) {
                         // Submitted again if an earlier command failed: the topic still forbids unclean
                         // elections.
                         self.commands.submit_urgent(unclean_elections(&topic, true));
@@ -242,24 +232,24 @@ fn unclean_elections(topic: &str, allowed: bool) -> AdminCommand {
 }
 
 /// Topics of [`partitions_to_give_up`].
-fn topics_to_give_up(world: &World, lost: Option<u64>) -> BTreeSet<String> {
+fn topics_to_give_up(world: &World, lost: u64) -> BTreeSet<String> {
     partitions_to_give_up(world, lost).into_iter().map(|tp| tp.topic.to_string()).collect()
 }
 
 /// Leaderless partitions of topics that forbid unclean elections, where every eligible copy is damaged or was
 /// on the `lost` disk. With `min.insync.replicas=1`, or without `flush=ack`, this may exceed what a topic
 /// tolerates.
-fn partitions_to_give_up(world: &World, lost: Option<u64>) -> BTreeSet<Tp> {
+fn partitions_to_give_up(world: &World, lost: u64) -> BTreeSet<Tp> {
     let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else {
         return BTreeSet::new();
     };
     let is_gone = |id: &u64, tp| {
         let replica = world.views().get(id).and_then(|view| view.replicas.get(tp));
-        lost == Some(*id) || replica.is_some_and(|replica| replica.damaged)
+        lost == *id || replica.is_some_and(|replica| replica.damaged)
     };
     let orphaned = newest.image.partitions.iter().filter(|(tp, partition)| {
         partition.leader.is_none()
-            && partition.replicas.iter().any(|id| is_gone(id, tp))
+            && partition.replicas.contains(&lost)
             && partition.isr.iter().chain(&partition.elr).all(|id| is_gone(id, tp))
             && !newest.image.unclean_topics.contains(&*tp.topic)
     });

@@ -223,8 +223,8 @@ impl Injector {
     }
 
     /// Flips bits in files whose path contains `path_contains`. Returns the number of flipped bits.
-    pub fn rot_files(&mut self, world: &World, id: u64, path_contains: &str, flips: usize) -> usize {
-        let flipped = world.node(id).machine().disk.rot(path_contains, flips);
+    pub fn rot_files(&mut self, world: &mut World, id: u64, path_contains: &str, flips: usize) -> usize {
+        let flipped = world.damage(id, |disk| disk.rot(path_contains, flips));
         if !flipped.is_empty() {
             let places: Vec<String> =
                 flipped.iter().map(|(path, at, bit)| format!("{}@{at}.{bit}", path.display())).collect();
@@ -234,11 +234,12 @@ impl Injector {
     }
 
     /// Flips one bit at each of these positions of a file.
-    pub fn rot_places(&mut self, world: &World, id: u64, path: &Path, places: &[u64]) {
-        let disk = &world.node(id).machine().disk;
-        for place in places {
-            disk.flip_bit(path, *place, 0).expect("the file has this byte");
-        }
+    pub fn rot_places(&mut self, world: &mut World, id: u64, path: &Path, places: &[u64]) {
+        world.damage(id, |disk| {
+            for place in places {
+                disk.flip_bit(path, *place, 0).expect("the file has this byte");
+            }
+        });
         self.record_instant(
             world,
             FaultKind::BitRot,

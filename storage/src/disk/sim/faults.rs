@@ -147,7 +147,7 @@ pub struct SimCounters {
     pub write_backs: u64,
     /// Requests to release pages from the page cache.
     pub releases: u64,
-    /// Bits flipped by simulated bit rot.
+    /// Bits flipped by simulated bit rot, and other damage of stored data.
     pub flips: u64,
     /// Pages made unreadable.
     pub spoilt: u64,

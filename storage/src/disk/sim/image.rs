@@ -306,6 +306,30 @@ impl FileState {
         self.durable.flip_bit(offset, bit);
     }
 
+    pub fn overwrite(&mut self, data: &[u8], offset: u64) {
+        for image in [&mut self.current, &mut self.durable].into_iter().filter(|image| offset < image.len) {
+            image.write(&data[..data.len().min((image.len - offset) as usize)], offset);
+        }
+    }
+
+    pub fn shorten(&mut self, len: u64) {
+        for image in [&mut self.current, &mut self.durable] {
+            image.set_len(len.min(image.len));
+        }
+    }
+
+    /// The current content, with zeros for the pages that stay unreadable.
+    pub fn peek(&self) -> Vec<u8> {
+        let mut bytes = vec![0; self.current.len as usize];
+        self.current.read(&mut bytes, 0);
+        for (page, content) in (0..).zip(bytes.chunks_mut(PAGE as usize)) {
+            if self.spoilt.get(&page) == Some(&u32::MAX) {
+                content.fill(0);
+            }
+        }
+        bytes
+    }
+
     /// Drops the unsynced pages, as ext4 does if it finds no blocks for them. Reads return zeros.
     pub fn drop_dirty(&mut self) {
         self.dropped = std::mem::take(&mut self.dirty);

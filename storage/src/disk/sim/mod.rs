@@ -15,6 +15,7 @@
 //! ```
 
 mod calls;
+mod damage;
 mod faults;
 mod image;
 mod names;

@@ -1,0 +1,163 @@
+//! The oracle's knowledge of good copies, taken from the bytes on the disks.
+//!
+//! Each fault that destroys data is compared with the disk just before it. A batch is *lost* if the fault took it from
+//! that node and no other replica has it. So only faults excuse a loss: a broker that deletes the last good copy gains
+//! nothing. A batch stops being lost when it turns up in a segment again, for example from a node's memory.
+//!
+//! The journal's copy counts only where recovery will read it: after a crash, for batches that were not synced in their
+//! segment.
+
+pub mod survey;
+#[cfg(test)]
+mod tests;
+
+use crate::history::Tp;
+use crate::observe::ImageView;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::Arc;
+use strandline_storage::disk::SimDisk;
+use survey::{LogId, StoredBatch};
+
+/// The offsets of each partition whose last good copy a fault has destroyed.
+pub type LostOffsets = BTreeMap<Tp, BTreeSet<i64>>;
+
+#[derive(Debug, Default)]
+pub struct Copies {
+    disks: BTreeMap<u64, SimDisk>,
+    /// The newest metadata that any node has shown.
+    agreed: Arc<ImageView>,
+    /// For each node, the batches that faults have taken from it at some time.
+    destroyed: BTreeMap<u64, BTreeSet<StoredBatch>>,
+    /// Batches with a changed base offset or leader epoch, which their checksum does not cover.
+    forged: BTreeSet<StoredBatch>,
+    lost: BTreeSet<StoredBatch>,
+}
+
+impl Copies {
+    pub fn add_disk(&mut self, node: u64, disk: SimDisk) {
+        self.disks.insert(node, disk);
+    }
+
+    pub fn see(&mut self, image: &Arc<ImageView>) {
+        if image.index > self.agreed.index {
+            self.agreed = image.clone();
+        }
+    }
+
+    /// Whether any disk has been damaged.
+    pub fn has_damage(&self) -> bool {
+        !self.destroyed.is_empty()
+    }
+
+    /// Takes note of a fault that has changed a node's disk. `has_crashed`: its next start replays the journal.
+    pub fn compare(&mut self, node: u64, before: &SimDisk, has_crashed: bool) {
+        let Some(disk) = self.disks.get(&node) else { return };
+        let (had, has) = (survey::in_segments(before, |_| true), survey::in_segments(disk, |_| true));
+        let places: BTreeMap<_, _> = has.iter().map(|(batch, path, at)| ((path, at.start), batch)).collect();
+        let journal = survey::in_journal(disk);
+        let (mut gone, mut synced) = (BTreeSet::new(), BTreeMap::new());
+        for (batch, path, at) in &had {
+            match places.get(&(path, at.start)) {
+                Some(now) if *now == batch => continue,
+                _ if self.forged.contains(batch) => continue,
+                Some(now) if now.checksum == batch.checksum => self.forged.extend([**now]),
+                _ => {}
+            }
+            let synced =
+                *synced.entry(path).or_insert_with(|| before.read_durable(path).map_or(0, |all| all.len()));
+            if !(has_crashed && at.end > synced && journal.contains(batch)) {
+                gone.insert(*batch);
+            }
+        }
+        let in_segments: BTreeSet<StoredBatch> = has.iter().map(|(batch, ..)| *batch).collect();
+        gone.extend(survey::in_journal(before).difference(&journal).filter(|it| !in_segments.contains(it)));
+        self.destroyed.entry(node).or_default().extend(&gone);
+        for other in self.disks.keys().filter(|other| **other != node) {
+            let mut logs: BTreeSet<LogId> = gone.iter().map(|batch| batch.log).collect();
+            logs.retain(|log| self.replicas(*log).contains(other));
+            if !logs.is_empty() {
+                let mut held = survey::in_journal(&self.disks[other]);
+                held.retain(|batch| logs.contains(&batch.log) && !self.was_destroyed(*other, batch));
+                held.extend(logs.iter().flat_map(|log| self.stored(*other, *log)));
+                gone.retain(|batch| !held.contains(batch));
+            }
+        }
+        self.lost.extend(gone);
+        self.review();
+    }
+
+    /// Forgets the lost batches whose offsets a replica has in a segment. Returns whether there were any.
+    pub fn review(&mut self) -> bool {
+        let before = self.lost.len();
+        for log in self.lost.iter().map(|batch| batch.log).collect::<BTreeSet<_>>() {
+            let is_compacted = self.agreed.topics.values().any(|topic| topic.id == log.0 && topic.compacted);
+            let mut stored: Vec<_> = self.replicas(log).iter().flat_map(|id| self.stored(*id, log)).collect();
+            // In other topics, an empty batch is the filler of an accepted loss.
+            stored.retain(|batch| is_compacted || !batch.is_empty);
+            self.lost.retain(|lost| {
+                let replaces =
+                    |it: &StoredBatch| it.epoch >= lost.epoch && (it.base..it.end).contains(&lost.base);
+                lost.log != log || !stored.iter().any(replaces)
+            });
+        }
+        self.lost.len() < before
+    }
+
+    pub fn lost(&self) -> LostOffsets {
+        let mut offsets = LostOffsets::new();
+        for batch in &self.lost {
+            if let Some(tp) = self.name(batch.log) {
+                offsets.entry(tp).or_default().extend(batch.base..batch.end);
+            }
+        }
+        offsets
+    }
+
+    /// The parts of `offsets` that none of these nodes has in an intact batch of a segment.
+    pub fn missing(&self, nodes: &[u64], tp: &Tp, offsets: Range<i64>) -> Vec<Range<i64>> {
+        let Some(topic) = self.agreed.topics.get(&tp.topic) else { return Vec::new() };
+        let stored: BTreeSet<_> =
+            nodes.iter().flat_map(|id| self.stored(*id, (topic.id, tp.partition))).collect();
+        let (mut missing, mut next) = (Vec::new(), offsets.start);
+        for batch in stored {
+            missing.push(next..batch.base.min(offsets.end));
+            next = next.max(batch.end);
+        }
+        missing.push(next..offsets.end);
+        missing.retain(|range| !range.is_empty());
+        missing
+    }
+
+    /// Whether all other replicas of the log would have each batch that `node` loses if its disk becomes `after`.
+    pub fn are_others_whole(&self, node: u64, log: LogId, after: &SimDisk) -> bool {
+        let Some(tp) = self.name(log) else { return true };
+        let mut gone = self.stored(node, log);
+        for (batch, ..) in survey::in_segments(after, |it| it == log) {
+            gone.remove(&batch);
+        }
+        let Some((first, last)) = gone.first().zip(gone.last()) else { return true };
+        let mut others = self.replicas(log).into_iter().filter(|other| *other != node);
+        others.all(|other| self.missing(&[other], &tp, first.base..last.end).is_empty())
+    }
+
+    pub fn replicas(&self, log: LogId) -> Vec<u64> {
+        let agreed = self.name(log).and_then(|tp| self.agreed.partitions.get(&tp));
+        agreed.map(|agreed| agreed.replicas.clone()).unwrap_or_default()
+    }
+
+    pub fn name(&self, (id, partition): LogId) -> Option<Tp> {
+        let (topic, _) = self.agreed.topics.iter().find(|(_, topic)| topic.id == id)?;
+        Some(Tp { topic: topic.clone(), partition })
+    }
+
+    fn was_destroyed(&self, node: u64, batch: &StoredBatch) -> bool {
+        self.destroyed.get(&node).is_some_and(|destroyed| destroyed.contains(batch))
+    }
+
+    fn stored(&self, node: u64, log: LogId) -> BTreeSet<StoredBatch> {
+        let found =
+            self.disks.get(&node).into_iter().flat_map(|disk| survey::in_segments(disk, |it| it == log));
+        found.map(|(batch, ..)| batch).filter(|batch| !self.forged.contains(batch)).collect()
+    }
+}

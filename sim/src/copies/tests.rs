@@ -1,0 +1,95 @@
+use super::*;
+use crate::invariants::batch::{crc32c, made};
+use crate::observe::{PartitionView, TopicView};
+use std::path::Path;
+use strandline_storage::disk::Disk;
+
+const SEGMENT: &str = "/data/logs/07-0/0-1.log";
+const JOURNAL: &str = "/data/journal/1.journal";
+
+fn batch(base: i64) -> Vec<u8> {
+    made::batch(base, 1, (-1, -1, -1), &[b"value"])
+}
+
+/// Position of a byte of the batch with this offset.
+fn byte(offset: u64, within: u64) -> u64 {
+    offset * batch(0).len() as u64 + within
+}
+
+fn write(disk: &SimDisk, path: &str, bytes: &[u8]) {
+    disk.create_dir_all(Path::new(path).parent().unwrap()).unwrap();
+    disk.write_file_atomically(Path::new(path), bytes).unwrap();
+}
+
+/// Nodes 1 and 2 have the offsets 0 to 3, one in each batch.
+fn two_replicas() -> Copies {
+    let mut copies = Copies::default();
+    let agreed = PartitionView { replicas: vec![1, 2], ..PartitionView::default() };
+    copies.see(&Arc::new(ImageView {
+        index: 1,
+        topics: [("t".into(), TopicView { id: 7, ..TopicView::default() })].into(),
+        partitions: [(Tp::new("t", 0), Arc::new(agreed))].into(),
+        ..ImageView::default()
+    }));
+    for node in [1, 2] {
+        copies.add_disk(node, SimDisk::new(node));
+        write(&copies.disks[&node], SEGMENT, &(0..4).flat_map(batch).collect::<Vec<_>>());
+    }
+    copies
+}
+
+/// Applies a fault to a crashed node, and returns all lost offsets.
+fn damage(
+    copies: &mut Copies,
+    node: u64,
+    fault: impl FnOnce(&SimDisk, &Path) -> std::io::Result<()>,
+) -> Vec<i64> {
+    let before = copies.disks[&node].fork(0);
+    fault(&copies.disks[&node], Path::new(SEGMENT)).unwrap();
+    copies.compare(node, &before, true);
+    copies.lost().into_values().flatten().collect()
+}
+
+#[test]
+fn only_batches_that_no_replica_has_are_lost() {
+    // The base offset, the length, the leader epoch and a record.
+    for within in [7, 10, 15, 65] {
+        let mut copies = two_replicas();
+        assert!(damage(&mut copies, 1, |disk, path| disk.flip_bit(path, byte(1, within), 1)).is_empty());
+        assert!(damage(&mut copies, 2, |disk, path| disk.shorten(path, byte(3, 5))).is_empty());
+        assert_eq!(copies.missing(&[1], &Tp::new("t", 0), 0..5), [1..2, 4..5]);
+        assert_eq!(damage(&mut copies, 2, SimDisk::erase), [1]);
+    }
+}
+
+#[test]
+fn a_copy_that_the_broker_deletes_excuses_nothing() {
+    let mut copies = two_replicas();
+    damage(&mut copies, 1, |disk, path| disk.overwrite(path, byte(1, 0), &[0; 30]));
+    copies.disks[&2].remove_file(Path::new(SEGMENT)).unwrap();
+    assert!(damage(&mut copies, 2, |_, _| Ok(())).is_empty());
+}
+
+#[test]
+fn a_batch_that_turns_up_again_is_not_lost() {
+    let mut copies = two_replicas();
+    let snapshot = copies.disks[&1].fork(0);
+    damage(&mut copies, 1, SimDisk::erase);
+    assert_eq!(damage(&mut copies, 2, SimDisk::erase), [0, 1, 2, 3]);
+    copies.disks[&1].restore(&snapshot);
+    assert!(copies.review() && copies.lost().is_empty());
+}
+
+#[test]
+fn the_journal_may_hold_the_only_copy() {
+    for (offset, lost) in [(3, &[][..]), (4, &[4])] {
+        let (mut copies, payload, mut group) = (two_replicas(), batch(offset), vec![0; 128]);
+        group[..4].copy_from_slice(b"SLJG");
+        (group[12], group[64], group[87], group[120]) = (1, 1, 7, payload.len() as u8);
+        group[124..].copy_from_slice(&crc32c(&payload).to_le_bytes());
+        let checksum = crc32c(&group[8..]);
+        group[4..8].copy_from_slice(&checksum.to_le_bytes());
+        write(&copies.disks[&1], JOURNAL, &[group, payload].concat());
+        assert_eq!(damage(&mut copies, 1, |disk, _| disk.flip_bit(Path::new(JOURNAL), 150, 0)), lost);
+    }
+}

@@ -1,0 +1,169 @@
+//! Injects [damage](crate::faults::damage) whatever the state of the cluster: under a running node, while one is down,
+//! or in a crash of all.
+
+use super::targets::{name, running};
+use super::{Injector, unsynced};
+use crate::copies::survey;
+use crate::faults::FaultKind;
+use crate::faults::damage::{Change, FileDamage, Reach};
+use crate::seeds::Seed;
+use crate::world::World;
+use rand::RngExt;
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use std::collections::VecDeque;
+use std::time::Duration;
+use strandline_storage::disk::SimDisk;
+use strandline_storage::disk::sim::UnsyncedData;
+
+const SNAPSHOT_EVERY_US: u64 = 1_000_000;
+const SNAPSHOTS_MAX: usize = 8;
+/// Directories from which a file is drawn.
+const PLACES: [&str; 6] = ["/data", "/data", "/data/logs", "/data/logs", "/data/journal", "/data/raft"];
+
+#[derive(Debug)]
+pub(super) struct Damage {
+    reach: Reach,
+    /// Earlier states of the victim's disk, oldest first, each with the number of wipes before it.
+    snapshots: VecDeque<(u64, SimDisk)>,
+    next_snapshot_us: u64,
+    /// Seed of the damage that waits for the victim's clean stop.
+    pub(super) after_stop: Option<Seed>,
+}
+
+impl Injector {
+    /// Makes planned bit rot stand for all damage of this reach from now on.
+    pub fn allow_damage(&mut self, reach: Reach) {
+        self.damage =
+            Some(Damage { reach, snapshots: VecDeque::new(), next_snapshot_us: 0, after_stop: None });
+    }
+
+    pub fn damage_file(&mut self, world: &mut World, id: u64, damage: &FileDamage) {
+        self.record_condition(world, FaultKind::BitRot, &format!("{}: {damage}", name(id)));
+        world.damage(id, |disk| damage.apply(disk));
+    }
+
+    /// Takes snapshots, and damages a node that has stopped for it.
+    pub(super) fn continue_damage(&mut self, world: &mut World) {
+        let Some(damage) = &mut self.damage else { return };
+        let (node, now) = (world.node(self.victim), world.now_us());
+        if damage.reach == Reach::OneNode && now >= damage.next_snapshot_us {
+            damage.next_snapshot_us = now + SNAPSHOT_EVERY_US;
+            let disk = &node.machine().disk;
+            damage.snapshots.push_back((disk.counters().wipes, disk.fork(now)));
+            if damage.snapshots.len() > SNAPSHOTS_MAX {
+                damage.snapshots.pop_front();
+            }
+        }
+        if let Some(seed) = damage.after_stop.take_if(|_| !node.is_up()) {
+            self.strike(world, &mut seed.rng());
+        }
+    }
+
+    pub(super) fn inject_damage(&mut self, world: &mut World, seed: Seed) {
+        let (mut rng, mut killed) = (seed.rng(), running(world));
+        match (rng.random_range(0..10), &mut self.damage) {
+            (0, Some(damage)) if killed.contains(&self.victim) => {
+                damage.after_stop = Some(seed.fork("stopped"));
+                return world.stop(self.victim);
+            }
+            (0..4, _) => killed.clear(),
+            (4..7, _) => killed.retain(|id| *id == self.victim),
+            _ => {}
+        }
+        let loses_power = rng.random_bool(0.5);
+        for id in killed {
+            match loses_power {
+                true => self.lose_power(world, id, unsynced(&mut rng)),
+                false => self.crash(world, id),
+            }
+            let longest_ms = *[50, 500, 500, 5_000].choose(&mut rng).expect("it is not empty");
+            self.bring_back(world, id, Duration::from_millis(rng.random_range(0..longest_ms)));
+        }
+        self.strike(world, &mut rng);
+    }
+
+    fn strike(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
+        match self.damage.as_ref()?.reach {
+            Reach::OneNode => self.damage_victim(world, rng),
+            Reach::DifferentRecords => self.damage_different_records(world, rng),
+            Reach::SameRecords => self.damage_same_records(world, rng),
+        }
+    }
+
+    fn damage_victim(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
+        let (id, snapshots) = (self.victim, &mut self.damage.as_mut()?.snapshots);
+        let (disk, is_down) = (disk_of(world, id), !world.node(id).is_up());
+        snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
+        let earlier = snapshots.make_contiguous().choose(rng).map(|(_, disk)| disk.clone());
+        let aimed = match (rng.random_range(0..10), &earlier) {
+            (0, Some(snapshot)) if is_down => {
+                snapshots.clear();
+                // A snapshot of the volume lacks what the kernel has not written yet; a copy of the files has it.
+                snapshot.power_loss_with(*[UnsyncedData::Kept, UnsyncedData::Random].choose(rng)?);
+                snapshot.heal();
+                self.record_condition(world, FaultKind::OlderCopy, &name(id));
+                world.damage(id, |disk| disk.restore(snapshot));
+                return Some(());
+            }
+            (1..4, _) if is_down => FileDamage::of_last_write(&disk, ".journal", rng),
+            (4, _) if is_down => FileDamage::of_last_write(&disk, ".raftlog", rng),
+            _ => None,
+        };
+        let damage = aimed.or_else(|| FileDamage::draw(&disk, PLACES.choose(rng)?, earlier.as_ref(), rng))?;
+        self.damage_visibly(world, id, &damage);
+        Some(())
+    }
+
+    /// Damages one log on each of its replicas.
+    fn damage_different_records(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
+        let batches = survey::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), |_| true);
+        let (batch, path, _) = batches.choose(rng)?;
+        let (directory, mut replicas) = (path.parent()?.to_str()?, world.copies().replicas(batch.log));
+        replicas.shuffle(rng);
+        for id in replicas {
+            let disk = disk_of(world, id);
+            let found = (0..5).filter_map(|_| FileDamage::draw(&disk, directory, None, rng)).find(|damage| {
+                let after = disk.fork(0);
+                damage.apply(&after);
+                world.copies().are_others_whole(id, batch.log, &after)
+            });
+            if let Some(damage) = found {
+                self.damage_visibly(world, id, &damage);
+            }
+        }
+        Some(())
+    }
+
+    fn damage_same_records(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
+        let is_plain = |log| world.copies().name(log).is_some_and(|tp| &*tp.topic == "events");
+        let batch =
+            survey::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), is_plain).choose(rng)?.0;
+        let mut replicas = world.copies().replicas(batch.log);
+        replicas.shuffle(rng);
+        for id in replicas.into_iter().skip(rng.random_range(0..2)) {
+            let stored = survey::in_segments(&disk_of(world, id), |log| log == batch.log);
+            for (_, path, bytes) in stored.into_iter().filter(|(stored, ..)| *stored == batch) {
+                let change = Change::Flip { at: rng.random_range(bytes), bit: rng.random_range(0..8) };
+                self.damage_file(world, id, &FileDamage { path, change });
+            }
+        }
+        Some(())
+    }
+
+    /// Like [`Injector::damage_file`]. A node whose only replica loses a segment is killed first: it would go on writing
+    /// to the deleted file, where the oracle cannot see the records.
+    fn damage_visibly(&mut self, world: &mut World, id: u64, damage: &FileDamage) {
+        let is_alone =
+            survey::log_of(&damage.path).is_some_and(|log| world.copies().replicas(log).len() == 1);
+        if is_alone && damage.change == Change::Delete && world.node(id).is_up() {
+            self.crash(world, id);
+            self.bring_back(world, id, Duration::ZERO);
+        }
+        self.damage_file(world, id, damage);
+    }
+}
+
+fn disk_of(world: &World, id: u64) -> SimDisk {
+    world.node(id).machine().disk.clone()
+}
