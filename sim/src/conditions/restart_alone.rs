@@ -21,7 +21,8 @@ use strandline_client::{AutoOffsetReset, OffsetSpec, TopicPartition};
 /// A node saves its high watermarks every 5 s; the rest is a margin.
 const SAVED_WITHIN: Duration = Duration::from_secs(7);
 const LEADS_WITHIN: Duration = Duration::from_secs(12);
-const READABLE_WITHIN: Duration = Duration::from_secs(40);
+/// After a crash, a replica waits 30 s for another log to compare.
+const READABLE_WITHIN: Duration = Duration::from_secs(70);
 /// No further round begins this long after the first fault.
 const ROUNDS_US: u64 = 35_000_000;
 

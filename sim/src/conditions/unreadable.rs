@@ -1,13 +1,9 @@
-//! Reads fail, on running nodes and at their start. A run has one of three forms:
+//! Reads fail, on running nodes and at their start. A run has one of two forms:
 //!
 //! * **Outages** last for seconds and hit any files of any nodes. They destroy nothing, so no replica may count as
 //!   damaged (I17).
-//! * **Bad sectors** in segments, indexes, the journal or one checkpoint last until they are overwritten. The node must
-//!   keep running, and the cluster must recover while they are still there.
-//! * **A lost file** has no second copy on its node. The node must refuse to start and name the file, and the operator
-//!   replaces it.
-//!
-//! The last two destroy data. Like bit rot, they hit only one machine, while all replicas are in sync.
+//! * **Bad sectors** in any file of one machine last until they are overwritten. The cluster must recover without an
+//!   operator while they are still there, and the node must then keep running.
 
 use super::Condition;
 use crate::device::BadSectors;
@@ -17,7 +13,7 @@ use crate::invariants::Violation;
 use crate::invariants::i19_liveness::NAME;
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
-use crate::world::{Failure, NodeState};
+use crate::world::Failure;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
@@ -44,7 +40,7 @@ const OUTAGE_GAP_MS: u64 = 4_000;
 const DAMAGE_FOUND_WITHIN: Duration = Duration::from_secs(13);
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    // Small segments are closed early, and the scrub reads only closed ones.
+    // Small segments are closed early.
     for (key, value) in &mut plan.topics[0].configs {
         if key == "segment.bytes" {
             *value = "16384".to_owned();
@@ -61,8 +57,6 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let mut run = Run { harness, rng: seed.rng(), begun_us };
     match run.rng.random_range(0..10) {
         0..4 => run.outages(),
-        // The replicas of a replaced node need another node meanwhile.
-        4..7 if run.harness.plan.nodes > 3 => run.lost_file(),
         _ => run.bad_sectors(),
     }
 }
@@ -109,14 +103,17 @@ impl Run<'_, '_> {
         let mut victim = None;
         for _ in 0..self.rng.random_range(1..=3) {
             self.run_for_ms(4_000..14_000)?;
-            let Some(id) = self.wait_for_copies()? else { continue };
-            let places = match self.rng.random_range(0..8) {
+            let id = self.harness.injector.expendable_node();
+            let places = match self.rng.random_range(0..12) {
                 0..3 => self.page_of(id, ".log"),
                 3 | 4 => self.end_of_active_segment(id),
                 5 => self.page_of(id, ".index"),
                 // Only once, so that the other copy stays readable.
                 6 if victim.is_none() => self.page_of(id, "/checkpoint"),
-                _ => self.page_of_journal(id)?,
+                7 if victim.is_none() => self.page_of(id, "/data/meta"),
+                8 => self.page_of(id, ".snapshot"),
+                9 => self.page_of(id, ".raftlog"),
+                _ => self.page_of_journal(id),
             };
             if let Some(place) = places {
                 victim = Some(id);
@@ -143,57 +140,6 @@ impl Run<'_, '_> {
         Ok(())
     }
 
-    fn lost_file(&mut self) -> Result<(), Failure> {
-        self.run_for_ms(2_000..30_000)?;
-        let Some(id) = self.wait_for_copies()? else { return Ok(()) };
-        let parts: &[&str] = match self.rng.random_range(0..5) {
-            0 => &["/data/meta"],
-            1 => &["/data/checkpoint", "/data/checkpoint.copy"],
-            2 => &[".snapshot"],
-            _ => &[".raftlog"],
-        };
-        self.harness.crash(id);
-        let files = self.disk(id).files();
-        let newest = |part: &&str| {
-            files.iter().rfind(|(path, len)| *len > 0 && path.to_string_lossy().ends_with(*part))
-        };
-        let Some(files) = parts.iter().map(newest).collect::<Option<Vec<_>>>() else {
-            self.harness.start(id);
-            return Ok(());
-        };
-        let places: Vec<(PathBuf, u64)> =
-            files.iter().map(|(path, len)| (path.clone(), self.rng.random_range(0..*len))).collect();
-        self.harness.injector.spoil_sectors(&mut self.harness.world, id, &places);
-        // No other fault of this disk may end the start first.
-        self.disk(id).clear_faults();
-        self.disk(id).set_capacity(None);
-        self.without_other_faults(|harness| {
-            harness.start(id);
-            harness.until(
-                Duration::from_secs(20),
-                "a node with an unreadable file did not say so",
-                |harness| match harness.world.node(id).state() {
-                    NodeState::Ended(Some(why)) if why.contains(&*places[0].0.to_string_lossy()) => Ok(()),
-                    state => Err(format!("node {id} cannot read {places:?}, and is {state:?}")),
-                },
-            )
-        })?;
-        self.harness.injector.readmit_node(id);
-        self.harness.wipe(id);
-        self.harness.world.node(id).machine().device.set_bad_sectors(BadSectors::Ending);
-        Ok(())
-    }
-
-    /// Waits until all replicas are in sync, if need be without new faults. Returns the node that may lose data.
-    fn wait_for_copies(&mut self) -> Result<Option<u64>, Failure> {
-        let victim = |harness: &Harness<'_>| harness.injector.expendable_node(&harness.world);
-        let is_ready =
-            |harness: &Harness<'_>| victim(harness).is_some_and(|id| harness.world.node(id).is_up());
-        let is_ready = self.harness.wait(Duration::from_secs(2), is_ready)?
-            || self.without_other_faults(|harness| harness.wait(Duration::from_secs(10), is_ready))?;
-        Ok(victim(self.harness).filter(|_| is_ready))
-    }
-
     /// Draws a byte of the files whose path contains `part`.
     fn page_of(&mut self, id: u64, part: &str) -> Option<(PathBuf, u64)> {
         let mut files = self.disk(id).files();
@@ -209,34 +155,15 @@ impl Run<'_, '_> {
         Some((path, end.min(len).checked_sub(1)?))
     }
 
-    /// Draws a byte of the journal outside its last group, which a node cannot tell from a torn one (design/storage.md,
-    /// "Known limitations"). A page is outside if it stays the same while further groups are written.
-    fn page_of_journal(&mut self, id: u64) -> Result<Option<(PathBuf, u64)>, Failure> {
-        let Some((path, end)) = self.disk(id).last_write(".journal") else { return Ok(None) };
-        // Recovery needs the newest groups, and looks at the blocks after them.
-        let block = BLOCK as u64;
+    /// Draws a byte near the journal's end. Recovery needs the newest groups, and looks at the blocks after them.
+    fn page_of_journal(&mut self, id: u64) -> Option<(PathBuf, u64)> {
+        let ((path, end), block) = (self.disk(id).last_write(".journal")?, BLOCK as u64);
         let offset = self.rng.random_range(end.saturating_sub(40 * block)..end + 10 * block);
-        let page = |disk: &SimDisk| {
-            let start = (offset / block * block) as usize;
-            disk.read_durable(&path)?.get(start..start + BLOCK).map(<[u8]>::to_vec)
-        };
-        let flushed = |harness: &Harness<'_>| {
-            let view = harness.world.views().get(&id)?;
-            let journaled = view.replicas.iter().filter(|(tp, _)| *tp.topic == *harness.plan.topics[0].name);
-            Some((view.life, journaled.map(|(_, replica)| replica.flushed_end).sum::<i64>()))
-        };
-        let (Some(content), Some((life, before))) = (page(&self.disk(id)), flushed(self.harness)) else {
-            return Ok(None);
-        };
-        let has_grown = self.harness.wait(Duration::from_secs(3), |harness| {
-            flushed(harness).is_some_and(|now| now.0 == life && now.1 > before)
-        })?;
-        let disk = self.disk(id);
-        let is_safe = has_grown
-            && self.harness.injector.expendable_node(&self.harness.world).is_some()
-            && disk.files().iter().any(|(listed, len)| *listed == path && offset < *len)
-            && page(&disk) == Some(content);
-        Ok(is_safe.then_some((path, offset)))
+        self.disk(id)
+            .files()
+            .iter()
+            .any(|(listed, len)| *listed == path && offset < *len)
+            .then_some((path, offset))
     }
 
     fn restart(&mut self, id: u64) {

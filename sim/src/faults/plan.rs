@@ -81,8 +81,8 @@ pub fn draw(seed: Seed, scope: Scope) -> Vec<PlannedFault> {
     planned
 }
 
-/// Adds bit rot to some seeds. It has to wait until all replicas are in sync, which rarely happens among many
-/// other faults.
+/// Adds bit rot to some seeds. Without [damage](super::damage) it has to wait until all replicas are in sync, which
+/// rarely happens among many other faults.
 fn more_rot(seed: Seed, scope: Scope, planned: &mut Vec<PlannedFault>) {
     let mut rng = seed.rng();
     if scope.faulty_us == 0 || rng.random_bool(0.6) {

@@ -157,6 +157,24 @@ mod tests {
     }
 
     #[test]
+    fn a_short_replica_on_a_damaged_disk_may_lead_only_if_no_good_copy_exists() {
+        for (lost, unclean_epoch) in [(0..0, 0), (1..2, 0), (1..3, 0), (0..0, 2), (1..2, 2), (1..3, 2)] {
+            let mut bench = bench();
+            bench.rot(2);
+            bench.lose(lost.clone());
+            bench.ends(&[(2, 1)]);
+            bench.replica(2).high_watermark = 0;
+            bench.agree(|agreed| (agreed.isr, agreed.elr) = ([1].into(), [2].into()));
+            bench.step().unwrap();
+            bench.elect(2, 2);
+            bench.agree(|agreed| {
+                (agreed.isr, agreed.elr, agreed.unclean_epoch) = ([2].into(), [].into(), unclean_epoch)
+            });
+            assert_eq!(bench.step().is_ok(), lost == (1..3), "{lost:?}, {unclean_epoch}");
+        }
+    }
+
+    #[test]
     fn an_unclean_election_voids_acknowledgements() {
         let mut bench = bench();
         bench.elect(2, 2);

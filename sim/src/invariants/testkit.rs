@@ -117,6 +117,11 @@ impl TestBench {
         self.nodes.get_mut(&node).unwrap().rotten = true;
     }
 
+    /// Tells the ledger that these offsets have no good copy.
+    pub fn lose(&mut self, offsets: Range<i64>) {
+        self.keeper.excuse(&[(tp(), offsets.collect())].into());
+    }
+
     pub fn lead(&mut self, node: u64, epoch: i32) {
         let replica = self.replica(node);
         replica.role = Role::Leader { epoch };

@@ -16,11 +16,12 @@ use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::path::PathBuf;
 use strandline_storage::disk::Disk;
+use strandline_storage::disk::sim::UnsyncedData;
 
 pub const BIT_ROT: Scenario = Scenario {
     name: "bit-rot",
     hazard: 36,
-    about: "bits flip in old segments of a replica: the node must notice it, leave the ISR and repair the \
+    about: "bits flip in old segments of a replica: the node must notice it and repair the \
         replica from the others",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
@@ -29,7 +30,7 @@ pub const BIT_ROT: Scenario = Scenario {
             config.scrub_bytes_per_second = 16 << 20;
         };
     },
-    script: |harness| harness.provoke(3, "a damaged replica left the ISR", bit_rot),
+    script: |harness| harness.provoke(3, "a damaged replica was repaired", bit_rot),
 };
 
 fn bit_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
@@ -44,24 +45,21 @@ fn bit_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     if harness.rot(id, &oldest, 3) == 0 {
         return Ok(false);
     }
-    // Until its report is agreed the replica counts as complete, so it must keep what it has, whichever other
-    // changes of the topic it learns meanwhile.
+    // The repair must last, whichever other changes of the topic the replica learns meanwhile.
     let stop = start_storm(harness);
     let controller = harness.controller().filter(|controller| *controller != id);
     let slow = controller.map(|to| harness.slow_link(&host(id), &host(to), ms(100)));
-    let noticed = harness.wait(seconds(30), |harness| {
-        !harness.partition(&tp).isr.contains(&id) || harness.replica(id, &tp).is_some_and(|at| at.damaged)
-    })?;
+    harness.await_repairs()?;
     harness.run_for(ms(500))?;
     stop.set();
     slow.into_iter().for_each(|slow| harness.repair(slow));
-    Ok(noticed)
+    Ok(true)
 }
 
 pub const JOURNAL_ROT: Scenario = Scenario {
     name: "journal-rot",
     hazard: 36,
-    about: "all nodes die; one whose journal is damaged is the only replica of a partition that returns",
+    about: "all nodes lose power; one whose journal is damaged is the only replica of a partition that returns",
     setup: |plan: &mut RunPlan| {
         // Five nodes: the two without this partition can restore the metadata quorum.
         small_cluster(plan, 5, 12);
@@ -95,7 +93,8 @@ fn journal_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         return Ok(false);
     }
     for id in harness.world.node_ids() {
-        harness.crash(id);
+        // After a mere crash, the segments would still have the records.
+        harness.lose_power(id, UnsyncedData::Lost);
     }
     // Damages either the headers of journal groups, so that they seem to be missing, or their contents.
     let mut rng = harness.world.seed().fork("play").nth(harness.world.now_us()).rng();

@@ -1,7 +1,7 @@
 //! Faults of disks that only conditions inject: bad sectors and missing volumes.
 
 use super::Injector;
-use super::targets::{all_replicated, name};
+use super::targets::name;
 use crate::device::BadSectors;
 use crate::faults::FaultKind;
 use crate::faults::links::FaultId;
@@ -31,9 +31,9 @@ impl MissingVolume {
 }
 
 impl Injector {
-    /// The node whose data faults may destroy, if every partition has other copies now.
-    pub fn expendable_node(&self, world: &World) -> Option<u64> {
-        (self.operator.node_being_readmitted().is_none() && all_replicated(world)).then_some(self.victim)
+    /// The node whose data faults may destroy.
+    pub fn expendable_node(&self) -> u64 {
+        self.victim
     }
 
     /// Makes the pages with these bytes unreadable until they are overwritten.
