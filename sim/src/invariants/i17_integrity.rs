@@ -8,8 +8,8 @@
 //! start to log end, and its leader epochs are in order.
 //!
 //! The simulated network does not change bytes, so corrupt ones come from a node. A replica that reports
-//! damage has stopped explicitly and is not checked further, even if the oracle's read revealed the damage:
-//! corruption in data that nobody reads stays unknown until the scrubber finds it. On a disk without flipped
+//! damage is not checked further, even if the oracle's read revealed the damage; I54 checks that it is repaired.
+//! On a disk without flipped
 //! bits or bad sectors there must be no damage, because a log must distinguish it from what a crash, a failed
 //! write, reads that fail for seconds, or a missing volume leave behind.
 
@@ -88,7 +88,7 @@ impl Invariant for Integrity {
 
     fn observe(&mut self, seen: &Observation<'_>) -> Check {
         for (node, view) in seen.nodes.iter().filter(|(_, view)| !view.rotten && !view.dying) {
-            if let Some((tp, _)) = view.replicas.iter().find(|(_, replica)| replica.damaged) {
+            if let Some((tp, _)) = view.replicas.iter().find(|(_, replica)| replica.reports_damage()) {
                 return sound_disk(tp, *node);
             }
         }

@@ -177,7 +177,7 @@ fn settled(views: &BTreeMap<u64, NodeView>, tp: &Tp, agreed: &PartitionView) -> 
         if replica.role != wanted {
             return Err(format!("{tp} on node {node}: {:?} instead of {wanted:?}", replica.role));
         }
-        if replica.damaged {
+        if replica.reports_damage() {
             return Err(format!("{tp} on node {node} is damaged"));
         }
     }

@@ -11,7 +11,7 @@ use crate::world::World;
 named!("I54-whole-copies");
 
 /// # Errors
-/// Names the first replica with a damaged disk that lacks offsets.
+/// Names the first replica with a damaged disk that lacks offsets, or reports damage.
 pub fn whole(world: &World) -> Check {
     for (node, view) in world.views().iter().filter(|(_, view)| view.rotten) {
         for (tp, replica) in &*view.replicas {

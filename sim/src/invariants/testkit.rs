@@ -89,6 +89,7 @@ impl TestBench {
             high_watermark: 0,
             maximal_isr: Vec::new(),
             damaged: false,
+            damaged_ranges: Vec::new(),
         };
         let view = NodeView {
             node,

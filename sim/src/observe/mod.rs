@@ -18,6 +18,7 @@ pub use transactions::TransactionsView;
 
 use crate::history::Tp;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use strandline_metadata::configs::{
     CLEANUP_POLICY, DEDUP_KEY, FLUSH, UNCLEAN_LEADER_ELECTION_ENABLE, effective,
@@ -94,7 +95,10 @@ impl Logs {
         let mut from = Offset(0);
         loop {
             let bytes = inspect.read_log(id, from, READ_BYTES).map_err(|error| {
-                let damaged = inspect.partitions().iter().any(|marks| marks.tp == id && marks.damaged);
+                let damaged = inspect
+                    .partitions()
+                    .iter()
+                    .any(|marks| marks.tp == id && replica(marks).reports_damage());
                 if damaged { LogReadError::Damaged } else { LogReadError::Failed(error.to_string()) }
             })?;
             match next_offset(&bytes) {
@@ -148,7 +152,16 @@ pub struct ReplicaView {
     pub high_watermark: i64,
     /// Maximal ISR of a leader; empty for others.
     pub maximal_isr: Vec<u64>,
+    /// The end of the log may be lost.
     pub damaged: bool,
+    /// Offsets whose bytes the replica knows to be bad. It keeps its role.
+    pub damaged_ranges: Vec<Range<i64>>,
+}
+
+impl ReplicaView {
+    pub fn reports_damage(&self) -> bool {
+        self.damaged || !self.damaged_ranges.is_empty()
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -361,6 +374,7 @@ fn replica(marks: &PartitionOffsets) -> ReplicaView {
         high_watermark: marks.high_watermark.0,
         maximal_isr: marks.maximal_isr.iter().map(|id| id.0).collect(),
         damaged: marks.damaged,
+        damaged_ranges: marks.damaged_ranges.iter().map(|range| range.start.0..range.end.0).collect(),
     }
 }
 

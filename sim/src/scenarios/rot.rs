@@ -105,7 +105,7 @@ fn journal_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     for id in nodes_except(harness, &trio) {
         harness.start(id);
     }
-    let is_damaged = |harness: &Harness<'_>| harness.replica(one, &tp).is_some_and(|at| at.damaged);
+    let is_damaged = |harness: &Harness<'_>| harness.replica(one, &tp).is_some_and(|at| at.reports_damage());
     let is_found = harness.wait(seconds(10), is_damaged)?;
     harness.run_for(seconds(5))?;
     for id in trio {

@@ -30,6 +30,9 @@ pub enum AdminCommand {
     ElectUnclean {
         tp: Tp,
     },
+    AcceptLoss {
+        tp: Tp,
+    },
     AlterTopic {
         name: String,
         set: Vec<(String, String)>,
@@ -214,6 +217,11 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
         AdminCommand::ElectUnclean { tp } => {
             admin.elect_leader(&TopicPartition::new(tp.topic, tp.partition), true).await.map_err(text)
         }
+        AdminCommand::AcceptLoss { tp } => admin
+            .accept_loss(&TopicPartition::new(tp.topic, tp.partition), false)
+            .await
+            .map(drop)
+            .map_err(text),
         AdminCommand::AlterTopic { name, set } => admin.alter_topic(&name, set, []).await.map_err(text),
         AdminCommand::TransferLeadership { to } => admin.transfer_leadership(Some(to)).await.map_err(text),
         AdminCommand::SetReplication { topic, replicas } => {

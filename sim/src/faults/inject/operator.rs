@@ -10,6 +10,7 @@ use super::targets::name;
 use crate::faults::FaultKind;
 use crate::faults::links::FaultId;
 use crate::history::Tp;
+use crate::observe::Role;
 use crate::workload::admin::{AdminCommand, AdminCommands};
 use crate::world::{PEER_PORT, World};
 use std::collections::BTreeSet;
@@ -118,7 +119,19 @@ impl Operator {
         for tp in leaderless_after_loss(world) {
             self.accepting = Some(commands.submit_urgent(AdminCommand::ElectUnclean { tp }));
         }
+        for (tp, _) in world.copies().lost().into_iter().filter(|(tp, lost)| has_hole(world, tp, lost)) {
+            self.accepting = Some(commands.submit_urgent(AdminCommand::AcceptLoss { tp }));
+        }
     }
+}
+
+/// Whether the leader's log has one of the `lost` offsets, and no filler for it yet.
+fn has_hole(world: &World, tp: &Tp, lost: &BTreeSet<i64>) -> bool {
+    let replicas = world.views().iter().filter_map(|(id, view)| Some((*id, view.replicas.get(tp)?)));
+    replicas
+        .filter(|(_, replica)| matches!(replica.role, Role::Leader { .. }))
+        .flat_map(|(id, leader)| world.copies().missing(&[id], tp, leader.log_start..leader.log_end))
+        .any(|hole| lost.range(hole).next().is_some())
 }
 
 /// Partitions that have lost records and have no leader, although all their replicas run and one is damaged.
