@@ -326,6 +326,7 @@ fn whole(
     harness.let_clients_end()?;
     harness.refused_none()?;
     harness.await_repairs()?;
+    invariants::i17_integrity::no_needless_repair(&harness.world).map_err(Failure::Safety)?;
     harness.read_back()?;
     harness.finish_transactions()?;
     harness.until(LEVELLING, "the replicas are not identical", |harness| identical(harness.world.views()))?;

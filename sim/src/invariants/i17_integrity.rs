@@ -18,6 +18,7 @@ use super::ledger::{ReplicaState, Shared};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Tp};
 use crate::observe::LogReadError;
+use crate::world::World;
 
 named!("I17-integrity");
 
@@ -64,6 +65,22 @@ fn check_log(
             "{tp} on node {node} says that it holds {start} to {end}, but its batches go from {first} to \
              {next:?}"
         ));
+    }
+    Ok(())
+}
+
+/// Checks that no node has set files of Raft aside on a sound disk. That repair would hide a missing sync.
+pub(crate) fn no_needless_repair(world: &World) -> Check {
+    for (node, _) in world.views().iter().filter(|(_, view)| !view.rotten && view.wipes == 0) {
+        let files = world.node(*node).machine().disk.files();
+        if let Some((path, _)) =
+            files.iter().find(|(path, _)| path.to_string_lossy().contains("/raft/damaged-"))
+        {
+            return violated(format!(
+                "node {node} has {}, but no fault has damaged its disk",
+                path.display()
+            ));
+        }
     }
     Ok(())
 }

@@ -15,6 +15,9 @@ named!("I54-whole-copies");
 pub fn whole(world: &World) -> Check {
     for (node, view) in world.views().iter().filter(|(_, view)| view.rotten) {
         for (tp, replica) in &*view.replicas {
+            if replica.reports_damage() {
+                return violated(format!("{tp}: node {node} still reports damage: {replica:?}"));
+            }
             let missing = world.copies().missing(&[*node], tp, replica.log_start..replica.log_end);
             if !missing.is_empty() {
                 return violated(format!("{tp}: the segments of node {node} lack the offsets {missing:?}"));

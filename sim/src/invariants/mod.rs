@@ -22,7 +22,7 @@ mod i14_offsets;
 mod i15_consumers;
 mod i15_groups;
 mod i16_client_view;
-mod i17_integrity;
+pub(crate) mod i17_integrity;
 mod i18_resources;
 pub mod i19_liveness;
 pub mod i20_determinism;
