@@ -5,8 +5,9 @@
 //! nothing. A batch stops being lost when it turns up in a segment again, for example from a node's memory.
 //!
 //! The journal's copy counts only where recovery will read it: after a crash, for batches that were not synced in their
-//! segment.
+//! segment. `stranded.rs` has the cases in which a node cannot use an intact batch.
 
+mod stranded;
 pub mod survey;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use crate::observe::ImageView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
+use stranded::Stranded;
 use strandline_storage::disk::SimDisk;
 use survey::{LogId, StoredBatch};
 
@@ -32,6 +34,7 @@ pub struct Copies {
     /// Batches with a changed base offset or leader epoch, which their checksum does not cover.
     forged: BTreeSet<StoredBatch>,
     lost: BTreeSet<StoredBatch>,
+    stranded: BTreeMap<u64, Stranded>,
 }
 
 impl Copies {
@@ -43,6 +46,15 @@ impl Copies {
         if image.index > self.agreed.index {
             self.agreed = image.clone();
         }
+    }
+
+    pub fn note_power_loss(&mut self, node: u64) {
+        self.stranded.entry(node).or_default().has_lost_power = true;
+    }
+
+    /// Takes note that a node runs, and so has recovered its logs in this life.
+    pub fn note_life(&mut self, node: u64, life: u64) {
+        self.stranded.entry(node).or_default().note_life(life);
     }
 
     /// Whether any disk has been damaged.
@@ -57,6 +69,7 @@ impl Copies {
         let places: BTreeMap<_, _> = has.iter().map(|(batch, path, at)| ((path, at.start), batch)).collect();
         let journal = survey::in_journal(disk);
         let (mut gone, mut synced) = (BTreeSet::new(), BTreeMap::new());
+        let stranded = self.stranded.entry(node).or_default();
         for (batch, path, at) in &had {
             match places.get(&(path, at.start)) {
                 Some(now) if *now == batch => continue,
@@ -68,10 +81,13 @@ impl Copies {
                 *synced.entry(path).or_insert_with(|| before.read_durable(path).map_or(0, |all| all.len()));
             if !(has_crashed && at.end > synced && journal.contains(batch)) {
                 gone.insert(*batch);
+                stranded.compare_header(*batch, path, at.start, before, disk);
             }
         }
         let in_segments: BTreeSet<StoredBatch> = has.iter().map(|(batch, ..)| *batch).collect();
-        gone.extend(survey::in_journal(before).difference(&journal).filter(|it| !in_segments.contains(it)));
+        let unjournaled = &survey::in_journal(before) - &journal;
+        gone.extend(unjournaled.difference(&in_segments));
+        gone.extend(stranded.behind_lost_entries(unjournaled, &journal, &in_segments));
         self.destroyed.entry(node).or_default().extend(&gone);
         for other in self.disks.keys().filter(|other| **other != node) {
             let mut logs: BTreeSet<LogId> = gone.iter().map(|batch| batch.log).collect();
@@ -79,7 +95,7 @@ impl Copies {
             if !logs.is_empty() {
                 let mut held = survey::in_journal(&self.disks[other]);
                 held.retain(|batch| logs.contains(&batch.log) && !self.was_destroyed(*other, batch));
-                held.extend(logs.iter().flat_map(|log| self.stored(*other, *log)));
+                held.extend(logs.iter().flat_map(|log| self.usable(*other, *log)));
                 gone.retain(|batch| !held.contains(batch));
             }
         }
@@ -87,12 +103,17 @@ impl Copies {
         self.review();
     }
 
-    /// Forgets the lost batches whose offsets a replica has in a segment. Returns whether there were any.
+    /// Forgets the lost batches whose offsets a replica has in a segment. Returns whether anything has changed.
     pub fn review(&mut self) -> bool {
-        let before = self.lost.len();
+        let before = self.lost.clone();
+        for (node, stranded) in &mut self.stranded {
+            if let Some(disk) = self.disks.get(node) {
+                self.lost.extend(stranded.behind_lost_headers(disk, &before));
+            }
+        }
         for log in self.lost.iter().map(|batch| batch.log).collect::<BTreeSet<_>>() {
             let is_compacted = self.agreed.topics.values().any(|topic| topic.id == log.0 && topic.compacted);
-            let mut stored: Vec<_> = self.replicas(log).iter().flat_map(|id| self.stored(*id, log)).collect();
+            let mut stored: Vec<_> = self.replicas(log).iter().flat_map(|id| self.usable(*id, log)).collect();
             // In other topics, an empty batch is the filler of an accepted loss.
             stored.retain(|batch| is_compacted || !batch.is_empty);
             self.lost.retain(|lost| {
@@ -101,7 +122,7 @@ impl Copies {
                 lost.log != log || !stored.iter().any(replaces)
             });
         }
-        self.lost.len() < before
+        self.lost != before
     }
 
     pub fn lost(&self) -> LostOffsets {
@@ -153,6 +174,12 @@ impl Copies {
 
     fn was_destroyed(&self, node: u64, batch: &StoredBatch) -> bool {
         self.destroyed.get(&node).is_some_and(|destroyed| destroyed.contains(batch))
+    }
+
+    fn usable(&self, node: u64, log: LogId) -> BTreeSet<StoredBatch> {
+        let mut stored = self.stored(node, log);
+        stored.retain(|batch| self.stranded.get(&node).is_none_or(|stranded| !stranded.contains(batch)));
+        stored
     }
 
     fn stored(&self, node: u64, log: LogId) -> BTreeSet<StoredBatch> {

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use strandline_storage::disk::SimDisk;
 
-const BATCH_HEADER: usize = 61;
+pub(super) const BATCH_HEADER: usize = 61;
 const BLOCK: usize = 4096;
 /// Size of a group's header, and of each entry.
 const ROW: usize = 64;

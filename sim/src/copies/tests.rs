@@ -63,6 +63,18 @@ fn only_batches_that_no_replica_has_are_lost() {
 }
 
 #[test]
+fn a_destroyed_header_of_the_last_copy_strands_the_rest_of_its_segment() {
+    for (within, lost) in [(0, &[1, 2, 3][..]), (62, &[1])] {
+        let mut copies = two_replicas();
+        damage(&mut copies, 1, SimDisk::erase);
+        assert_eq!(
+            damage(&mut copies, 2, |disk, path| disk.overwrite(path, byte(1, within), &[9; 10])),
+            lost
+        );
+    }
+}
+
+#[test]
 fn a_copy_that_the_broker_deletes_excuses_nothing() {
     let mut copies = two_replicas();
     damage(&mut copies, 1, |disk, path| disk.overwrite(path, byte(1, 0), &[0; 30]));

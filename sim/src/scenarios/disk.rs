@@ -232,7 +232,7 @@ fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // The last of them may only be prepared.
     let mut files = std::collections::BTreeSet::new();
     let has_gone_on = |harness: &Harness<'_>| {
-        let now = harness.world.node(leader).machine().disk.last_write("/journal/").map(|(path, _)| path);
+        let now = harness.world.node(leader).machine().disk.last_write(".journal").map(|(path, _)| path);
         files.extend(now.filter(|_| hit_of(harness, leader) > before));
         files.len() > 3
     };

@@ -81,7 +81,7 @@ fn journal_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     // the torn end of the journal.
     let (mut flushed, mut file, mut end) = (0, PathBuf::new(), 0);
     let has_moved_on = |harness: &Harness<'_>| {
-        let written = harness.world.node(one).machine().disk.last_write("/journal/");
+        let written = harness.world.node(one).machine().disk.last_write(".journal");
         let (Some(at), Some(written)) = (harness.replica(one, &tp), written) else { return false };
         if at.flushed_end != flushed || written.0 != file {
             (flushed, (file, end)) = (at.flushed_end, written);

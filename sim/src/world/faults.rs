@@ -30,6 +30,7 @@ impl World {
         // After damage, a record's last good copy may be in the page cache.
         let before = self.copies.has_damage().then(|| self.node(id).machine().disk.fork(0));
         self.kill(id, |disk| disk.power_loss_with(unsynced));
+        self.copies.note_power_loss(id);
         if let Some(before) = before {
             self.compare_disk(id, &before);
         }

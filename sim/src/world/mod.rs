@@ -238,6 +238,7 @@ impl World {
         for (id, node) in &mut self.nodes {
             if let Some(view) = node.look() {
                 self.copies.see(&view.image);
+                self.copies.note_life(*id, view.life);
                 self.views.insert(*id, view);
             }
         }

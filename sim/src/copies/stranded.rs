@@ -1,0 +1,87 @@
+//! Intact batches that their node cannot use, by the known limitations in `ops/docs/internals/design/storage.md`. They do not
+//! count as good copies, which matters only if no other replica has them.
+//!
+//! * Behind a destroyed header, nothing proves where the next batch of that segment begins.
+//! * A log may end at an append that is neither in the journal nor in its segment.
+//! * After a power loss, a damaged end of the journal passes for a torn write, whatever the segments have kept.
+
+use super::survey::{self, BATCH_HEADER, StoredBatch};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use strandline_storage::disk::SimDisk;
+
+/// The stranded batches of one node.
+#[derive(Debug, Default)]
+pub(super) struct Stranded {
+    batches: BTreeSet<StoredBatch>,
+    /// Batches with more than one wrong bit in their header, each with its file.
+    headless: BTreeMap<StoredBatch, PathBuf>,
+    life: u64,
+    /// Batches that faults have taken from the journal since the last recovery.
+    unjournaled: BTreeSet<StoredBatch>,
+    /// The machine has lost power since the last recovery.
+    pub has_lost_power: bool,
+}
+
+impl Stranded {
+    pub fn contains(&self, batch: &StoredBatch) -> bool {
+        self.batches.contains(batch)
+    }
+
+    pub fn note_life(&mut self, life: u64) {
+        if std::mem::replace(&mut self.life, life) != life {
+            self.unjournaled.clear();
+            self.has_lost_power = false;
+        }
+    }
+
+    /// Looks at the header of a destroyed batch at position `at`.
+    pub fn compare_header(
+        &mut self,
+        batch: StoredBatch,
+        path: &Path,
+        at: usize,
+        before: &SimDisk,
+        now: &SimDisk,
+    ) {
+        let header = |disk: &SimDisk| disk.peek(path)?.get(at..at + BATCH_HEADER).map(<[u8]>::to_vec);
+        let wrong_bits = |(old, new): (Vec<u8>, Vec<u8>)| -> u32 {
+            old.iter().zip(new).map(|(old, new)| (old ^ new).count_ones()).sum()
+        };
+        if header(before).zip(header(now)).is_none_or(|both| wrong_bits(both) > 1) {
+            self.headless.insert(batch, path.to_owned());
+        }
+    }
+
+    /// Strands the batches that follow a `lost` one without a header in its file, and returns the new ones.
+    pub fn behind_lost_headers(&mut self, disk: &SimDisk, lost: &BTreeSet<StoredBatch>) -> Vec<StoredBatch> {
+        let headless = self.headless.iter().filter(|(batch, _)| lost.contains(batch));
+        let first_of_file: BTreeMap<_, _> = headless.rev().map(|(batch, path)| (path, batch)).collect();
+        let behind = first_of_file.into_iter().flat_map(|(path, first)| {
+            let found = survey::batches(first.log, &disk.peek(path).unwrap_or_default());
+            found
+                .into_iter()
+                .map(|(batch, _)| batch)
+                .filter(|it| it.base > first.base && it.epoch >= first.epoch)
+        });
+        behind.filter(|batch| self.batches.insert(*batch)).collect()
+    }
+
+    /// Strands the batches from the entry on at which the replay of their log ends, and returns the new ones.
+    pub fn behind_lost_entries(
+        &mut self,
+        unjournaled: BTreeSet<StoredBatch>,
+        journal: &BTreeSet<StoredBatch>,
+        segments: &BTreeSet<StoredBatch>,
+    ) -> Vec<StoredBatch> {
+        self.unjournaled.extend(unjournaled);
+        let is_last =
+            |batch: &StoredBatch| journal.range(batch..).next().is_none_or(|it| it.log != batch.log);
+        let ends =
+            self.unjournaled.iter().filter(|it| !segments.contains(it) || self.has_lost_power && is_last(it));
+        let ends: BTreeMap<_, _> = ends.rev().map(|batch| (batch.log, batch.base)).collect();
+        let behind =
+            journal.union(segments).filter(|it| ends.get(&it.log).is_some_and(|end| it.base >= *end));
+        behind.copied().filter(|batch| self.batches.insert(*batch)).collect()
+    }
+}
