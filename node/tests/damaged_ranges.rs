@@ -239,6 +239,7 @@ fn a_leader_cuts_a_range_that_it_has_never_replicated() {
         damage(&side.nodes[leader], &[22]);
         sleep(A_WHILE).await;
         write(side, 22..25).await;
+        assert!(side.nodes[leader].disk.files().iter().any(|(path, _)| path.starts_with("/data/orphaned")));
         assert_each_replica_serves(side, &all_but(25, &[])).await;
     });
 }

@@ -2,9 +2,11 @@
 //! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
 
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, State};
+use crate::error::ServeError;
 use strandline_core::partition::DamageChange;
 use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset};
+use strandline_storage::RepairError;
 
 impl Partition {
     /// Checks whether a read, the scrub or recovery has marked the log as damaged, and reports it.
@@ -61,19 +63,27 @@ impl Partition {
         deferred.propose = Some(Command::ReplicaDamaged { id: self.context.id, epoch, tp: self.tp, from });
     }
 
-    /// Truncates the log at the damage and returns whether that succeeded. Records that are found intact by then
-    /// stay. A follower empties a compacted log instead: beyond the damage there may have been tombstones that the
+    /// Truncates the log at the damage and returns whether that is done. Records that it cuts are copied to `orphaned/`
+    /// first. A follower empties a compacted log instead: beyond the damage there may have been tombstones that the
     /// other replicas have removed since.
     pub(super) fn repair(&self, state: &mut State, follows: bool) -> bool {
         let empties = follows && state.settings.log.compaction.is_some() && self.log.damaged().is_some();
+        let cut = self.log.damaged().map(|from| if empties { self.log.log_start() } else { from });
+        if let Some(from) = cut.filter(|from| *from < self.log.log_end())
+            && state.kept_from.is_none_or(|kept| kept > from)
+        {
+            self.keep_before_repair(state, from);
+            return false;
+        }
         let repaired = match empties {
             true => self.log.reset_to(Offset::ZERO).map(|()| Offset::ZERO),
-            false => self.log.repair(),
+            false => self.log.cut_damage(),
         };
         match repaired {
             Ok(end) => {
                 tracing::info!(partition = %self.tp, %end, "removed damaged records; fetching them again");
                 self.context.meters.partitions.damage_repaired.inc();
+                state.kept_from = None;
                 state.replica.repaired(self.log.log_start(), end);
                 true
             }
@@ -83,5 +93,26 @@ impl Partition {
                 false
             }
         }
+    }
+
+    /// Copies the segments from `from` on in the background. The image is applied again afterwards.
+    fn keep_before_repair(&self, state: &mut State, from: Offset) {
+        let Some(partition) = self.this.upgrade() else { return };
+        state.rewind.is_running = true;
+        crate::env::spawn(async move {
+            let kept = partition.on_disk(move |log| log.keep_segments(from)).await;
+            let in_sync = partition.context.image().partition(partition.tp).map_or(0, |it| it.isr.len());
+            let kept = match kept {
+                // Otherwise a log that takes half of its disk would never be in sync again.
+                Err(RepairError::StorageFull) if in_sync >= 2 => {
+                    tracing::warn!(partition = %partition.tp, %from, in_sync,
+                        "no room for a copy of the records that are cut; other replicas are in sync");
+                    Ok(())
+                }
+                kept => kept.map_err(|error| ServeError::Storage(error.to_string())),
+            };
+            partition.state.lock().kept_from = kept.is_ok().then_some(from);
+            partition.finish_cut(from, None, kept);
+        });
     }
 }

@@ -120,6 +120,8 @@ struct State {
     link: AppliedLink,
     rewind: RewindState,
     repair: Option<repair::Repair>,
+    /// The offset from which `orphaned/` has a copy of a log that is about to be cut at its lost end.
+    kept_from: Option<Offset>,
     /// The agreed part of the log that is in the bucket; `None` unless the topic is tiered.
     remote: Option<Arc<RemoteLog>>,
     waiters: Waiters,
@@ -189,6 +191,7 @@ impl Partition {
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
                 repair: None,
+                kept_from: None,
                 remote: image.remote_log(tp).cloned(),
                 waiters: Waiters::default(),
                 stopped: false,

@@ -187,7 +187,7 @@ impl Partition {
         pushed
     }
 
-    async fn on_disk<T: Send + 'static>(
+    pub(super) async fn on_disk<T: Send + 'static>(
         &self,
         step: impl FnOnce(&Arc<PartitionLog>) -> Result<T, RepairError> + Send + 'static,
     ) -> Result<T, RepairError> {
