@@ -146,6 +146,24 @@ impl FileDamage {
         Some(FileDamage { path, change })
     }
 
+    /// Whether the node would rightly refuse to start: this is the last copy of its identity or checkpoint, or the last
+    /// sign that a volume is mounted.
+    pub fn prevents_start(&self, disk: &SimDisk) -> bool {
+        let original = self.path.with_extension("");
+        if ["/data/meta", "/data/checkpoint"].iter().any(|path| original == Path::new(path)) {
+            return disk.peek(&original) != disk.peek(&original.with_extension("copy"));
+        }
+        let volume = ["/data/logs", "/data/journal"].into_iter().find(|volume| self.path.starts_with(volume));
+        let is_sign =
+            |path: &Path| path.extension().is_some_and(|it| it == "id" || it == "log" || it == "journal");
+        volume.filter(|_| self.change == Change::Delete).is_some_and(|volume| {
+            !disk
+                .durable_files()
+                .iter()
+                .any(|(path, _)| path.starts_with(volume) && *path != self.path && is_sign(path))
+        })
+    }
+
     pub fn apply(&self, disk: &SimDisk) {
         let path: &Path = &self.path;
         let applied = match &self.change {

@@ -140,7 +140,7 @@ impl Offsets {
         let (now, deletable_below) =
             (ledger.now, ledger.partition(tp).map_or(0, |partition| partition.deletable_below));
         let key = (group, tp.clone());
-        if ledger.has_holes(tp) {
+        if ledger.has_holes(tp) || ledger.partition(tp).is_some_and(|it| it.lost.contains(&(offset - 1))) {
             let nothing_missed = |from: i64| {
                 from <= offset
                     && ledger.skipped_records(tp, from, offset).iter().all(|passed| passed.may_be_followed)

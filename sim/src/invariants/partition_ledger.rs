@@ -29,6 +29,9 @@ use crate::workload::tiers::SEGMENT_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// `crash.election.wait.ms`: after this time, a replica leads although no other log was compared with its own.
+const CRASH_WAIT_US: u64 = 30_000_000;
+
 /// First record seen at an offset.
 #[derive(Clone, Debug)]
 pub struct KnownRecord {
@@ -102,6 +105,8 @@ pub struct PartitionLedger {
     pub lost: BTreeSet<i64>,
     /// The last epoch whose leader was seen to lead.
     led_epoch: i32,
+    /// Time since which no leader was seen to lead.
+    leaderless_us: Option<u64>,
     /// First record seen at each offset, in the current history.
     pub known_records: BTreeMap<i64, KnownRecord>,
     /// Attempts acknowledged with acks=all, by offset.
@@ -188,7 +193,7 @@ impl PartitionLedger {
             self.latest.clear();
             (self.proven, self.proof) = (0, String::new());
         }
-        self.see_lost_end(&agreed);
+        self.see_lost_end(&agreed, now.us);
         if self.unclean.unsettled {
             let old = |seen: &ReplicaState| matches!(seen.view.role, Role::Leader { epoch } if epoch < self.unclean.epoch);
             if !self.live().any(|(_, seen)| old(seen)) {
@@ -206,20 +211,30 @@ impl PartitionLedger {
         }
     }
 
-    /// Starts a new history if a new leader's log ends at a committed record that has no good copy.
-    fn see_lost_end(&mut self, agreed: &PartitionView) {
+    /// Starts a new history if a new leader's log ends at a committed record that has no good copy, or whose copies were
+    /// out of reach for [`CRASH_WAIT_US`].
+    fn see_lost_end(&mut self, agreed: &PartitionView, now_us: u64) {
         let epoch = agreed.leader_epoch;
-        let leader = agreed.leader.and_then(|leader| self.replicas.get(&leader));
-        let Some(leader) = leader.filter(|seen| seen.live && epoch > self.led_epoch) else { return };
+        let Some(node) = agreed.leader else {
+            self.leaderless_us.get_or_insert(now_us);
+            return;
+        };
+        let Some(leader) = self.replicas.get(&node).filter(|seen| seen.live && epoch > self.led_epoch) else {
+            return;
+        };
         let end = leader.end_before_leading;
+        let has_waited = self.leaderless_us.is_some_and(|since| now_us >= since + CRASH_WAIT_US);
         if leader.view.role == (Role::Leader { epoch }) {
-            self.led_epoch = epoch;
+            (self.led_epoch, self.leaderless_us) = (epoch, None);
         }
-        if epoch > self.unclean.epoch
-            && end < self.ceiling
-            && self.lost.contains(&end)
-            && !self.bad_disks.is_empty()
-        {
+        if epoch <= self.unclean.epoch || end >= self.ceiling || self.bad_disks.is_empty() {
+            return;
+        }
+        if has_waited && self.bad_disks.contains(&node) {
+            self.known_records.retain(|offset, _| *offset < end);
+            self.promised.retain(|offset, _| *offset < end);
+            self.void_lost_records(epoch);
+        } else if self.lost.contains(&end) {
             self.void_lost_records(epoch);
         }
     }
@@ -230,6 +245,14 @@ impl PartitionLedger {
         self.unclean = UncleanElection { epoch, unsettled: true, settled: None, kept };
         self.known_records.retain(|offset, _| !self.lost.contains(offset));
         self.promised.retain(|offset, _| !self.lost.contains(offset));
+        if self
+            .latest
+            .values()
+            .any(|last| *last >= self.deletable_below && !self.known_records.contains_key(last))
+        {
+            // Compaction may have removed the earlier records of that key.
+            (self.latest, self.known_records, self.promised) = Default::default();
+        }
         let last = self.known_records.range(self.deletable_below..).next_back();
         self.proven = last.map_or(0, |(offset, _)| offset + 1);
         self.proof =

@@ -18,6 +18,9 @@ use strandline_storage::disk::sim::UnsyncedData;
 
 const SNAPSHOT_EVERY_US: u64 = 1_000_000;
 const SNAPSHOTS_MAX: usize = 8;
+/// A starting voter waits 5 s for the log ends of the others, and then trusts its own. So a node that may have lost
+/// entries without a trace is restarted after this time, until it has registered or the faults have ended.
+const UNCOMPARED_MAX_US: u64 = 4_500_000;
 /// Directories from which a file is drawn.
 const PLACES: [&str; 6] = ["/data", "/data", "/data/logs", "/data/logs", "/data/journal", "/data/raft"];
 
@@ -28,14 +31,32 @@ pub(super) struct Damage {
     snapshots: VecDeque<(u64, SimDisk)>,
     next_snapshot_us: u64,
     /// Seed of the damage that waits for the victim's clean stop.
-    pub(super) after_stop: Option<Seed>,
+    after_stop: Option<Seed>,
+    /// The last life of the victim in or after which its Raft files were damaged, until a later one has registered.
+    forgetful_life: Option<u64>,
+    /// Time at which the victim was last seen down.
+    down_us: u64,
+    healed_us: u64,
+}
+
+impl Damage {
+    pub(super) fn heal(&mut self, now_us: u64) {
+        (self.after_stop, self.healed_us) = (None, now_us);
+    }
 }
 
 impl Injector {
     /// Makes planned bit rot stand for all damage of this reach from now on.
     pub fn allow_damage(&mut self, reach: Reach) {
-        self.damage =
-            Some(Damage { reach, snapshots: VecDeque::new(), next_snapshot_us: 0, after_stop: None });
+        self.damage = Some(Damage {
+            reach,
+            snapshots: VecDeque::new(),
+            next_snapshot_us: 0,
+            after_stop: None,
+            forgetful_life: None,
+            down_us: 0,
+            healed_us: u64::MAX,
+        });
     }
 
     pub fn damage_file(&mut self, world: &mut World, id: u64, damage: &FileDamage) {
@@ -43,7 +64,7 @@ impl Injector {
         world.damage(id, |disk| damage.apply(disk));
     }
 
-    /// Takes snapshots, and damages a node that has stopped for it.
+    /// Takes snapshots, damages a node that has stopped for it, and applies [`UNCOMPARED_MAX_US`].
     pub(super) fn continue_damage(&mut self, world: &mut World) {
         let Some(damage) = &mut self.damage else { return };
         let (node, now) = (world.node(self.victim), world.now_us());
@@ -53,6 +74,16 @@ impl Injector {
             damage.snapshots.push_back((disk.counters().wipes, disk.fork(now)));
             if damage.snapshots.len() > SNAPSHOTS_MAX {
                 damage.snapshots.pop_front();
+            }
+        }
+        if !node.is_up() {
+            damage.down_us = now;
+        } else if damage.forgetful_life.is_some_and(|life| life < node.lives()) {
+            if world.views().get(&self.victim).is_some_and(|view| view.broker_epoch.is_some()) {
+                damage.forgetful_life = None;
+            } else if now >= damage.down_us + UNCOMPARED_MAX_US && damage.down_us < damage.healed_us {
+                damage.down_us = now;
+                return self.restart_now(world, self.victim);
             }
         }
         if let Some(seed) = damage.after_stop.take_if(|_| !node.is_up()) {
@@ -92,13 +123,14 @@ impl Injector {
     }
 
     fn damage_victim(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
-        let (id, snapshots) = (self.victim, &mut self.damage.as_mut()?.snapshots);
+        let (id, Damage { snapshots, forgetful_life, .. }) = (self.victim, self.damage.as_mut()?);
         let (disk, is_down) = (disk_of(world, id), !world.node(id).is_up());
         snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
         let earlier = snapshots.make_contiguous().choose(rng).map(|(_, disk)| disk.clone());
         let aimed = match (rng.random_range(0..10), &earlier) {
             (0, Some(snapshot)) if is_down => {
                 snapshots.clear();
+                *forgetful_life = Some(world.node(id).lives());
                 // A snapshot of the volume lacks what the kernel has not written yet; a copy of the files has it.
                 snapshot.power_loss_with(*[UnsyncedData::Kept, UnsyncedData::Random].choose(rng)?);
                 snapshot.heal();
@@ -111,6 +143,12 @@ impl Injector {
             _ => None,
         };
         let damage = aimed.or_else(|| FileDamage::draw(&disk, PLACES.choose(rng)?, earlier.as_ref(), rng))?;
+        if damage.prevents_start(&disk) {
+            return None;
+        }
+        if damage.path.starts_with("/data/raft") {
+            *forgetful_life = Some(world.node(id).lives());
+        }
         self.damage_visibly(world, id, &damage);
         Some(())
     }
@@ -157,10 +195,14 @@ impl Injector {
         let is_alone =
             survey::log_of(&damage.path).is_some_and(|log| world.copies().replicas(log).len() == 1);
         if is_alone && damage.change == Change::Delete && world.node(id).is_up() {
-            self.crash(world, id);
-            self.bring_back(world, id, Duration::ZERO);
+            self.restart_now(world, id);
         }
         self.damage_file(world, id, damage);
+    }
+
+    fn restart_now(&mut self, world: &mut World, id: u64) {
+        self.crash(world, id);
+        self.bring_back(world, id, Duration::ZERO);
     }
 }
 

@@ -177,7 +177,7 @@ impl Injector {
         }
         self.rolling = None;
         if let Some(damage) = &mut self.damage {
-            damage.after_stop = None;
+            damage.heal(world.now_us());
         }
         self.operator.faults_ended(world.now_us());
         self.finish_operations(world);
