@@ -225,6 +225,21 @@ fn the_scrub_saves_files_that_were_deleted_while_they_were_open() {
 }
 
 #[test]
+fn a_good_copy_that_replaces_an_open_file_is_not_given_up() {
+    let (disk, peer) = written();
+    let (path, len) = segments(&disk).remove(0);
+    let good = disk.read_file(&path, len).unwrap();
+    flip(&disk, 2);
+    flip(&disk, 6);
+    let node = Node::open(&disk);
+    assert_eq!(find_damage(&node.log(0)), [(2, 4), (6, 8)]);
+    disk.write_file_atomically(&path, &good).unwrap();
+    assert!(node.log(0).accept_loss(ALL).unwrap().lost.is_empty());
+    node.run();
+    assert_eq!(see(&Node::open(&node.power_loss()).log(0)), see(&peer.log(0)));
+}
+
+#[test]
 fn a_leader_repairs_its_newest_batches_from_memory() {
     let node = Node::open(&SimDisk::new(1));
     append(&node, 0, 0, 2);

@@ -19,8 +19,9 @@ use super::loss::{filler_like, replaces_lost_records};
 use super::resync::{is_same_batch, read_remains};
 use super::rewrite::Rewrite;
 use super::{Hole, Piece, joined, lacks_records};
+use crate::disk::OpenMode;
 use crate::error::{ReadError, RepairError};
-use crate::log::{Health, PartitionLog, open_segment};
+use crate::log::{Health, PartitionLog, open_segment, segment_path};
 use crate::numbers;
 use bytes::Bytes;
 use std::collections::BTreeSet;
@@ -119,6 +120,28 @@ impl PartitionLog {
             inner.check_intact(from)?;
         }
         Ok(bytes.into())
+    }
+
+    /// Repairs the segment that holds `offset` from the file that has its name now. Somebody may have put a good copy in
+    /// the place of the file that the store has open.
+    pub(crate) fn repair_from_named_file(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
+        let (shared, tp) = (&self.shared, self.topic_partition());
+        let inner = self.lock_for_repair()?;
+        let damaged = inner.segment_of(offset).filter(|segment| !inner.damage.of(segment).is_empty());
+        let Some(segment) = damaged else { return Ok(()) };
+        let (view, mut rewrite) = (inner.view(tp), Rewrite::new(self, inner.view(tp), vec![segment]));
+        drop(inner);
+        let file = shared.disk.open_without_spares(&segment_path(shared, tp, &segment), OpenMode::Read).ok();
+        let walk = view.walk(shared, segment).through_holes().in_file(file);
+        for hole in view.damage.of(&segment) {
+            walk.between::<RepairError>(hole.from, hole.to, |piece| {
+                if let Piece::Batch(_, batch) = piece {
+                    rewrite.patch(hole, batch)?;
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        if rewrite.patches.is_empty() { Ok(()) } else { rewrite.install(false).map(drop) }
     }
 
     /// Repairs a hole whose batches the tail cache still has.

@@ -153,6 +153,11 @@ impl PartitionLog {
                     tracing::warn!(log = %tp, %error, "cannot write a damaged segment again");
                 }
             }
+            if !view.damage.of(segment).is_empty()
+                && let Err(error) = self.repair_from_named_file(segment.base)
+            {
+                tracing::warn!(log = %tp, %error, "cannot repair a segment from the file with its name");
+            }
         }
     }
 }
