@@ -241,3 +241,36 @@ fn no_deleted_value_returns_from_a_replica_that_has_compacted_more_or_less() {
     assert_eq!(mend(&it.log(), &source.log(), false).unwrap().fetches, 1);
     it.check();
 }
+
+#[test]
+fn a_compacted_log_of_an_older_release_copies_only_the_hole() {
+    let compaction =
+        CompactionConfig { delete_retention_ms: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, min_dirty_ppm: 0 };
+    let written = || {
+        let config = LogConfig { segment_bytes: 100, compaction: Some(compaction), ..log_config() };
+        let mut it = Transactional::open(1, config);
+        for key in [0, 0, 1, 2, 3] {
+            it.write(None, &[(key, false)]);
+            it.replicate(0);
+            it.compact(it.high_watermark, 1 << 30);
+        }
+        it.write(None, &[(4, false)]);
+        it.replicate(0);
+        it
+    };
+    let (it, source) = (written(), written());
+    it.node.store.close_clean(None).unwrap();
+    let disk = &it.node.disk;
+    disk.remove_file(&place_of(disk, 0).0).unwrap();
+    for path in ["/data/checkpoint", "/data/checkpoint.copy"].map(std::path::Path::new) {
+        let mut bytes = disk.read_file(path, 1 << 20).unwrap();
+        assert_eq!(bytes.pop(), Some(0), "it ends with the empty map of damage, which older releases lack");
+        let crc = strandline_record::crc32c(&bytes[12..]);
+        bytes[8..12].copy_from_slice(&crc.to_le_bytes());
+        disk.write_file_atomically(path, &bytes).unwrap();
+    }
+    let it = it.restart(Node::kill, 0);
+    assert_eq!(it.log().purged_to(), it.log().log_end());
+    assert_eq!(mend(&it.log(), &source.log(), false).unwrap().fetches, 1);
+    it.check();
+}

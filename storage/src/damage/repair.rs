@@ -54,6 +54,7 @@ pub struct RangeRepair {
     source_compacted_to: Option<Offset>,
     /// First offsets of the holes that have got a batch which may differ from the lost one.
     unproven: BTreeSet<Offset>,
+    has_checked_purged_to: bool,
     /// Set while the source replaces whole segments: the safe patches of the holes, in case it cannot.
     fallback: Option<Rewrite>,
 }
@@ -82,6 +83,7 @@ impl PartitionLog {
             has_transactions: false,
             source_compacted_to: None,
             unproven: BTreeSet::new(),
+            has_checked_purged_to: false,
             fallback: None,
         }))
     }
@@ -221,8 +223,37 @@ impl RangeRepair {
         if self.wanted().as_ref() == Some(&wanted) {
             return Err(RepairError::Rejected(format!("no batch holds offset {}", wanted.start)));
         }
+        if !self.unproven.is_empty() && !std::mem::replace(&mut self.has_checked_purged_to, true) {
+            self.lower_purged_to();
+        }
         self.widen_if_needed();
         Ok(())
+    }
+
+    /// Lowers this log's `purged_to` to where the source has compacted, if no record is missing between the two. After an
+    /// upgrade the bound is the log end, and damaged replicas would each wait for the whole log of another.
+    fn lower_purged_to(&mut self) {
+        let Rewrite { log, view, .. } = &self.rewrite;
+        let (from, to) = (self.cleaned_to().1, view.damage.purged_to);
+        if from >= to || view.damage.after(from).first().is_some_and(|hole| hole.from.offset < to) {
+            return;
+        }
+        let has_all_records =
+            view.segments.iter().filter(|it| it.end > from && it.base < to).all(|segment| {
+                let (walk, mut is_whole) = (view.walk(&log.shared, *segment), true);
+                let walked = walk.run(walk.before(from), |piece| {
+                    let (end, is_complete) = match piece {
+                        Piece::Batch(header, _) => (header.next_offset(), !lacks_records(header)),
+                        Piece::Hole(hole) => (hole.to.offset, false),
+                    };
+                    is_whole = is_complete || end <= from;
+                    if is_whole && end < to { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+                });
+                walked.is_ok() && is_whole
+            });
+        if has_all_records {
+            self.rewrite.view.damage.purged_to = from;
+        }
     }
 
     fn take(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
