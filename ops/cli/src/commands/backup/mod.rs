@@ -94,6 +94,11 @@ pub async fn create(
         let hint = "repair the bucket and take another backup, or use --no-remote";
         return Err(Failure::new(Exit::Warning, message).hint(hint));
     }
+    if report.manifest.missing().all(|(_, why)| why.contains("are damaged on node")) {
+        let hint =
+            "`strandline cluster doctor` says what to do about the damaged records; then take another backup";
+        return Err(Failure::new(Exit::Warning, message).hint(hint));
+    }
     Err(Failure::new(Exit::Warning, message).hint(
         "start the nodes that hold them and take another backup; if their data is lost, `strandline topic \
          elect-leader TOPIC --unclean` shows what can be saved",
