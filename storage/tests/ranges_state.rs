@@ -200,6 +200,23 @@ fn transactions_that_may_have_ended_in_one_lost_offset_lose_their_batches() {
 }
 
 #[test]
+fn a_transaction_that_was_open_after_a_lost_segment_is_not_aborted() {
+    let mut it = Transactional::open(1, LogConfig { segment_bytes: 100, ..log_config() });
+    for _ in 0..4 {
+        it.write(Some(1), &[(0, false)]);
+    }
+    it.end(1, Committed, false);
+    it.replicate(0);
+    it.node.store.close_clean(None).unwrap();
+    let path = place_of(&it.node.disk, 1).0;
+    it.node.disk.remove_file(&path.with_extension("index")).unwrap();
+    it.node.disk.remove_file(&path).unwrap();
+    let it = it.restart(Node::kill, 0);
+    assert_eq!(it.log().accept_loss(ALL).unwrap().aborted, []);
+    assert_eq!(committed(&it.log()), [0, 2, 3]);
+}
+
+#[test]
 fn a_lost_batch_of_records_aborts_no_transaction() {
     let mut it = Transactional::open(1, log_config());
     it.write(Some(1), &[(0, false)]);

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | the remains are those of batches of records | none |
 //! | the segment's index was written before the damage | the one that was lost, if any |
+//! | the next segment's index shows that it was still open | none |
 //! | the producer's next marker has the next number | none |
 //! | none | abort |
 //!
@@ -174,7 +175,13 @@ impl Rewrite {
             let ended_here = aborted.iter().filter(|it| it.marker_offset < lost.end);
             endings.markers.extend(ended_here.map(|it| marker(it.producer, Aborted)));
         }
+        let later = view.segment_of(segment.end).and_then(|next| {
+            index::read(&*shared.disk, &index_path(shared, view.tp, &next), &next)?.producers
+        });
         for (first, producer) in before.transactions.open() {
+            if later.as_ref().is_some_and(|later| later.transactions.of(producer).open == Some(first)) {
+                continue;
+            }
             let next = next_markers.get(&producer);
             if let Some(after) = &after {
                 let is_committed = aborted.iter().all(|it| it.producer != producer)

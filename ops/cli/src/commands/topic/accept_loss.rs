@@ -40,7 +40,8 @@ pub async fn run(args: &AcceptLossArgs, admin: &Admin, out: Output) -> Result<()
             Ok(loss) => {
                 for first in loss.aborted_transactions {
                     out.remark(&format!(
-                        "the outcome of the transaction at offset {first} of {partition} is lost; it counts as aborted"
+                        "the outcome of the transaction at offset {first} of {partition} is lost; its records \
+                         before the gap count as aborted"
                     ));
                 }
                 lost.extend(loss.lost.into_iter().map(|offsets| (partition.clone(), offsets)));
