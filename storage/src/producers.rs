@@ -66,6 +66,9 @@ struct Producer {
     /// Key in [`Producers::by_use`].
     #[serde(skip)]
     used: u64,
+    /// While `batches` is empty: the end of its last batch in an earlier epoch. Unknown in a stored index.
+    #[serde(skip)]
+    earlier_end: Option<i64>,
 }
 
 /// Producer state as shown to operators.
@@ -112,6 +115,7 @@ impl Producer {
             last_seen_ms: 0,
             active_ms: 0,
             used: 0,
+            earlier_end: None,
         }
     }
 
@@ -174,9 +178,16 @@ impl Producers {
         self.gaps_below = self.gaps_below.max(end);
     }
 
-    /// Whether unknown batches after a producer's last one can hold the sequences from `expected` up to `found`.
-    fn may_skip(&self, producer: &Producer, expected: i32, found: i32) -> bool {
-        let known_to = producer.batches.back().map_or(0, |last| last.last_offset.saturating_add(1));
+    /// The offset from which a producer may have written unknown batches. Its last marker is only the last resort, because
+    /// that may have ended a transaction whose batches are all unknown.
+    fn known_to(&self, id: ProducerId, producer: &Producer) -> i64 {
+        let last_batch = producer.batches.back().map(|last| last.last_offset.saturating_add(1));
+        let last_marker = || self.transactions.of(id).last_ended.map(|(_, offset)| offset.get());
+        last_batch.or(producer.earlier_end).or_else(last_marker).unwrap_or(0)
+    }
+
+    /// Whether unknown batches from `known_to` on can hold the sequences from `expected` up to `found`.
+    fn may_skip(&self, known_to: i64, expected: i32, found: i32) -> bool {
         i64::from(found.wrapping_sub(expected) & i32::MAX) <= self.gaps_below.get().saturating_sub(known_to)
     }
 
@@ -247,7 +258,7 @@ impl Producers {
                             && producer.batches.is_empty()
                             && self.transactions.has_only_markers(stamp.id) => {}
                     Err(AppendError::OutOfOrderSequence { expected, found, .. })
-                        if self.may_skip(producer, expected, found) => {}
+                        if self.may_skip(self.known_to(stamp.id, producer), expected, found) => {}
                     checked => checked?,
                 }
                 self.transactions.check(header, stamp.id, stamp.epoch.get() > producer.epoch)?;
@@ -269,7 +280,11 @@ impl Producers {
         if self.known.len() >= PRODUCERS_MAX && !self.known.contains_key(&id) {
             self.make_room(header.is_control() || !self.transactions.is_empty());
         }
-        self.touch(id, || Producer::new(&stamp)).append(header, &stamp, now_ms);
+        let known_to =
+            header.is_control().then(|| Some(self.known_to(stamp.id, self.known.get(&id)?))).flatten();
+        let producer = self.touch(id, || Producer::new(&stamp));
+        producer.append(header, &stamp, now_ms);
+        producer.earlier_end = known_to.filter(|_| producer.batches.is_empty());
     }
 
     /// Makes a producer the one that wrote last; `unknown` creates it if need be.

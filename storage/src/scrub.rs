@@ -101,7 +101,10 @@ impl PartitionLog {
         }
         let is_due = cursor.offset < *cursor.until.get_or_insert(inner.end) && inner.usable().is_ok();
         let Some(segment) = inner.segment_of(cursor.offset).filter(|_| is_due) else { return false };
-        let view = inner.view(self.topic_partition());
+        let has_position =
+            cursor.offset == segment.base || cursor.place.is_some_and(|(number, _)| number == segment.number);
+        let view =
+            inner.partial_view(self.topic_partition(), [segment].into(), !segment.closed && !has_position);
         drop(inner);
         match self.scrub_segment(&view, &segment, cursor, budget) {
             Ok(()) if cursor.offset == segment.end => self.scrub_caches(&segment, cursor),
@@ -145,8 +148,13 @@ impl PartitionLog {
                 false => ControlFlow::Break(()),
             }
         });
-        for hole in view.take_found() {
+        let found = view.take_found();
+        for hole in &found {
             self.confirm(segment, hole.from.offset)?;
+        }
+        // Without the index the walk may have skipped too much. The damage has closed the segment, which has one now.
+        if !found.is_empty() && !segment.closed && self.lock().segment_of(from).is_some_and(|it| it.closed) {
+            return Ok(());
         }
         let end = Some(walked?).filter(|end| end.offset > from).unwrap_or(Boundary::end_of(segment));
         // Consumers read the active segment of a leader from the page cache.

@@ -23,6 +23,7 @@ mod pauses;
 mod ranges;
 mod ranges_model;
 mod ranges_state;
+mod ranges_transactions;
 mod reclaim;
 mod recovery_corpus;
 mod reopening;

@@ -145,14 +145,14 @@ fn retention_removes_a_range_with_its_segment() {
     assert!(ranges(&log).is_empty() && !log.has_incomplete_state());
 }
 
-fn committed(log: &Arc<PartitionLog>) -> Vec<i64> {
+pub fn committed(log: &Arc<PartitionLog>) -> Vec<i64> {
     let end = log.log_end();
     assert_eq!(log.try_stable_end(end).unwrap(), end, "no reader is stuck");
     read_committed(log, end.get(), 1 << 20).into_keys().collect()
 }
 
 /// Restarts cleanly with a damaged batch, and without the indexes that `lost` names.
-fn with_damage(mut it: Transactional, offset: i64, lost: u64) -> Transactional {
+pub fn with_damage(mut it: Transactional, offset: i64, lost: u64) -> Transactional {
     it.replicate(0);
     it.node.store.close_clean(None).unwrap();
     flip(&it.node.disk, offset);

@@ -157,6 +157,12 @@ impl Partition {
         let visible_end = if let ReadCheck::Ready { end } = check { end } else { fetched.high_watermark };
         fetched.stable_end = self.stable_end_for(request.isolation, visible_end).await?;
         let upto = request.end(visible_end, fetched.stable_end);
+        let is_held = request.isolation == Isolation::Committed
+            && (fetched.stable_end..visible_end).contains(&request.from);
+        if is_held && fetched.diverging.is_none() {
+            // A reader that waits because of a damaged range gets the reason.
+            self.log.exact_stable_end(visible_end).map_err(|error| self.read_error(error))?;
+        }
         match check {
             _ if fetched.diverging.is_some() => return Ok(fetched),
             ReadCheck::Ready { .. } if request.from < upto => {}

@@ -11,14 +11,16 @@
 //! | the producer's next marker has the next number | none |
 //! | none | abort |
 //!
-//! If there are more such aborts than lost offsets, the batches of those transactions become fillers instead.
+//! If there are more such aborts than lost offsets, the batches of those transactions become fillers instead. A replica
+//! that copies a loss [follows its source](super::precedent).
 
+use super::precedent::{Precedents, Treatment};
 use super::rewrite::Rewrite;
 use super::{Boundary, Hole, Piece, View, joined};
 use crate::checkpoint::{self, Kind};
 use crate::error::RepairError;
 use crate::index;
-use crate::log::{PartitionLog, StorageFault, build_loaded, index_path};
+use crate::log::{AppendState, PartitionLog, StorageFault, build_loaded, index_path};
 use crate::producers::Producers;
 use crate::segment::Segment;
 use std::collections::BTreeMap;
@@ -81,13 +83,45 @@ struct Endings {
     markers: Vec<Marker>,
     /// See [`AcceptedLoss::aborted`].
     unknown: Vec<(ProducerId, Offset)>,
+    /// Those whose batches become fillers.
+    removed: Vec<(ProducerId, Offset)>,
 }
 
 impl PartitionLog {
     /// Gives up the records in `offsets` that are still damaged when they are read once more. Readers then pass them like
     /// compacted ones. The change is durable when this returns.
+    ///
+    /// # Errors
+    /// [`RepairError::Failed`] if they may hold the marker of a transaction that an earlier damaged range hides.
     pub fn accept_loss(self: &Arc<Self>, offsets: Range<Offset>) -> Result<AcceptedLoss, RepairError> {
+        self.accept_loss_like(offsets, &Precedents::default())
+    }
+
+    /// Checks that no later repair can bring back batches whose marker was in `offsets`. They would join their producer's
+    /// next transaction.
+    fn check_order_of_loss(&self, offsets: &Range<Offset>) -> Result<(), RepairError> {
+        let inner = self.lock_for_repair()?;
+        let mut holes =
+            inner.damage.after(offsets.start).iter().take_while(|it| it.from.offset < offsets.end);
+        let may_hold_marker = holes.any(|hole| hole.may_hold_marker);
+        let mut earlier = inner.damaged_ranges().into_iter().map(|it| it.start..it.end.min(offsets.start));
+        match earlier.find(|it| !it.is_empty() && inner.transactions.begin_below(it.end)) {
+            Some(range) if may_hold_marker => Err(RepairError::Failed(format!(
+                "offsets {} to {} must be repaired or given up first, because a transaction may begin there",
+                range.start,
+                range.end.plus(-1)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub(super) fn accept_loss_like(
+        self: &Arc<Self>,
+        offsets: Range<Offset>,
+        precedents: &Precedents,
+    ) -> Result<AcceptedLoss, RepairError> {
         self.examine_holes();
+        self.check_order_of_loss(&offsets)?;
         let (mut accepted, mut from) = (AcceptedLoss::default(), offsets.start);
         loop {
             let view = self.lock_for_repair()?.view(self.topic_partition());
@@ -99,7 +133,7 @@ impl PartitionLog {
             for hole in holes {
                 let lost = hole.from.offset.max(from)..hole.to.offset.min(offsets.end);
                 if !lost.is_empty() {
-                    accepted.aborted.extend(rewrite.give_up(segment, &hole, lost.clone())?);
+                    accepted.aborted.extend(rewrite.give_up(segment, &hole, lost.clone(), precedents)?);
                     accepted.lost.push(lost);
                 }
             }
@@ -127,13 +161,17 @@ impl Rewrite {
         segment: Segment,
         hole: &Hole,
         lost: Range<Offset>,
+        precedents: &Precedents,
     ) -> Result<Vec<(ProducerId, Offset)>, RepairError> {
-        let Endings { mut markers, unknown } = self.endings(segment, hole, &lost)?;
+        let Endings { mut markers, unknown, mut removed } = self.endings(segment, hole, &lost, precedents)?;
         let room = usize::try_from(lost.end.get() - lost.start.get()).unwrap_or(usize::MAX);
         if unknown.len() > room {
             markers.clear();
-            self.removed.extend(unknown.iter().map(|(producer, first)| (*producer, *first..lost.start)));
-            let from = unknown.iter().map(|(_, first)| *first).fold(self.segments[0].base, Offset::min);
+            removed.extend(&unknown);
+        }
+        if !removed.is_empty() {
+            self.removed.extend(removed.iter().map(|(producer, first)| (*producer, *first..lost.start)));
+            let from = removed.iter().map(|(_, first)| *first).fold(self.segments[0].base, Offset::min);
             let affected = self.view.segments.iter().filter(|it| it.end > from && it.end <= segment.end);
             (self.segments, self.changes_history) = (affected.copied().collect(), true);
         }
@@ -152,14 +190,25 @@ impl Rewrite {
         Ok(unknown)
     }
 
-    fn endings(&self, segment: Segment, hole: &Hole, lost: &Range<Offset>) -> Result<Endings, StorageFault> {
+    /// Builds the state of the producers at the start of a hole.
+    pub(super) fn state_before(&self, segment: Segment, hole: &Hole) -> Result<AppendState, StorageFault> {
+        let prefix = Segment { bytes: hole.from.position, end: hole.from.offset, closed: false, ..segment };
+        let earlier = self.view.segments.iter().take_while(|earlier| earlier.base < segment.base).copied();
+        build_loaded(&self.log.shared, &self.view, &earlier.chain([prefix]).collect())
+    }
+
+    fn endings(
+        &self,
+        segment: Segment,
+        hole: &Hole,
+        lost: &Range<Offset>,
+        precedents: &Precedents,
+    ) -> Result<Endings, StorageFault> {
         let (shared, view, mut endings) = (&self.log.shared, &self.view, Endings::default());
-        if !hole.may_hold_marker || !view.transactions.begin_below(lost.start) {
+        if !hole.may_hold_marker && precedents.is_empty() || !view.transactions.begin_below(lost.start) {
             return Ok(endings);
         }
-        let prefix = Segment { bytes: hole.from.position, end: hole.from.offset, closed: false, ..segment };
-        let earlier = view.segments.iter().take_while(|earlier| earlier.base < segment.base).copied();
-        let before = build_loaded(shared, view, &earlier.chain([prefix]).collect())?.producers;
+        let before = self.state_before(segment, hole)?.producers;
         let next_markers = self.markers_after(hole, &before)?;
         let stored = index::read(&*shared.disk, &index_path(shared, view.tp, &segment), &segment);
         let after = stored.filter(|file| file.end >= lost.end).and_then(|file| file.producers);
@@ -179,7 +228,14 @@ impl Rewrite {
             index::read(&*shared.disk, &index_path(shared, view.tp, &next), &next)?.producers
         });
         for (first, producer) in before.transactions.open() {
-            if later.as_ref().is_some_and(|later| later.transactions.of(producer).open == Some(first)) {
+            let precedent = precedents.of(&before, producer);
+            if precedent == Some(Treatment::Removed) {
+                endings.markers.retain(|marker| marker.producer != producer);
+                endings.removed.push((producer, first));
+            }
+            let stays_open =
+                later.as_ref().is_some_and(|later| later.transactions.of(producer).open == Some(first));
+            if precedent.is_some() || stays_open || !hole.may_hold_marker {
                 continue;
             }
             let next = next_markers.get(&producer);

@@ -14,6 +14,7 @@
 //! * Compaction leaves a log with a hole alone.
 
 mod loss;
+mod precedent;
 mod repair;
 mod resync;
 mod rewrite;

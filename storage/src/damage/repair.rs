@@ -11,28 +11,47 @@
 //! In both cases a copy of the hole alone would revive `k`. It is safe if one of these holds:
 //! * The remains of the hole show that the source's batches are the lost ones.
 //! * Neither log has removed a tombstone or marker in or after the hole.
-//! * The log has no transactions, and each replica has compacted as far as the other has removed tombstones.
+//! * Each replica has compacted as far as the other has removed them, and the copy leaves no transaction without a marker.
+//!   A batch whose own marker is gone then has only superseded records, so any later marker of its producer will do.
+//!
+//! This log's removals do not matter if the source sends only markers and fillers.
 //!
 //! Otherwise the repair takes all segments up to the last such removal from that one source.
 
 use super::loss::{filler_like, replaces_lost_records};
+use super::precedent::Precedents;
 use super::resync::{is_same_batch, read_remains};
 use super::rewrite::Rewrite;
-use super::{Hole, Piece, joined, lacks_records};
+use super::{Boundary, Hole, Piece, joined, lacks_records};
 use crate::disk::OpenMode;
 use crate::error::{ReadError, RepairError};
 use crate::log::{Health, PartitionLog, open_segment, segment_path};
 use crate::numbers;
 use bytes::Bytes;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
-use strandline_record::{BatchHeader, BatchIter, BatchLimits, Offset, validate_batch};
+use strandline_record::{
+    BatchHeader, BatchIter, BatchLimits, Marker, Offset, ProducerId, TransactionOutcome, validate_batch,
+};
 
 /// Separate runs of batches that one repair takes for the holes of a segment.
 const RUNS_MAX: usize = 4096;
 /// Bytes that are taken from the tail cache at once.
 const CACHED_BYTES: usize = 1 << 20;
+
+/// A summary of the batches that the source has sent for one hole.
+#[derive(Debug, Default)]
+struct Received {
+    /// One may differ from the lost one.
+    is_unproven: bool,
+    /// One is neither a marker nor a filler.
+    has_data: bool,
+    /// One is a filler, perhaps in the place of a marker.
+    has_filler: bool,
+    /// For each transactional producer, whether its last one is a marker.
+    has_ended: BTreeMap<ProducerId, bool>,
+}
 
 /// A repair of the damaged ranges of one segment from one source. The log does not change before
 /// [`finish`](Self::finish).
@@ -46,15 +65,13 @@ pub struct RangeRepair {
     takes_loss: bool,
     /// Offsets that the source has given up.
     lost: Vec<Range<Offset>>,
+    precedents: Precedents,
     is_compacted: bool,
     compacted_to: Offset,
-    /// The source has sent a transactional batch.
-    has_transactions: bool,
     /// The lowest that the source has reported.
     source_compacted_to: Option<Offset>,
-    /// First offsets of the holes that have got a batch which may differ from the lost one.
-    unproven: BTreeSet<Offset>,
-    has_checked_purged_to: bool,
+    /// By the first offsets of the holes.
+    received: BTreeMap<Offset, Received>,
     /// Set while the source replaces whole segments: the safe patches of the holes, in case it cannot.
     fallback: Option<Rewrite>,
 }
@@ -80,10 +97,9 @@ impl PartitionLog {
             lost: Vec::new(),
             is_compacted: inner.may_be_compacted(),
             compacted_to: inner.compacted_to,
-            has_transactions: false,
+            precedents: Precedents::default(),
             source_compacted_to: None,
-            unproven: BTreeSet::new(),
-            has_checked_purged_to: false,
+            received: BTreeMap::new(),
             fallback: None,
         }))
     }
@@ -162,9 +178,12 @@ impl PartitionLog {
 
 impl RangeRepair {
     /// The offsets that are needed next; `None` when it is time to [`finish`](Self::finish). In a compacted log they may go
-    /// back to the log start once.
+    /// back to the log start once. After a loss they go back to single batches of open transactions.
     pub fn wanted(&self) -> Option<Range<Offset>> {
-        self.next_hole().map(|hole| hole.from.offset.max(self.next)..hole.to.offset)
+        match self.precedents.wanted() {
+            Some(offset) => Some(offset..offset.plus(1)),
+            None => self.next_hole().map(|hole| hole.from.offset.max(self.next)..hole.to.offset),
+        }
     }
 
     /// End of the damaged segment. Later ranges need another repair.
@@ -183,13 +202,16 @@ impl RangeRepair {
         view.damage.after(self.next).first().copied().filter(|hole| has_room && hole.from.offset < end)
     }
 
-    /// Notes that the source lacks the wanted offsets below `offset`.
+    /// Notes that the source lacks the wanted offsets below `offset`. May read the log.
     pub fn skip_to(&mut self, offset: Offset) {
-        if self.takes_prefix() && offset > self.next {
+        if self.precedents.wanted().is_some() {
+            self.precedents.skip_to(offset);
+        } else if self.takes_prefix() && offset > self.next {
             self.rewrite.patches.clear();
             self.next = Offset(i64::MAX);
+        } else {
+            self.next = self.next.max(offset);
         }
-        self.next = self.next.max(offset);
         self.widen_if_needed();
     }
 
@@ -207,8 +229,14 @@ impl RangeRepair {
     pub fn push(&mut self, batches: &[u8], purged_to: Offset) -> Result<(), RepairError> {
         let Some(wanted) = self.wanted() else { return Ok(()) };
         let corrupt = |error: strandline_record::BatchError| RepairError::Rejected(error.to_string());
+        let is_precedent = self.precedents.wanted().is_some();
         for batch in BatchIter::new(batches) {
             let (header, batch) = batch.map_err(corrupt)?;
+            if is_precedent {
+                validate_batch(batch, BatchLimits::log(usize::MAX)).map_err(corrupt)?;
+                self.precedents.take(&header);
+                continue;
+            }
             // A filler may cover several holes.
             while let Some(hole) =
                 self.next_hole().filter(|it| it.from.offset.max(self.next) < header.next_offset())
@@ -223,9 +251,6 @@ impl RangeRepair {
         if self.wanted().as_ref() == Some(&wanted) {
             return Err(RepairError::Rejected(format!("no batch holds offset {}", wanted.start)));
         }
-        if !self.unproven.is_empty() && !std::mem::replace(&mut self.has_checked_purged_to, true) {
-            self.lower_purged_to();
-        }
         self.widen_if_needed();
         Ok(())
     }
@@ -233,9 +258,14 @@ impl RangeRepair {
     /// Lowers this log's `purged_to` to where the source has compacted, if no record is missing between the two. After an
     /// upgrade the bound is the log end, and damaged replicas would each wait for the whole log of another.
     fn lower_purged_to(&mut self) {
-        let Rewrite { log, view, .. } = &self.rewrite;
+        let Rewrite { log, view, purged_to, .. } = &self.rewrite;
         let (from, to) = (self.cleaned_to().1, view.damage.purged_to);
-        if from >= to || view.damage.after(from).first().is_some_and(|hole| hole.from.offset < to) {
+        let is_filled = |hole: &Hole| {
+            hole.from.offset >= from.max(*purged_to)
+                && matches!(self.rewrite.patches_of(hole), [run] if hole.offsets() == (run.from.offset..run.to.offset))
+        };
+        if from >= to || view.damage.after(from).iter().any(|hole| hole.from.offset < to && !is_filled(hole))
+        {
             return;
         }
         let has_all_records =
@@ -244,7 +274,7 @@ impl RangeRepair {
                 let walked = walk.run(walk.before(from), |piece| {
                     let (end, is_complete) = match piece {
                         Piece::Batch(header, _) => (header.next_offset(), !lacks_records(header)),
-                        Piece::Hole(hole) => (hole.to.offset, false),
+                        Piece::Hole(hole) => (hole.to.offset, is_filled(&hole)),
                     };
                     is_whole = is_complete || end <= from;
                     if is_whole && end < to { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -280,7 +310,15 @@ impl RangeRepair {
             self.next = if self.takes_prefix() { Offset(i64::MAX) } else { part.end };
             return Ok(());
         }
+        if is_new_loss && header.is_filler() && !self.takes_prefix() && view.transactions.begin_below(wanted)
+        {
+            let before = self.rewrite.state_before(self.rewrite.segments[0], hole)?;
+            self.precedents.ask_about(&before.producers, view.start);
+        }
         if is_new_loss {
+            // This log's index may know another outcome.
+            self.rewrite.changes_history |=
+                Marker::from_batch(batch).is_some_and(|marker| marker.outcome == TransactionOutcome::Aborted);
             self.lost = joined(self.lost.drain(..).chain(Some(wanted..part.end)));
         }
         if !header.is_filler() {
@@ -293,13 +331,17 @@ impl RangeRepair {
     }
 
     fn patch(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
-        self.has_transactions |= header.is_transactional();
-        let may_differ = !self.takes_prefix() && (self.is_compacted || self.rewrite.purged_to > Offset::ZERO);
-        if may_differ
-            && !self.unproven.contains(&hole.from.offset)
-            && !self.is_lost_batch(hole, header, batch)
-        {
-            self.unproven.insert(hole.from.offset);
+        if !self.takes_prefix() {
+            let mut received = self.received.remove(&hole.from.offset).unwrap_or_default();
+            let may_differ = self.is_compacted || self.rewrite.purged_to > Offset::ZERO;
+            received.is_unproven =
+                received.is_unproven || may_differ && !self.is_lost_batch(hole, header, batch);
+            received.has_data |= !header.is_filler() && !header.is_control();
+            received.has_filler |= header.is_filler();
+            if let Some(stamp) = header.producer().filter(|_| header.is_transactional()) {
+                received.has_ended.insert(stamp.id, header.is_control());
+            }
+            self.received.insert(hole.from.offset, received);
         }
         self.rewrite.patch(hole, batch)
     }
@@ -325,28 +367,67 @@ impl RangeRepair {
     fn differing_holes(&self) -> impl Iterator<Item = &Hole> {
         let holes = self.rewrite.view.damage.holes.iter();
         holes.filter(|hole| {
-            self.unproven.contains(&hole.from.offset) && !self.rewrite.patches_of(hole).is_empty()
+            self.received.get(&hole.from.offset).is_some_and(|it| it.is_unproven)
+                && !self.rewrite.patches_of(hole).is_empty()
         })
     }
 
-    /// The offsets up to which this log and the source have no record that a tombstone deletes. With transactions that is not
-    /// enough: a commit marker goes when its records are superseded, by records at any offset.
+    /// The offsets up to which this log and the source have no record that is aborted, or that a tombstone deletes.
     fn cleaned_to(&self) -> (Offset, Offset) {
-        match self.rewrite.view.transactions.first.is_some() || self.has_transactions {
-            true => (Offset::ZERO, Offset::ZERO),
-            false => (self.compacted_to, self.source_compacted_to.unwrap_or_default()),
+        (self.compacted_to, self.source_compacted_to.unwrap_or_default())
+    }
+
+    /// Whether the patches of a differing hole revive no record, and leave no transaction open for ever.
+    fn is_safe(&self, hole: &Hole) -> bool {
+        let Rewrite { view, purged_to, segments, .. } = &self.rewrite;
+        let (received, from) = (&self.received[&hole.from.offset], hole.from.offset.max(view.start));
+        let (cleaned_here, cleaned_there) = self.cleaned_to();
+        let purged_here = if received.has_data { view.damage.purged_to } else { Offset::ZERO };
+        let purged_there = hole.to.offset.min(*purged_to);
+        if purged_here > from.max(cleaned_there) || purged_there > from.max(cleaned_here) {
+            return false;
         }
+        let mut open = BTreeSet::new();
+        if purged_here > from {
+            open.extend(received.has_ended.keys().copied());
+        }
+        if purged_there > from && received.has_filler && view.transactions.begin_below(purged_there) {
+            let is_unbroken = matches!(self.rewrite.patches_of(hole), [run] if run.from.offset <= from);
+            match self.rewrite.state_before(segments[0], hole) {
+                Ok(before) if is_unbroken && before.skipped.is_empty() => {
+                    open.extend(before.producers.transactions.open().map(|(_, producer)| producer));
+                }
+                _ => return false,
+            }
+        }
+        open.retain(|producer| received.has_ended.get(producer) != Some(&true));
+        self.has_markers_after(hole, open)
+    }
+
+    /// Whether each of these producers has an intact marker after a hole.
+    fn has_markers_after(&self, hole: &Hole, mut producers: BTreeSet<ProducerId>) -> bool {
+        let Rewrite { log, view, .. } = &self.rewrite;
+        producers.is_empty()
+            || view.segments.iter().filter(|it| it.end > hole.to.offset).any(|segment| {
+                let from = if segment.number == hole.number { hole.to } else { Boundary::start_of(segment) };
+                let walked = view.walk(&log.shared, *segment).run(from, |piece| {
+                    if let Piece::Batch(_, batch) = piece
+                        && let Some(marker) = Marker::from_batch(batch)
+                    {
+                        producers.remove(&marker.producer);
+                    }
+                    if producers.is_empty() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+                });
+                walked.is_ok() && producers.is_empty()
+            })
     }
 
     /// Drops the patches that could revive a record. Returns whether there were any.
     fn drop_unsafe_patches(&mut self) -> bool {
-        let Rewrite { view, purged_to, .. } = &self.rewrite;
-        let (cleaned_here, cleaned_there) = self.cleaned_to();
-        let holes = self.differing_holes().filter(|hole| {
-            let from = hole.from.offset.max(view.start);
-            view.damage.purged_to > from.max(cleaned_there)
-                || hole.to.offset.min(*purged_to) > from.max(cleaned_here)
-        });
+        if self.differing_holes().next().is_some() {
+            self.lower_purged_to();
+        }
+        let holes = self.differing_holes().filter(|hole| !self.is_safe(hole));
         let holes: Vec<_> = holes.map(Hole::offsets).collect();
         self.rewrite.patches.retain(|patch| !holes.iter().any(|hole| hole.contains(&patch.from.offset)));
         !holes.is_empty()
@@ -354,7 +435,7 @@ impl RangeRepair {
 
     /// Starts again at the log start, if the batches for a hole cannot be used alone.
     fn widen_if_needed(&mut self) {
-        let is_decided = self.takes_prefix() || self.next_hole().is_some();
+        let is_decided = self.takes_prefix() || self.wanted().is_some();
         if is_decided || !self.drop_unsafe_patches() {
             return;
         }
@@ -375,6 +456,9 @@ impl RangeRepair {
     /// Puts the received batches into the log, and returns the number of offsets that are no longer damaged. Copies the intact
     /// batches of the segment, so it takes time. A crash before the next checkpoint, which it requests, undoes the repair.
     pub fn finish(mut self) -> Result<u64, RepairError> {
+        if self.precedents.wanted().is_some() {
+            return Ok(0);
+        }
         let received_to = self.rewrite.patches.last().map(|last| last.to.offset);
         let is_short = received_to != self.rewrite.segments.last().map(|last| last.end);
         if let Some(fallback) = self.fallback.take_if(|_| is_short) {
@@ -388,13 +472,12 @@ impl RangeRepair {
         let before = log.damaged_ranges();
         if !self.rewrite.patches.is_empty() {
             let differs = self.takes_prefix() || self.differing_holes().next().is_some();
-            self.rewrite.changes_history = differs;
+            self.rewrite.changes_history |= differs;
             self.rewrite.compacted_to = self.cleaned_to().1;
             self.rewrite.install(!self.lost.is_empty())?;
         }
-        // This log decides for itself about its transactions, because it may have records that the source has removed.
         for lost in self.lost.iter().filter(|_| !self.takes_prefix()) {
-            log.accept_loss(lost.clone())?;
+            log.accept_loss_like(lost.clone(), &self.precedents)?;
         }
         let after = log.damaged_ranges();
         let common = |a: &Range<Offset>, b: &Range<Offset>| {

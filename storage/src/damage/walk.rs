@@ -38,9 +38,14 @@ pub(crate) struct View {
 
 impl Inner {
     pub fn view(&self, tp: TopicPartition) -> View {
+        self.partial_view(tp, self.segments.clone(), true)
+    }
+
+    /// A view that serves only for walks over `segments`. Without the active segment's index, they use its file.
+    pub fn partial_view(&self, tp: TopicPartition, segments: VecDeque<Segment>, with_index: bool) -> View {
         View {
             tp,
-            segments: self.segments.clone(),
+            segments,
             epochs: self.epochs.clone(),
             start: self.start,
             end: self.end,
@@ -50,7 +55,11 @@ impl Inner {
             transactions: self.transactions,
             index_interval_bytes: self.config.index_interval_bytes,
             max_message_bytes: self.config.max_message_bytes,
-            active_index: self.loaded.as_ref().map(|loaded| Arc::new(loaded.index.clone())),
+            active_index: self
+                .loaded
+                .as_ref()
+                .filter(|_| with_index)
+                .map(|loaded| Arc::new(loaded.index.clone())),
             found: RefCell::default(),
         }
     }

@@ -126,8 +126,8 @@ impl PartitionLog {
         self.lock().doubt = doubt;
     }
 
-    /// Removes the parts of holes that need no other copy.
-    pub(crate) fn examine_holes(self: &Arc<Self>) {
+    /// Reads the damaged ranges again, and removes the parts that need no other copy.
+    pub fn examine_holes(self: &Arc<Self>) {
         let (shared, tp) = (&self.shared, self.tp);
         let (view, is_compacted) = {
             let mut inner = self.lock();

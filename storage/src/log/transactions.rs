@@ -10,6 +10,7 @@ use crate::error::{AppendError, ReadError};
 use crate::producers::Producers;
 use crate::transactions::SkippedHole;
 use bytes::Bytes;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_record::{
@@ -172,7 +173,7 @@ impl PartitionLog {
     /// below the log start. Takes no lock for a log without transactions.
     ///
     /// While the state of a log with transactions cannot be read, it is the log start. Do not hand that out as an
-    /// offset to begin at: use [`try_stable_end`](Self::try_stable_end).
+    /// offset to begin at: use [`exact_stable_end`](Self::exact_stable_end).
     pub fn stable_end(self: &Arc<Self>, high_watermark: Offset) -> Offset {
         self.try_stable_end(high_watermark).unwrap_or_else(|_| self.log_start().min(high_watermark))
     }
@@ -185,6 +186,20 @@ impl PartitionLog {
         let mut inner = self.lock();
         self.with_producers(&mut inner, |_| ())?;
         Ok(inner.stable_end(high_watermark))
+    }
+
+    /// Like [`try_stable_end`](Self::try_stable_end), but fails while a damaged range may hide an open transaction. The
+    /// stable end then stays before that range, and may have been higher.
+    pub fn exact_stable_end(self: &Arc<Self>, high_watermark: Offset) -> Result<Offset, ReadError> {
+        if !self.has_transactions() {
+            return Ok(high_watermark);
+        }
+        let mut inner = self.lock();
+        self.with_producers(&mut inner, |_| ())?;
+        match inner.hiding_hole().filter(|hole| hole.start < high_watermark) {
+            Some(hole) => Err(ReadError::DamagedRange { from: hole.start.max(inner.start), to: hole.end }),
+            None => Ok(inner.stable_end(high_watermark)),
+        }
     }
 
     /// Like [`stable_end`](Self::stable_end), but never waits for the disk. `None`: the state is not in memory.
@@ -228,8 +243,20 @@ impl Inner {
         self.loaded.iter().try_for_each(|loaded| SkippedHole::check(&loaded.skipped, &(first..first.plus(1))))
     }
 
-    /// The stable end; the log start while the state of the transactions is not loaded.
+    /// The first hole around which the state was built, and in which an open transaction may begin.
+    fn hiding_hole(&self) -> Option<&Range<Offset>> {
+        let mut holes = self.loaded.iter().flat_map(|loaded| &loaded.skipped).map(|hole| &hole.offsets);
+        holes.find(|hole| hole.end > self.start && self.transactions.begin_below(hole.end))
+    }
+
+    /// The stable end, or the start of a hole that may hide an earlier one.
     pub(crate) fn stable_end(&self, high_watermark: Offset) -> Offset {
+        let known = self.known_stable_end(high_watermark);
+        self.hiding_hole().map_or(known, |hole| known.min(hole.start.max(self.start)))
+    }
+
+    /// The stable end of the known transactions; the log start while their state is not loaded.
+    fn known_stable_end(&self, high_watermark: Offset) -> Offset {
         let stable = match &self.loaded {
             _ if self.transactions.first.is_none() => high_watermark,
             Some(loaded) => loaded.producers.transactions.stable_end(high_watermark),
@@ -240,7 +267,7 @@ impl Inner {
 
     /// The offset below which retention and compaction may remove batches.
     pub(crate) fn removal_bound(&self) -> Offset {
-        let stable = self.stable_end(self.retention_bound);
+        let stable = self.known_stable_end(self.retention_bound);
         let stable = self.uncopied.map_or(stable, |first| first.min(stable));
         self.unconfirmed_marker.map_or(stable, |marker| marker.min(stable))
     }

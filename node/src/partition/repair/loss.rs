@@ -1,6 +1,6 @@
 //! An operator's order to give up the offsets that have no copy. Any node carries it out:
 //!
-//! 1. Every replica makes a round of its repair, and names what is lost. All must respond.
+//! 1. Every replica reads its ranges again, makes a round of its repair, and names what is lost. All must respond.
 //! 2. One after the other, the leader first, makes another round and turns what is still lost into a gap. The later
 //!    ones copy that gap in their round, as they would by themselves if the order were interrupted.
 
@@ -132,6 +132,11 @@ pub async fn repair_ranges(
 impl Partition {
     async fn settle(&self, give_up: &[LostOffsets]) -> Result<RepairRangesReply, String> {
         let _exclusive = self.repair_round.lock().await;
+        let examined = self.on_disk(|log| {
+            log.examine_holes();
+            Ok(())
+        });
+        examined.await.map_err(|error| error.to_string())?;
         let mut reply = RepairRangesReply::default();
         for range in self.round().await {
             let DamagedRange { offsets, state: RangeState::Lost } = range else {

@@ -174,7 +174,13 @@ impl Partition {
                     let push = move |_: &_| Ok((repair.push(&batches, purged_to), repair));
                     (pushed, repair) = self.on_disk(push).await?;
                 }
-                Answer::Lacks { until, .. } => repair.skip_to(until),
+                Answer::Lacks { until, .. } => {
+                    let skip = move |_: &_| {
+                        repair.skip_to(until);
+                        Ok(repair)
+                    };
+                    repair = self.on_disk(skip).await?;
+                }
                 Answer::Silent(_) => break,
             }
         }
