@@ -28,7 +28,7 @@ def run(cluster: Cluster, mib: int, patience: float) -> list[str]:
     subprocess.run([*cluster.command, "bench", "produce", "--topic=large", "--partitions=1", "--replication=3", f"--config=segment.bytes={SEGMENT_BYTES}",
                     "--size=1024", f"--records={count}", "--duration=30min"], env=environment(), stdout=subprocess.DEVNULL, check=True)
     kcat = ["kcat", "-b", cluster.bootstrap, "-t", "large"]
-    clients = {"kcat": ([*kcat, "-C", "-e", "-X", "check.crcs=true", "-f", r"%o\n"], [*kcat, "-P"]),
+    clients = {"kcat": ([*kcat, "-C", "-e", f"-c{count}", "-X", "check.crcs=true", "-f", r"%o\n"], [*kcat, "-P"]),
                "the command line": ([*cluster.command, "consume", "large", "--exit-at-end", "--format=%o"], [*cluster.command, "produce", "large"])}
     return [f"{name}: {read_through_damage(cluster, *commands, count, patience)}" for name, commands in clients.items()]
 
