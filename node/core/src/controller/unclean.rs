@@ -69,11 +69,11 @@ impl LogEndReport {
     /// Whether this log is longer than one that ends at `base`, and has all of that one's acknowledged records.
     pub(super) fn extends(&self, base: LogEnd, unclean_epoch: LeaderEpoch) -> bool {
         let has_last_record = |own: &LogEnd| own.last_epoch == base.last_epoch && own.end >= base.end;
+        let visible = self.visible_end(unclean_epoch).unwrap_or_default();
         self.log.end > base.end
-            // Older records may be those that the unclean election has given up.
-            && self.log.last_epoch >= Some(unclean_epoch)
-            && (self.earlier.iter().chain([&self.log]).any(has_last_record)
-                || self.visible_end(unclean_epoch).unwrap_or_default() >= base.end)
+            // Older records may be those that the unclean election has given up, unless they were visible after it.
+            && (self.log.last_epoch >= Some(unclean_epoch) || visible >= self.log.end)
+            && (self.earlier.iter().chain([&self.log]).any(has_last_record) || visible >= base.end)
     }
 }
 

@@ -99,6 +99,29 @@ fn logs_that_have_lost_their_ends_wait_for_all_replicas_and_begin_a_new_history(
 }
 
 #[test]
+fn records_from_before_an_unclean_election_count_if_they_were_visible_after_it() {
+    for (epochs_before, leader) in [(0, 1), (1, 3)] {
+        let mut cluster = all_down(MetadataVersion::V12).cluster;
+        cluster.unfence(3);
+        cluster.apply(Command::RecoverPartition {
+            tp: tp(0),
+            partition_epoch: cluster.partition(0).partition_epoch,
+            leader: id(3),
+            broker_epoch: cluster.epoch(3),
+            ordered: true,
+        });
+        cluster.fence(3);
+        let learnt_in = LeaderEpoch(cluster.partition(0).unclean_epoch.0 - epochs_before);
+        let mut led = led(cluster);
+        led.restart(3, 1, 100);
+        led.restart(2, 1, 100);
+        led.restart(1, 1, 200).high_watermark = (Offset(200), learnt_in);
+        led.carry_on(300);
+        assert_eq!(led.cluster.partition(0).leader, Some(id(leader)));
+    }
+}
+
+#[test]
 fn the_command_keeps_its_bytes() {
     let (partition_epoch, broker_epoch) = (PartitionEpoch(2), BrokerEpoch(3));
     let command = Command::ElectCompared { tp: tp(0), partition_epoch, leader: id(1), broker_epoch };
