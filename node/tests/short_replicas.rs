@@ -4,6 +4,7 @@ use crate::common::linked::{Side, eventually};
 use crate::common::{Node, client, steady_cluster};
 use std::io::IoSlice;
 use std::time::Duration;
+use strandline_metadata::MetadataVersion;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_testbed::block_on;
 use tokio::time::{Instant, sleep};
@@ -11,7 +12,12 @@ use tokio::time::{Instant, sleep};
 const ALL: [(i64, &str); 2] = [(0, "first"), (1, "second")];
 
 fn on_three_nodes(test: impl AsyncFnOnce(&mut Side)) {
+    on_three_nodes_of(MetadataVersion::LATEST, test);
+}
+
+fn on_three_nodes_of(version: MetadataVersion, test: impl AsyncFnOnce(&mut Side)) {
     let mut side = Side { nodes: steady_cluster(3, 5) };
+    side.nodes.iter_mut().for_each(|node| node.metadata_version_max = version);
     side.nodes.iter_mut().for_each(Node::start);
     block_on(async {
         client(&side.nodes[0], 3).await;
@@ -106,4 +112,22 @@ fn a_replica_that_returns_after_the_wait_keeps_what_the_leader_lacks() {
         let bytes = disk.read_durable(&kept.expect("the cut record is kept").0).unwrap();
         assert!(bytes.windows(6).any(|text| text == b"second"));
     });
+}
+
+#[test]
+fn an_older_copy_registers_only_where_logs_are_compared() {
+    for (version, registers) in [(MetadataVersion::V11, false), (MetadataVersion::V12, true)] {
+        on_three_nodes_of(version, async |side| {
+            sleep(Duration::from_secs(3)).await;
+            let older = side.nodes[2].disk.fork(1);
+            side.create_topic("later", 1, &[]).await;
+            sleep(Duration::from_secs(3)).await;
+            side.nodes[2].kill();
+            older.crash();
+            side.nodes[2].disk = older;
+            let node = side.nodes[2].start_observed();
+            sleep(Duration::from_secs(10)).await;
+            assert_eq!(node.get().and_then(|node| node.broker_epoch()).is_some(), registers);
+        });
+    }
 }

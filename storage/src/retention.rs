@@ -125,10 +125,10 @@ impl Inner {
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         let bound = self.removal_bound();
         for segment in &self.segments {
-            // An expired segment goes up to the high watermark: followers may lack the space for its last records
+            // An expired segment goes up to the bound: followers may lack the space for its last records
             // until they have deleted the others.
             let goes_in_part =
-                self.has_expired(segment, ages) && bound == self.retention_bound && start < bound;
+                self.has_expired(segment, ages) && self.retention_bound < self.end && start < bound;
             if !segment.closed || segment.end > bound && !goes_in_part {
                 break;
             }

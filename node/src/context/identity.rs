@@ -19,10 +19,11 @@
 //! registration may be replaced. Clusters on metadata version 2 know no runs: there only the address tells
 //! two processes apart.
 
-use crate::error::Twin;
+use crate::error::{Place, Twin};
 use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 use strandline_metadata::BrokerProcess;
 use strandline_storage::disk::{Disk, is_device_error};
@@ -46,6 +47,10 @@ pub struct Identity {
     has_all_runs: AtomicBool,
     /// Runs that are over and that the file does not list.
     adopted: Mutex<Vec<Uuid>>,
+    /// Whether the data directory is known to be older than what the node has had.
+    pub is_older_copy: AtomicBool,
+    /// Another machine on which the node has run since this directory was in use.
+    pub moved_to: OnceLock<Place>,
     /// Whether too few nodes have said so far who runs as this node.
     pub unconfirmed: AtomicBool,
     /// Set when another node says that this process must end.
@@ -61,6 +66,8 @@ impl Identity {
             runs: Mutex::default(),
             has_all_runs: AtomicBool::default(),
             adopted: Mutex::default(),
+            is_older_copy: AtomicBool::default(),
+            moved_to: OnceLock::new(),
             unconfirmed,
             twin: watch::Sender::new(None),
         }

@@ -34,6 +34,7 @@ use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use strandline_bucket::Bucket;
 use strandline_metadata::tier::TIERS_SINCE;
 use strandline_metadata::{Image, MetadataVersion, TopicConfigs};
@@ -43,6 +44,9 @@ use strandline_storage::Store;
 use throttle::CopyLimits;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
+
+/// Time for which a loss of records is listed as a problem of the node.
+const LOSS_LISTED_FOR: Duration = Duration::from_secs(3600);
 
 pub struct Context {
     pub id: BrokerId,
@@ -210,6 +214,16 @@ impl Context {
             () = self.stopping.cancelled() => None,
             done = work => Some(done),
         }
+    }
+
+    /// Lists a loss as a problem for [`LOSS_LISTED_FOR`], so that it raises an alert. The log keeps the message.
+    pub fn report_lost_records(self: &Arc<Self>, key: String, text: String) {
+        self.problems.set(&key, text);
+        let context = self.clone();
+        crate::env::spawn(async move {
+            context.unless_stopping(tokio::time::sleep(LOSS_LISTED_FOR)).await;
+            context.problems.clear(&key);
+        });
     }
 
     /// Describes this process and another one that has the identity of this node.

@@ -4,6 +4,7 @@
 use crate::context::Context;
 use crate::partition::broker::Broker;
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_core::controller::{LogEnd, LogEndReport};
 use strandline_metadata::Image;
@@ -46,6 +47,7 @@ pub async fn ask(
             has_lost_end: end.has_lost_end,
             high_watermark: (Offset(end.high_watermark), LeaderEpoch(end.high_watermark_epoch)),
             received_ms: context.now_ms(),
+            is_older_copy: reply.is_older_copy,
             uptime_ms: reply.uptime_ms,
             in_sync_ms_ago: end.in_sync_ms_ago,
         };
@@ -150,6 +152,7 @@ pub fn answer(broker: &Broker, request: &LogEndsRequest) -> LogEndsReply {
         broker_epoch: context.broker_epoch().map_or(0, |epoch| epoch.0),
         partitions: request.partitions.iter().filter_map(end).collect(),
         uptime_ms: now_ms,
+        is_older_copy: context.identity.is_older_copy.load(Ordering::Acquire),
     }
 }
 

@@ -74,6 +74,7 @@ async fn wait_until_told(context: &Arc<Context>, session: &Session) -> RunError 
             Some(Dismissal::Replaced(other, _)) => {
                 return RunError::Twin(Box::new(context.twin(Claim::TookOver, other)));
             }
+            Some(Dismissal::Outdated(error)) => return error,
             None => pause = (pause * 2).min(ASK_AGAIN_MAX),
         }
     }
@@ -90,6 +91,8 @@ enum Dismissal {
     Removed(Uuid),
     /// Another process has registered as this node, with this run.
     Replaced(Place, Option<Uuid>),
+    /// The data directory is older than the node, and cannot catch up.
+    Outdated(RunError),
 }
 
 /// A node's knowledge about itself.
@@ -122,8 +125,7 @@ async fn ask(context: &Arc<Context>) -> Option<Dismissal> {
     }
     let is_own = |run: Uuid| context.identity.is_own(run);
     let Some(replaced) = replies.iter().flatten().find(|reply| says_replaced(reply, &own, is_own)) else {
-        lifecycle::note_older_copy(context, replies.iter().flatten());
-        return None;
+        return lifecycle::note_older_copy(context, replies.iter().flatten()).err().map(Dismissal::Outdated);
     };
     let other = Place { host: replaced.asker_host.clone(), address: replaced.asker_endpoint.clone() };
     Some(Dismissal::Replaced(other, replaced.asker_run.parse().ok()))

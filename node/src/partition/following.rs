@@ -253,10 +253,17 @@ impl Partition {
                 let now_ms = self.context.clock.wall_ms();
                 let ages =
                     data.key_ends.iter().copied().zip(data.key_ages_ms.iter().copied()).collect::<Vec<_>>();
-                // If all visible records have expired, their segments go as soon as the rest is replicated.
-                let frees_space = data.log_start_offset == data.high_watermark && data.high_watermark > 0;
+                // While too few replicas are in sync, retention waits for these records.
+                let frees_space = || {
+                    data.log_start_offset == data.high_watermark
+                        || self
+                            .context
+                            .image()
+                            .partition(self.tp)
+                            .is_some_and(|agreed| !agreed.elr.is_empty())
+                };
                 let appended = match self.log.append_as_follower(batches, now_ms, &ages) {
-                    Err(AppendError::StorageFull) if frees_space && self.log.log_end() == base => {
+                    Err(AppendError::StorageFull) if frees_space() && self.log.log_end() == base => {
                         self.log.append_into_reserve(batches, now_ms, &ages)
                     }
                     appended => appended,

@@ -7,11 +7,7 @@
 //! ```
 
 use super::{DeferredActions, Partition, State};
-use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
-
-/// Time for which the loss of records is listed as a problem of the node. The log keeps the message.
-const LISTED_FOR: Duration = Duration::from_secs(3600);
 
 impl Partition {
     /// Stops following in `epoch` until the records from `from` on are in `orphaned/`.
@@ -52,7 +48,7 @@ impl Partition {
         let ((visible, _), end) = (state.replica.known_high_watermark(), self.log.log_end());
         if end < visible {
             self.report_loss(format!(
-                "topic {}, partition {} has lost the acknowledged offsets {end} to {} in a crash, and no replica has them; \
+                "topic {}, partition {} has lost the acknowledged offsets {end} to {} in a crash; \
                  new records get these offsets, so reset the groups that had read beyond {end}",
                 self.topic,
                 self.tp.partition,
@@ -61,12 +57,23 @@ impl Partition {
         }
     }
 
+    /// Reports it if this log, which has lost its end at `end`, is about to begin a new history.
+    pub(super) fn report_lost_end(&self, end: Offset) {
+        if self
+            .context
+            .image()
+            .partition(self.tp)
+            .is_some_and(|agreed| agreed.unclean_epoch == agreed.leader_epoch)
+        {
+            self.report_loss(format!(
+                "topic {}, partition {} may have lost acknowledged records from offset {end} on: the end of its log was \
+                 damaged, and no running replica had more; reset the groups that had read beyond {end}",
+                self.topic, self.tp.partition
+            ));
+        }
+    }
+
     fn report_loss(&self, text: String) {
-        let (context, key) = (self.context.clone(), format!("partition:lost-tail-{}", self.tp));
-        context.problems.set(&key, text);
-        crate::env::spawn(async move {
-            context.unless_stopping(tokio::time::sleep(LISTED_FOR)).await;
-            context.problems.clear(&key);
-        });
+        self.context.report_lost_records(format!("partition:lost-tail-{}", self.tp), text);
     }
 }

@@ -279,6 +279,9 @@ impl Partition {
                     if !self.repair(state, follows) {
                         return;
                     }
+                    if !follows {
+                        self.report_lost_end(self.log.log_end());
+                    }
                 }
             }
         };

@@ -305,7 +305,7 @@ impl PartitionLog {
     }
 
     /// Like [`append_as_follower`](Self::append_as_follower) on a full disk, for batches without which retention cannot
-    /// free this log's segments. They may take half of the reserve.
+    /// free a segment that it has deleted in part. They may take half of the reserve.
     pub fn append_into_reserve(
         self: &Arc<Self>,
         batches: &Bytes,
@@ -313,7 +313,10 @@ impl PartitionLog {
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         let space = self.shared.space();
-        if self.size_bytes() == 0 || space.free_bytes < space.reserved_bytes / 2 + batches.len() as u64 {
+        let inner = self.lock();
+        let holds_deleted = inner.segments.front().is_some_and(|first| first.base < inner.start);
+        drop(inner);
+        if !holds_deleted || space.free_bytes < space.reserved_bytes / 2 + batches.len() as u64 {
             return Err(AppendError::StorageFull);
         }
         self.append_admitted(batches, now_ms, key_ages)

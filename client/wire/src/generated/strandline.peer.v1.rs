@@ -353,6 +353,9 @@ pub struct LogEndsReply {
     /// time for which the process has run
     #[prost(uint64, tag = "4")]
     pub uptime_ms: u64,
+    /// it has started from an older copy of its data directory
+    #[prost(bool, tag = "5")]
+    pub is_older_copy: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LogEnd {

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   two witnesses, or all replicas, have responded ── the most complete log leads
-//!   only one has ──────────────────────────────────── the same after `crash.election.wait.ms`
+//!   only one has ──────────────────────────────────── the same after `crash.election.wait.ms`, unless it is an older copy
 //!   the best log is known to be short ─────────────── all replicas must respond; then an unclean election
 //! ```
 //!
@@ -53,16 +53,18 @@ impl Comparison<'_> {
         let best = self.longest_extension(member);
         let visible = self.reports.values().filter_map(|report| report.visible_end(*unclean_epoch)).max();
         let waited_ms = now_ms.saturating_sub(self.reports[&member].received_ms);
-        let has_waited = waited_ms >= config.crash_wait_ms;
+        let limit_ms = if accepts_loss { config.unclean_after_ms } else { u64::MAX };
+        let has_waited = waited_ms >= config.crash_wait_ms.min(limit_ms);
         if visible.is_some_and(|visible| self.reports[&best].log.end < visible) {
             return (have_all_responded || accepts_loss && has_waited).then_some(Winner::Short(best));
         }
         // `cluster recover` has given up the nodes that are down.
         let is_recovered = unclean_epoch == leader_epoch;
         let witnesses = self.reports.keys().filter(|id| self.is_witness(**id, member)).count();
+        let may_lead_alone = has_waited && (accepts_loss || !self.reports[&best].is_older_copy);
         let runs = |id| self.image.broker(id).is_some_and(|broker| !broker.fenced);
         let suffices = (witnesses >= 2 || is_recovered) && (waited_ms >= GRACE_MS || !silent().any(runs));
-        (have_all_responded || suffices || has_waited).then_some(Winner::Complete(best))
+        (have_all_responded || suffices || may_lead_alone).then_some(Winner::Complete(best))
     }
 
     /// The replicas that have been in sync at some time, in assignment order.

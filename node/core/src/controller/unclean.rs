@@ -44,6 +44,8 @@ pub struct LogEndReport {
     pub earlier: Vec<LogEnd>,
     /// The replica knows that records may be missing after the end.
     pub has_lost_end: bool,
+    /// The broker knows that it has started from an older copy of its data directory.
+    pub is_older_copy: bool,
     /// The high watermark that the replica knows, and the epoch in which it learnt it. One from before a crash may be
     /// above the end.
     pub high_watermark: (Offset, LeaderEpoch),

@@ -67,6 +67,15 @@ fn one_member_leads_after_the_wait_unless_a_high_watermark_shows_that_it_is_shor
 }
 
 #[test]
+fn a_known_older_copy_does_not_lead_alone() {
+    let mut led = all_down(MetadataVersion::V12);
+    led.restart(1, 1, 100).is_older_copy = true;
+    assert_eq!(led.leader_after(60_000), None);
+    led.restart(2, 1, 200);
+    assert_eq!(led.leader_after(300), Some((2, true)));
+}
+
+#[test]
 fn the_first_broker_to_register_is_a_witness_if_the_member_had_restarted_by_then() {
     for (in_sync_ms_ago, leader) in [(900, Some((1, true))), (1_100, None)] {
         let mut led = all_down(MetadataVersion::V12);

@@ -20,6 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use strandline_metadata::MetadataVersion;
 use strandline_raft::recovered_times;
 use strandline_wire::peer::{Introduction, ProbeReply};
 use tokio::time::Instant;
@@ -81,7 +82,7 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
         Verdict::Older(other, run) => succeed(context, &other, run).await?,
         Verdict::Ask(other) => wait_until_gone(context, &other).await?,
     }
-    note_older_copy(context, ours.iter().map(|answer| &answer.reply));
+    note_older_copy(context, ours.iter().map(|answer| &answer.reply))?;
     if context.raft.loss().is_some() {
         for answer in &ours {
             context.raft.learn_address(answer.reply.broker_id, &answer.address);
@@ -96,19 +97,28 @@ pub async fn claim(context: &Arc<Context>, patience: Duration) -> Result<(), Run
 /// That process still runs, or its machine may have the only copy of some records.
 pub async fn succeed(context: &Arc<Context>, other: &Place, run: Uuid) -> Result<(), RunError> {
     wait_until_gone(context, other).await?;
-    let has_moved = context.identity.has_all_runs()
-        && is_elsewhere(other, &context.advertised_peer(), &context.identity.process.host);
-    if has_moved
-        && context
-            .image()
-            .partitions
-            .values()
-            .any(|partition| partition.replicas.iter().all(|id| *id == context.id))
-    {
-        return Err(RunError::Twin(Box::new(context.twin(Claim::RanLater, other.clone()))));
+    if context.identity.has_all_runs() {
+        context.identity.is_older_copy.store(true, Ordering::Release);
+        if is_elsewhere(other, &context.advertised_peer(), &context.identity.process.host) {
+            context.identity.moved_to.get_or_init(|| other.clone());
+        }
     }
+    only_replicas(context)?;
     context.identity.adopt(run);
     Ok(())
+}
+
+/// Counts the partitions of which this node has the only replica. The metadata of an older copy may lack some, so it asks
+/// again when it has caught up.
+///
+/// # Errors
+/// There are some, and another machine has a newer copy of them.
+pub fn only_replicas(context: &Context) -> Result<usize, RunError> {
+    let count = context.image().partitions.values().filter(|it| it.replicas == [context.id]).count();
+    match context.identity.moved_to.get().filter(|_| count > 0) {
+        Some(other) => Err(RunError::Twin(Box::new(context.twin(Claim::RanLater, other.clone())))),
+        None => Ok(count),
+    }
 }
 
 struct Answer {
@@ -255,7 +265,13 @@ async fn check_only_recovery(context: &Context, ours: &[&Answer]) -> Result<(), 
 /// Tells Raft if the data directory lacks metadata that the node has had on its disk: it is a snapshot of the volume,
 /// or an older copy. Such a node has forgotten votes and entries that others rely on. It registers as not cleanly
 /// stopped, because it has no clean stop under the node's latest epoch.
-pub fn note_older_copy<'a>(context: &Context, replies: impl IntoIterator<Item = &'a ProbeReply>) {
+///
+/// # Errors
+/// The copy is from before metadata version 12, under which its short logs would be elected without a comparison.
+pub fn note_older_copy<'a>(
+    context: &Context,
+    replies: impl IntoIterator<Item = &'a ProbeReply>,
+) -> Result<(), RunError> {
     let directory = context.store.directory_id().to_string();
     let known = replies.into_iter().filter(|reply| reply.asker_directory == directory);
     let had = known.map(|reply| {
@@ -265,7 +281,19 @@ pub fn note_older_copy<'a>(context: &Context, replies: impl IntoIterator<Item = 
         reply.asker_log_end.max(if ran_later { reply.asker_epoch } else { 0 })
     });
     let had = had.max().unwrap_or(0);
+    let (image, has) = (context.image(), context.raft.last_log_index());
+    let compares = image.cluster_id.is_none() || image.metadata_version >= MetadataVersion::V12;
+    if has < had && context.raft.loss().is_none() && !compares {
+        let (id, path) = (context.id, context.config.data_dir.display());
+        return Err(RunError::WrongDirectory(format!(
+            "the data directory {path} is an older copy of node {id}: its metadata ends at index {has}, and the node has \
+             had index {had} on its disk. A copy from before metadata version 12 cannot catch up safely. Start the node \
+             with its newest directory. If that is lost, keep this one, run `strandline cluster replace-node {id}` and \
+             start the node with an empty data directory"
+        )));
+    }
     if context.raft.note_former_index(had) {
+        context.identity.is_older_copy.store(true, Ordering::Release);
         tracing::warn!(
             "the data directory {} is an older copy of node {}, which has had the metadata up to index {had}; the node \
              copies what it lacks from the others",
@@ -273,6 +301,7 @@ pub fn note_older_copy<'a>(context: &Context, replies: impl IntoIterator<Item = 
             context.id
         );
     }
+    Ok(())
 }
 
 #[derive(Debug, PartialEq, Eq)]

@@ -55,7 +55,8 @@ pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Broker
 /// Returns `false` while the metadata has no leader.
 async fn note_in_sync(context: &Context) -> bool {
     let has_crashed = context.store.clean_epoch().is_none() && !context.store.logs().is_empty();
-    if !has_crashed || context.in_sync_at_start.get().is_some() {
+    let is_older_copy = context.identity.is_older_copy.load(Ordering::Acquire);
+    if !(has_crashed || is_older_copy) || context.in_sync_at_start.get().is_some() {
         return true;
     }
     let read = tokio::time::timeout(REGISTER_DEADLINE, context.metadata.linearize());
@@ -86,6 +87,16 @@ async fn note_run(context: &Arc<Context>, image: &Image) -> Result<BrokerProcess
 
 /// Proposes the registration once. `None`: try again.
 async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option<BrokerEpoch>, RunError> {
+    if context.broker_epoch().is_none()
+        && context.identity.is_older_copy.load(Ordering::Acquire)
+        && let count @ 1.. = claim::only_replicas(context)?
+    {
+        let text = format!(
+            "this node has started from an older copy of its data directory, and has the only replica of {count} \
+             partitions; they lack the records that were written since that copy, and new records get those offsets"
+        );
+        context.report_lost_records("partition:older-copy".to_owned(), text);
+    }
     let config = &context.config;
     let image = context.image();
     let process = match image.metadata_version >= MetadataVersion::V3 {
