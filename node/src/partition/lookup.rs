@@ -59,7 +59,9 @@ impl Partition {
             }
         };
         if isolation == Isolation::Committed && self.log.has_transactions() {
-            end = self.stable_end_for(isolation, end).await?;
+            if self.stable_end_for(isolation, end).await? < end {
+                end = self.log.exact_stable_end(end).map_err(|error| self.read_error(error))?;
+            }
             self.still_leads(epoch)?;
         }
         if timestamp_ms == LATEST {
