@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::shell;
 
 pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
-    let mut lost: BTreeMap<_, (BTreeSet<u64>, BTreeSet<(i64, i64)>)> = BTreeMap::new();
+    let mut lost: BTreeMap<_, (BTreeSet<_>, BTreeSet<_>)> = BTreeMap::new();
     for (id, report) in reports(facts) {
         let mut damaged = Vec::new();
         for range in &report.damaged_ranges {

@@ -243,8 +243,10 @@ fn partitions_of_hidden_topics_are_found_by_their_number() {
 #[test]
 fn a_partition_without_a_leader_names_the_nodes_that_could_lead() {
     let findings = found(|facts| {
+        facts.status.brokers[1].fenced = true;
         let partition = &mut facts.topics[0].partitions[0];
-        (partition.leader, partition.isr, partition.elr) = (None, vec![], vec![2]);
+        // Node 1 runs, and waits for a comparison of the logs.
+        (partition.leader, partition.isr, partition.elr) = (None, vec![], vec![1, 2]);
     });
     let finding = findings.iter().find(|finding| finding.kind.name == "partitions-without-leader").unwrap();
     assert!(finding.cure.starts_with("Start node 2."), "{finding:?}");
