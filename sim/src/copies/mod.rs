@@ -162,6 +162,15 @@ impl Copies {
         others.all(|other| self.missing(&[other], &tp, first.base..last.end).is_empty())
     }
 
+    /// Whether faults have taken any batch of this partition from the node.
+    pub fn has_lost_batches(&self, node: u64, tp: &Tp) -> bool {
+        let mut destroyed = self.destroyed.get(&node).into_iter().flatten();
+        self.agreed
+            .topics
+            .get(&tp.topic)
+            .is_none_or(|topic| destroyed.any(|it| it.log == (topic.id, tp.partition)))
+    }
+
     pub fn replicas(&self, log: LogId) -> Vec<u64> {
         let agreed = self.name(log).and_then(|tp| self.agreed.partitions.get(&tp));
         agreed.map(|agreed| agreed.replicas.clone()).unwrap_or_default()

@@ -190,7 +190,8 @@ impl Harness<'_> {
         }
         self.excuse_damage();
         self.watcher.step(&self.world);
-        stepped
+        stepped?;
+        invariants::i17_integrity::no_needless_range(&self.world).map_err(Failure::Safety)
     }
 
     /// Bit rot may be found only after the cluster converged. A partition without an undamaged copy then

@@ -12,6 +12,7 @@
 //! * A replica that was removed and added again is a new one.
 //! * Replicas store batches as the leader wrote them, so they are equal byte for byte. Compacted topics are
 //!   the exception, since each replica compacts independently; I1 and I2 cover them.
+//! * Each replica writes its own fillers for an accepted loss, and may divide them differently.
 //! * Offsets below the larger log start, or at or above the smaller high watermark, are not compared.
 
 use super::batch::Batch;
@@ -56,9 +57,9 @@ struct Log<'a> {
 }
 
 impl Log<'_> {
-    /// Batches that are completely between these offsets.
+    /// Batches with records that are completely between these offsets.
     fn between(&self, start: i64, end: i64) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().filter(move |batch| batch.base >= start && batch.last < end)
+        self.batches.iter().filter(move |batch| batch.base >= start && batch.last < end && batch.count > 0)
     }
 }
 

@@ -85,6 +85,22 @@ pub(crate) fn no_needless_repair(world: &World) -> Check {
     Ok(())
 }
 
+/// Checks that no replica has a damaged range while faults have left it a copy of each batch, in the segment or in the
+/// journal. A repair from another replica would hide that the node has destroyed that copy.
+pub(crate) fn no_needless_range(world: &World) -> Check {
+    for (node, view) in world.views().iter().filter(|(_, view)| view.rotten && !view.dying) {
+        for (tp, replica) in view.replicas.iter().filter(|(_, replica)| !replica.damaged_ranges.is_empty()) {
+            if !world.copies().has_lost_batches(*node, tp) {
+                let ranges = &replica.damaged_ranges;
+                return violated(format!(
+                    "{tp} on node {node} is damaged at {ranges:?}, but its disk had a good copy"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 fn sound_disk(tp: &Tp, node: u64) -> Check {
     violated(format!("{tp} on node {node} is damaged, but no bit of its disk has flipped"))
 }
