@@ -55,7 +55,11 @@ impl Stranded {
 
     /// Strands the batches that follow a `lost` one without a header in its file, and returns the new ones.
     pub fn behind_lost_headers(&mut self, disk: &SimDisk, lost: &BTreeSet<StoredBatch>) -> Vec<StoredBatch> {
-        let headless = self.headless.iter().filter(|(batch, _)| lost.contains(batch));
+        let is_back = |batch: &StoredBatch, path: &Path| {
+            survey::batches(batch.log, &disk.peek(path).unwrap_or_default()).iter().any(|(it, _)| it == batch)
+        };
+        let headless =
+            self.headless.iter().filter(|(batch, path)| lost.contains(batch) && !is_back(batch, path));
         let first_of_file: BTreeMap<_, _> = headless.rev().map(|(batch, path)| (path, batch)).collect();
         let behind = first_of_file.into_iter().flat_map(|(path, first)| {
             let found = survey::batches(first.log, &disk.peek(path).unwrap_or_default());

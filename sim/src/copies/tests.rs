@@ -8,7 +8,7 @@ const SEGMENT: &str = "/data/logs/07-0/0-1.log";
 const JOURNAL: &str = "/data/journal/1.journal";
 
 fn batch(base: i64) -> Vec<u8> {
-    made::batch(base, 1, (-1, -1, -1), &[b"value"])
+    made::batch(base, 1, (-1, -1, -1), &[format!("{base:05}").as_bytes()])
 }
 
 /// Position of a byte of the batch with this offset.

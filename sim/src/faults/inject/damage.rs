@@ -140,6 +140,7 @@ impl Injector {
             }
             (1..4, _) if is_down => FileDamage::of_last_write(&disk, ".journal", rng),
             (4, _) if is_down => FileDamage::of_last_write(&disk, ".raftlog", rng),
+            (5..7, _) if is_down => journal_copy_of_only_replica(world, &disk, rng),
             _ => None,
         };
         let damage = aimed.or_else(|| FileDamage::draw(&disk, PLACES.choose(rng)?, earlier.as_ref(), rng))?;
@@ -204,6 +205,17 @@ impl Injector {
         self.crash(world, id);
         self.bring_back(world, id, Duration::ZERO);
     }
+}
+
+/// Flips a bit in the journal's copy of a batch that no other node has.
+fn journal_copy_of_only_replica(world: &World, disk: &SimDisk, rng: &mut StdRng) -> Option<FileDamage> {
+    let batches = survey::in_segments(disk, |log| world.copies().replicas(log).len() == 1);
+    let (_, segment, place) = batches.choose(rng)?;
+    let (segment, (path, _)) = (disk.peek(segment)?, disk.last_write(".journal")?);
+    let batch = segment.get(place.clone())?;
+    let start = disk.peek(&path)?.windows(batch.len()).position(|bytes| bytes == batch)?;
+    let at = start + rng.random_range(0..batch.len());
+    Some(FileDamage { path, change: Change::Flip { at, bit: rng.random_range(0..8) } })
 }
 
 fn disk_of(world: &World, id: u64) -> SimDisk {
