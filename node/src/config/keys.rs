@@ -328,7 +328,7 @@ node_config! {
         /// Time that a disk operation may take before the process ends. Its exit code is 70 then. Syncs of the
         /// whole file system and deletions get ten times as long. The node recovers at its next start.
         disk_hang_timeout: Duration = ms(20_000), "disk.hang.timeout.ms", "20000" [500];
-        /// Rate at which segments and journal are read back to find damage; 0 disables the check of all files.
+        /// Rate at which segments and journal are read back to find damage. 0 disables the check of all files.
         scrub_bytes_per_second: u64 = 4 * MIB, "scrub.bytes.per.second", "4MiB";
     }
     "Requests" {
@@ -364,8 +364,8 @@ node_config! {
         broker_heartbeat_interval: Duration = ms(500), "broker.heartbeat.interval.ms", "500" [10] same_everywhere;
         /// Time after which a follower that has not caught up leaves the in-sync replicas.
         replica_lag_time_max: Duration = ms(10_000), "replica.lag.time.max.ms", "10000" [100] same_everywhere;
-        /// After all in-sync replicas of a partition have crashed: time for which the first to return waits for a
-        /// second, so that the more complete log leads. One that is known to lack records waits for all.
+        /// Time for which a crashed replica waits for a second one before it leads. This applies when all in-sync
+        /// replicas have crashed, so that the more complete log leads. One that is known to lack records waits for all.
         crash_election_wait: Duration = ms(30_000), "crash.election.wait.ms", "30000" same_everywhere;
         /// Time after which the replicas of an absent node are replaced on others. A node that comes back
         /// earlier keeps them. `cluster replace-node` and `cluster remove-node` do not wait.
