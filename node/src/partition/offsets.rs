@@ -4,7 +4,7 @@ use super::{Partition, RoleState, State};
 use crate::error::ServeError;
 use bytes::Bytes;
 use strandline_core::controller::{LogEnd, LogEndReport};
-use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use strandline_record::{BrokerId, FlushMode, LeaderEpoch, Offset, TopicPartition};
 
 /// Epochs that a report names besides the last one. Older ones are below the saved high watermark.
 const EARLIER_EPOCHS: usize = 8;
@@ -74,12 +74,16 @@ impl Partition {
     }
 
     /// Describes this log, up to a lost end, for an election. The caller adds what concerns the process. `None` while
-    /// a leader may still change the log.
+    /// a leader or a power loss may still change the log.
     pub fn final_end(&self) -> Option<LogEndReport> {
         let state = self.state.lock();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
         if state.stopped || state.rewind.is_running || !matches!(state.role, RoleState::Idle) {
+            return None;
+        }
+        // A replica that has fetched its lost tail again may lead with it only once that is durable.
+        if state.settings.log.flush == FlushMode::Ack && self.log.flushed_end() < self.log.log_end() {
             return None;
         }
         // An epoch that has not begun is a flipped bit, with which this log would win any comparison.

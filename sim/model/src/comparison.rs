@@ -16,6 +16,7 @@ impl Replication {
             let replica = &s.replicas[b];
             let is_current = replica.up && replica.broker_epoch == agreed.broker_epoch[b];
             is_current
+                && replica.disk == replica.log
                 && s.image(b).leader_epoch == agreed.leader_epoch
                 && has(agreed.replicas & !agreed.fenced, b)
         });
