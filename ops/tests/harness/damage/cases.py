@@ -76,6 +76,9 @@ class Cases:
         if kind == DIRECTORY:
             self.snapshot(node, older)
         self.write()
+        if kind == "high-watermarks":
+            # The case before may have deleted the file, which a node writes only every few seconds.
+            wait(kind, lambda: kind in files.kinds(data), self.patience)
         self.stop(node, self.how)
         if kind == DIRECTORY:
             shutil.rmtree(data)
