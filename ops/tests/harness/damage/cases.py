@@ -76,8 +76,8 @@ class Cases:
         if kind == DIRECTORY:
             self.snapshot(node, older)
         self.write()
-        if kind == "high-watermarks":
-            # The case before may have deleted the file, which a node writes only every few seconds.
+        if kind.endswith(EXPECTED):
+            # The case before may have deleted a file that a node writes only from time to time.
             wait(kind, lambda: kind in files.kinds(data), self.patience)
         self.stop(node, self.how)
         if kind == DIRECTORY:
