@@ -67,6 +67,15 @@ fn one_member_leads_after_the_wait_unless_a_high_watermark_shows_that_it_is_shor
 }
 
 #[test]
+fn a_member_that_is_down_and_being_removed_is_not_waited_for() {
+    let mut led = all_down(MetadataVersion::V12);
+    led.restart(1, 1, 100);
+    led.restart(3, 1, 50);
+    led.cluster.drain(2);
+    assert_eq!(led.leader_after(300), Some((1, true)));
+}
+
+#[test]
 fn a_known_older_copy_does_not_lead_alone() {
     let mut led = all_down(MetadataVersion::V12);
     led.restart(1, 1, 100).is_older_copy = true;
