@@ -314,7 +314,8 @@ fn last_standing(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.run_for(seconds(4))?;
     let still = waits(harness);
     harness.start(second);
-    Ok(still && harness.wait(seconds(15), |harness| harness.leader_of(&tp) == Some(second))?)
+    // It has crashed too, so it first waits `crash.election.wait.ms` for the old leader.
+    Ok(still && harness.wait(seconds(45), |harness| harness.leader_of(&tp) == Some(second))?)
 }
 
 pub const FLUSH_TIGHTENED: Scenario = Scenario {

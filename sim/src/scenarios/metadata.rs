@@ -30,14 +30,6 @@ fn has_refused(harness: &Harness<'_>, id: u64, because: &str) -> bool {
     matches!(harness.world.node(id).state(), NodeState::Ended(Some(why)) if why.contains(because))
 }
 
-/// Replaces a node whose metadata is unusable: it gets an empty disk, is removed and joins again.
-fn replace(harness: &mut Harness<'_>, id: u64) -> Result<(), Failure> {
-    harness.require(seconds(10), "the node was down", |harness| !harness.world.node(id).is_up())?;
-    harness.injector.readmit_node(id);
-    harness.wipe(id);
-    harness.settle()
-}
-
 pub const ORPHAN_DELETE: Scenario = Scenario {
     name: "orphan-delete",
     hazard: 20,
@@ -102,8 +94,8 @@ fn orphan_delete(harness: &mut Harness<'_>) -> Result<(), Failure> {
         return Err(not_provoked("there was no snapshot to damage, or no data"));
     }
     harness.start(id);
-    harness.require(seconds(20), "the node refused its snapshot", |harness| {
-        has_refused(harness, id, "snapshot")
+    harness.require(seconds(20), "the node registered with repaired metadata", |harness| {
+        harness.world.views().get(&id).is_some_and(|view| view.broker_epoch.is_some())
     })?;
     let after = kept(harness, id);
     if after < before {
@@ -111,7 +103,7 @@ fn orphan_delete(harness: &mut Harness<'_>) -> Result<(), Failure> {
             format!("with a damaged snapshot node {id} has {after} of {before} files of its partitions left");
         return Err(Failure::Safety(Violation { invariant: "I17-integrity", what }));
     }
-    replace(harness, id)
+    Ok(())
 }
 
 pub const WIPED_NODE: Scenario = Scenario {
