@@ -29,8 +29,10 @@ impl MetadataVersion {
     pub const V11: Self = Self(11);
     /// Elections that compare logs after a crash, and the repair of damaged ranges.
     pub const V12: Self = Self(12);
+    /// Slow nodes, topic settings that act on writes, and further operations on queues and buckets.
+    pub const V13: Self = Self(13);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V12;
+    pub const LATEST: Self = Self::V13;
 }
 
 impl Default for MetadataVersion {
