@@ -111,7 +111,10 @@ async fn request(
         Ok(Err(status)) => {
             return Err(format!("node {id} did not report its log end offsets: {}", status.message()));
         }
-        Err(_) => return Err(format!("node {id} did not report its log end offsets in time")),
+        Err(_) => {
+            context.peers.reconnect(endpoint);
+            return Err(format!("node {id} did not report its log end offsets in time"));
+        }
     };
     match reply.broker_id == id.0 {
         true => Ok(reply),

@@ -60,6 +60,12 @@ impl Peers {
             .max_encoding_message_size(net::MAX_MESSAGE))
     }
 
+    /// Makes later calls to `addr` use a new connection, after a call has timed out. A connection that has lost packets
+    /// in an outage may stay silent long after it. Calls under way keep the old one.
+    pub fn reconnect(&self, addr: &str) {
+        self.channels.lock().remove(addr);
+    }
+
     /// Asks a node for its identity, on a new connection: an existing one may not have noticed yet that its
     /// process is gone.
     pub async fn probe(&self, addr: &str, asker: u64, deadline: Duration) -> Result<ProbeReply, ProbeError> {
