@@ -4,6 +4,8 @@
 //! that node and no other replica has it. So only faults excuse a loss: a broker that deletes the last good copy gains
 //! nothing. A batch stops being lost when it turns up in a segment again, for example from a node's memory.
 //!
+//! Only its marker says whether a batch of a transaction was committed, so it is lost with that marker.
+//!
 //! The journal's copy counts only where recovery will read it: after a crash, for batches that were not synced in their
 //! segment. `stranded.rs` has the cases in which a node cannot use an intact batch.
 
@@ -34,6 +36,8 @@ pub struct Copies {
     /// Batches with a changed base offset or leader epoch, which their checksum does not cover.
     forged: BTreeSet<StoredBatch>,
     lost: BTreeSet<StoredBatch>,
+    /// For each marker that was lost at some time, the batches of its transaction.
+    ended_by: BTreeMap<StoredBatch, Vec<StoredBatch>>,
     stranded: BTreeMap<u64, Stranded>,
 }
 
@@ -111,11 +115,14 @@ impl Copies {
                 self.lost.extend(stranded.behind_lost_headers(disk, &before));
             }
         }
+        let new = self.lost.iter().filter(|it| it.is_marker && !self.ended_by.contains_key(it));
+        let new: Vec<_> = new.map(|marker| (*marker, self.transaction_of(marker))).collect();
+        self.ended_by.extend(new);
         for log in self.lost.iter().map(|batch| batch.log).collect::<BTreeSet<_>>() {
             let is_compacted = self.agreed.topics.values().any(|topic| topic.id == log.0 && topic.compacted);
             let mut stored: Vec<_> = self.replicas(log).iter().flat_map(|id| self.usable(*id, log)).collect();
             // In other topics, an empty batch is the filler of an accepted loss.
-            stored.retain(|batch| is_compacted || !batch.is_empty);
+            stored.retain(|batch| (is_compacted || !batch.is_empty) && !batch.is_substitute);
             self.lost.retain(|lost| {
                 let replaces =
                     |it: &StoredBatch| it.epoch >= lost.epoch && (it.base..it.end).contains(&lost.base);
@@ -127,7 +134,8 @@ impl Copies {
 
     pub fn lost(&self) -> LostOffsets {
         let mut offsets = LostOffsets::new();
-        for batch in &self.lost {
+        let unmarked = self.lost.iter().filter_map(|marker| self.ended_by.get(marker)).flatten();
+        for batch in self.lost.iter().chain(unmarked) {
             if let Some(tp) = self.name(batch.log) {
                 offsets.entry(tp).or_default().extend(batch.base..batch.end);
             }
@@ -179,6 +187,14 @@ impl Copies {
     pub fn name(&self, (id, partition): LogId) -> Option<Tp> {
         let (topic, _) = self.agreed.topics.iter().find(|(_, topic)| topic.id == id)?;
         Some(Tp { topic: topic.clone(), partition })
+    }
+
+    /// The batches of the marker's producer since its previous marker.
+    fn transaction_of(&self, marker: &StoredBatch) -> Vec<StoredBatch> {
+        let stored = self.replicas(marker.log).into_iter().flat_map(|id| self.stored(id, marker.log));
+        let mut own: BTreeSet<_> = stored.chain(self.lost.iter().copied()).collect();
+        own.retain(|it| (it.log, it.transaction_of) == (marker.log, marker.transaction_of));
+        own.into_iter().rev().filter(|it| it.base < marker.base).take_while(|it| !it.is_marker).collect()
     }
 
     fn was_destroyed(&self, node: u64, batch: &StoredBatch) -> bool {

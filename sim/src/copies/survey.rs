@@ -29,6 +29,11 @@ pub struct StoredBatch {
     pub epoch: i32,
     pub checksum: u32,
     pub is_empty: bool,
+    /// The producer, if it is part of a transaction.
+    pub transaction_of: Option<i64>,
+    pub is_marker: bool,
+    /// A marker that stands for an accepted loss. Its timestamp is 1.
+    pub is_substitute: bool,
 }
 
 /// The log of which this file is a segment.
@@ -106,10 +111,19 @@ fn batch(log: LogId, bytes: &[u8]) -> Option<(StoredBatch, usize)> {
     bytes.get(21..size).filter(|checked| size >= BATCH_HEADER && crc32c(checked) == checksum)?;
     let base = i64::from_be_bytes(field(bytes, 0));
     let end = base.checked_add(i64::from(number(23)) + 1)?;
-    Some((
-        StoredBatch { log, base, end, epoch: number(12) as i32, checksum, is_empty: number(57) == 0 },
-        size,
-    ))
+    let (is_transactional, is_marker) = (bytes[22] & 0x10 != 0, bytes[22] & 0x20 != 0);
+    let batch = StoredBatch {
+        log,
+        base,
+        end,
+        epoch: number(12) as i32,
+        checksum,
+        is_empty: number(57) == 0,
+        transaction_of: is_transactional.then(|| i64::from_be_bytes(field(bytes, 43))),
+        is_marker,
+        is_substitute: is_marker && i64::from_be_bytes(field(bytes, 35)) == 1,
+    };
+    Some((batch, size))
 }
 
 fn field<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {

@@ -105,3 +105,14 @@ fn the_journal_may_hold_the_only_copy() {
         assert_eq!(damage(&mut copies, 1, |disk, _| disk.flip_bit(Path::new(JOURNAL), 150, 0)), lost);
     }
 }
+
+#[test]
+fn a_lost_marker_costs_only_its_own_transaction() {
+    use made::Entry::{Commit, Record};
+    let log = made::transactional_log(&[Record(1), Commit(0), Record(2), Record(3), Commit(1), Record(4)]);
+    let in_marker = survey::batches((7, 0), &log)[4].1.end as u64 - 2;
+    let mut copies = two_replicas();
+    copies.disks.values().for_each(|disk| write(disk, SEGMENT, &log));
+    assert!(damage(&mut copies, 1, |disk, path| disk.flip_bit(path, in_marker, 1)).is_empty());
+    assert_eq!(damage(&mut copies, 2, |disk, path| disk.flip_bit(path, in_marker, 1)), [2, 3, 4]);
+}

@@ -54,7 +54,7 @@ impl ExactlyOnce {
 
 /// Checks that no sequence number is repeated, and that none is missing except where compaction or damage removed
 /// batches.
-fn check_log(tp: &Tp, node: u64, batches: &[Batch], has_gaps: bool) -> Check {
+fn check_log(tp: &Tp, node: u64, batches: &[Batch], may_lack: impl Fn(i64) -> bool) -> Check {
     let mut last: BTreeMap<(i64, i16), (i64, i64)> = BTreeMap::new();
     for batch in batches.iter().filter(|batch| batch.producer_id >= 0 && batch.base_sequence >= 0) {
         let producer = (batch.producer_id, batch.producer_epoch);
@@ -63,7 +63,8 @@ fn check_log(tp: &Tp, node: u64, batches: &[Batch], has_gaps: bool) -> Check {
         let end = first + batch.last - batch.base + 1;
         if let Some((expected, at)) = last.insert(producer, (end % (1 << 31), batch.last))
             && expected != first
-            && (!has_gaps || first < expected)
+            && (first < expected
+                || ((at + 1..batch.base).filter(|at| may_lack(*at)).count() as i64) < first - expected)
         {
             let what = if first < expected { "repeats" } else { "skips" };
             return violated(format!(
@@ -104,8 +105,9 @@ impl Invariant for ExactlyOnce {
             }
             for (node, log) in final_logs {
                 if let Ok((_, batches)) = log {
-                    let has_losses = ledger.partition(tp).is_some_and(|partition| !partition.lost.is_empty());
-                    check_log(tp, *node, batches, ledger.is_compacted(tp) || has_losses)?;
+                    check_log(tp, *node, batches, |offset| {
+                        ledger.is_compacted(tp) || ledger.is_lost(tp, offset)
+                    })?;
                 }
             }
         }

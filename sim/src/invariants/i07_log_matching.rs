@@ -20,7 +20,7 @@ use super::ledger::{FinalLogs, Shared};
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::observe::Role;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 named!("I7-log-matching");
 
@@ -54,20 +54,28 @@ struct Log<'a> {
     batches: &'a [Batch],
     /// Log start and high watermark.
     bounds: (i64, i64),
+    /// Offsets without a good copy.
+    lost: &'a BTreeSet<i64>,
 }
 
 impl Log<'_> {
-    /// Batches with records that are completely between these offsets.
+    /// Batches that are completely between these offsets, without the fillers of a loss.
     fn between(&self, start: i64, end: i64) -> impl Iterator<Item = &Batch> {
-        self.batches.iter().filter(move |batch| batch.base >= start && batch.last < end && batch.count > 0)
+        let within = self.batches.iter().filter(move |batch| batch.base >= start && batch.last < end);
+        within.filter(|batch| batch.count > 0 || !self.lost.contains(&batch.base))
     }
 }
 
-fn compare(tp: &Tp, final_logs: &FinalLogs, bounds: &BTreeMap<u64, (i64, i64)>) -> Check {
+fn compare(
+    tp: &Tp,
+    final_logs: &FinalLogs,
+    bounds: &BTreeMap<u64, (i64, i64)>,
+    lost: &BTreeSet<i64>,
+) -> Check {
     let mut logs = Vec::new();
     for (node, log) in final_logs {
         if let (Ok((bytes, batches)), Some(bounds)) = (log, bounds.get(node)) {
-            logs.push(Log { node: *node, bytes, batches, bounds: *bounds });
+            logs.push(Log { node: *node, bytes, batches, bounds: *bounds, lost });
         }
     }
     for (place, one) in logs.iter().enumerate() {
@@ -166,13 +174,10 @@ impl Invariant for LogMatching {
     fn finish(&mut self, _: &Observation<'_>) -> Check {
         let ledger = self.ledger.borrow();
         for (tp, final_logs) in ledger.final_logs.iter().filter(|(tp, _)| !ledger.is_compacted(tp)) {
-            let bounds = ledger.partitions.get(tp).map(|partition| {
-                partition
-                    .live()
-                    .map(|(node, seen)| (node, (seen.view.log_start, seen.view.high_watermark)))
-                    .collect()
-            });
-            compare(tp, final_logs, &bounds.unwrap_or_default())?;
+            let Some(partition) = ledger.partition(tp) else { continue };
+            let bounds =
+                partition.live().map(|(node, seen)| (node, (seen.view.log_start, seen.view.high_watermark)));
+            compare(tp, final_logs, &bounds.collect(), &partition.lost)?;
         }
         Ok(())
     }

@@ -7,7 +7,8 @@
 //!
 //! An incomplete replica may lead only if the topic allows it (hazard 3): an unclean election in a topic that
 //! has never allowed one and acknowledges only flushed records is a violation, whatever its consequences.
-//! An operator who orders one allows it. Damage may force one, but then the ledger keeps every record with a good copy.
+//! An operator who orders one allows it. Damage may force one, if it destroys a last copy or hits all members of ISR and
+//! ELR. The ledger then keeps every record with a good copy.
 //!
 //! A joining replica is checked only while it runs under the registration in the agreed state, so it cannot
 //! have lost anything since its end was counted. The start of the leader's epoch is the smaller of its log
@@ -86,9 +87,10 @@ impl Invariant for UncleanReturn {
             let Some(agreed) = &partition.agreed else { continue };
             let before = self.agreed.insert(tp.clone(), agreed.clone());
             let unclean_before = before.as_ref().map_or(0, |before| before.unclean_epoch);
-            let may_lose = self.allowing.contains(&tp.topic)
-                || ledger.is_flushed_late(tp)
-                || !partition.bad_disks.is_empty();
+            let mut members = before.iter().flat_map(|before| before.isr.iter().chain(&before.elr));
+            let is_forced = !partition.lost.is_empty()
+                || !partition.bad_disks.is_empty() && members.all(|node| partition.bad_disks.contains(node));
+            let may_lose = self.allowing.contains(&tp.topic) || ledger.is_flushed_late(tp) || is_forced;
             if agreed.unclean_epoch > unclean_before && !may_lose {
                 return violated(format!(
                     "{tp}: an unclean election, and its topic has never allowed one; before {before:?}, now \

@@ -8,6 +8,7 @@
 //! Exceptions that correct clusters need:
 //! * A partition with an unclean election.
 //! * Records that retention may have deleted.
+//! * Records without a good [copy](crate::copies) of themselves or of their marker.
 //! * In a compacted topic, a record with a later *committed* record of its key.
 
 use super::ledger::{Ledger, Shared};

@@ -8,7 +8,8 @@
 //!   that transaction end with the same marker in all partitions;
 //! * a marker commits only if the client asked for it, and aborts nothing that is known to be committed.
 //!
-//! Retention and compaction may remove markers. Partitions with an unclean election are exempt.
+//! Retention and compaction may remove markers, and one without a good copy may be missing or have a substitute.
+//! Partitions with an unclean election are exempt.
 
 use super::batch::{Batch, Marker};
 use super::ledger::{Ledger, Shared};
@@ -17,6 +18,7 @@ use crate::history::Tp;
 use crate::history::transactions::Transaction;
 use crate::workload::produce::attempt_of;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 named!("I33-markers");
 
@@ -36,6 +38,7 @@ impl Markers {
 /// the marker that ended each transaction in the logs so far.
 fn check_log(
     ledger: &Ledger,
+    tp: &Tp,
     batches: &[Batch],
     ends: &mut BTreeMap<Transaction, Marker>,
 ) -> Result<BTreeMap<(i64, u32), Marker>, String> {
@@ -51,6 +54,15 @@ fn check_log(
             }
         }
         let Some(marker) = batch.marker else { continue };
+        if ledger.is_lost(tp, batch.base) {
+            let ended = open.remove(&marker.producer).filter(|_| marker.commits);
+            match ended.and_then(|it| ledger.transactions.transactions[&it].why_not_committed()) {
+                Some(why) => {
+                    return Err(format!("the substitute at offset {} commits, but {why}", batch.base));
+                }
+                None => continue,
+            }
+        }
         let place = format!("offset {} has {marker:?}", batch.base);
         if markers.insert((marker.producer, marker.number), marker).is_some() {
             return Err(format!("{place}, the second marker of this number"));
@@ -68,6 +80,16 @@ fn check_log(
         }
     }
     Ok(markers)
+}
+
+/// The offsets from the previous marker of the same producer to its next one.
+fn place_of(missing: &Marker, batches: &[Batch]) -> Range<i64> {
+    let all = batches.iter().filter_map(|batch| Some((batch.base, batch.marker?)));
+    let mut own = all.filter(|(_, marker)| marker.producer == missing.producer);
+    let previous = own.clone().rfind(|(_, marker)| marker.number < missing.number);
+    let next = own.find(|(_, marker)| marker.number > missing.number);
+    let end = batches.last().map_or(0, |batch| batch.last + 1);
+    previous.map_or(0, |(at, _)| at)..next.map_or(end, |(at, _)| at)
 }
 
 impl Invariant for Markers {
@@ -91,7 +113,7 @@ impl Invariant for Markers {
             // I17 reports logs that cannot be read.
             for (node, (_, batches)) in logs.iter().filter_map(|(node, log)| Some((node, log.as_ref().ok()?)))
             {
-                let markers = match check_log(&ledger, batches, &mut ends) {
+                let markers = match check_log(&ledger, tp, batches, &mut ends) {
                     Ok(markers) => markers,
                     Err(why) => return violated(format!("{tp} on node {node}: {why}")),
                 };
@@ -99,7 +121,8 @@ impl Invariant for Markers {
                     !ledger.is_compacted(tp) && batches.first().is_some_and(|first| first.base == 0);
                 for awaited in self.awaited.get(tp).into_iter().flatten() {
                     let found = markers.get(&(awaited.producer, awaited.number));
-                    if found.map_or(is_whole, |found| found != awaited) {
+                    let is_due = || is_whole && !place_of(awaited, batches).any(|at| ledger.is_lost(tp, at));
+                    if found.map_or_else(is_due, |found| found != awaited) {
                         return violated(format!(
                             "{tp} on node {node}: {awaited:?} was agreed, the log has {found:?}"
                         ));

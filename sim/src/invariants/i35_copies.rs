@@ -49,6 +49,10 @@ fn compare(ledger: &Ledger, source: &Tp) -> Check {
             |of: &Attempt| ledger.transactions.writes.get(of).is_some_and(|of| of.tp == *source);
         copies.extend(write.copy_of.filter(is_of_source).map(|original| (offset, original)));
     }
+    // A record may have been lost before the copier came to it.
+    originals.retain(|offset, attempt| {
+        !ledger.is_lost(source, *offset) || copies.values().any(|of| of == attempt)
+    });
     let (originals, copies): (Vec<_>, Vec<_>) = (originals.values().collect(), copies.values().collect());
     match (0..originals.len().max(copies.len())).find(|at| originals.get(*at) != copies.get(*at)) {
         Some(at) => violated(format!(

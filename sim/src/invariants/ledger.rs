@@ -119,6 +119,11 @@ impl Ledger {
         self.partition(tp).is_none_or(PartitionLedger::is_clean)
     }
 
+    /// Whether a fault has destroyed the last good copy of this offset.
+    pub fn is_lost(&self, tp: &Tp, offset: i64) -> bool {
+        self.partition(tp).is_some_and(|partition| partition.lost.contains(&offset))
+    }
+
     /// Whether the partition may have offsets without a record.
     pub fn has_holes(&self, tp: &Tp) -> bool {
         let topic = self.topic(tp);
