@@ -46,13 +46,14 @@ pub struct RunOptions {
 }
 
 impl RunOptions {
-    /// The condition that this run draws, and the seed for its choices.
-    fn condition(&self) -> Option<(&'static Condition, Seed)> {
+    /// The conditions that this run draws, each with the seed for its choices.
+    fn conditions(&self) -> Vec<(&'static Condition, Seed)> {
         let is_usual =
             self.scenario.is_none() && !self.dense && self.limits.nodes >= conditions::FEWEST_NODES;
-        let condition = conditions::of(self.seed)?;
-        (is_usual && self.faulty_for >= conditions::SHORTEST_EXPLORATION)
-            .then(|| (condition, Seed::new(self.seed).fork(condition.name)))
+        if !is_usual || self.faulty_for < conditions::SHORTEST_EXPLORATION {
+            return Vec::new();
+        }
+        conditions::all_of(self.seed).into_iter().map(|it| (it, Seed::new(self.seed).fork(it.name))).collect()
     }
 }
 
@@ -248,11 +249,13 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
         plan.transactions = None;
         (scenario.setup)(&mut plan);
     }
-    if let Some((condition, seed)) = options.condition() {
-        (condition.setup)(&mut plan, seed);
+    let conditions = options.conditions();
+    for (condition, seed) in &conditions {
+        options.trace.note("run", format_args!("condition: {}", condition.name));
+        (condition.setup)(&mut plan, *seed);
     }
-    if scenario.is_none() && options.condition().is_none_or(|(condition, _)| condition.allows_damage()) {
-        damage::setup(&mut plan, seed.fork("damage"), options.condition().is_some());
+    if scenario.is_none() && conditions.iter().all(|(condition, _)| condition.allows_damage()) {
+        damage::setup(&mut plan, seed.fork("damage"), !conditions.is_empty());
     }
     if !plan.releases.is_empty() {
         // Transactions need the newest metadata version.
@@ -299,25 +302,24 @@ fn whole(
         let faults = if scenario.is_some() { Vec::new() } else { draw_faults(harness, options) };
         return linked::run(harness, plan, options, faults);
     }
-    if let Some((condition, seed)) = options.condition().filter(|_| harness.plan.has_applications) {
+    if scenario.is_none() && harness.plan.has_applications {
         // Applications do not write their reads and commits into the history.
         harness.world.replace_oracle(invariants::of_nodes(false));
         harness.form()?;
         harness.make_topics()?;
-        explore(harness, options)?;
+        let checks = explore(harness, options)?;
         harness.heal();
         harness.converge()?;
-        (condition.check)(harness, seed)?;
-        return harness.world.finish();
+        return finish(harness, checks);
     }
     harness.form()?;
     harness.make_topics()?;
     harness.start_clients();
     harness.serve_first_guests()?;
-    match scenario {
-        Some(scenario) => scenario.run(harness)?,
+    let checks = match scenario {
+        Some(scenario) => scenario.run(harness).map(|()| Vec::new())?,
         None => explore(harness, options)?,
-    }
+    };
     harness.heal();
     harness.converge()?;
     // More work without faults: all of it must succeed.
@@ -330,7 +332,15 @@ fn whole(
     harness.read_back()?;
     harness.finish_transactions()?;
     harness.until(LEVELLING, "the replicas are not identical", |harness| identical(harness.world.views()))?;
-    if let Some((condition, seed)) = options.condition() {
+    finish(harness, checks)
+}
+
+/// A condition whose script has run, with its seed and the state that the script has left.
+type PendingCheck = (&'static Condition, Seed, Option<Box<dyn std::any::Any>>);
+
+fn finish(harness: &mut Harness<'_>, checks: Vec<PendingCheck>) -> Result<(), Failure> {
+    for (condition, seed, state) in checks {
+        harness.of_condition = state;
         (condition.check)(harness, seed)?;
     }
     harness.world.finish()
@@ -354,18 +364,24 @@ fn draw_faults(harness: &Harness<'_>, options: &RunOptions) -> Vec<PlannedFault>
 }
 
 /// The phase with faults of an exploration.
-fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<(), Failure> {
+fn explore(harness: &mut Harness<'_>, options: &RunOptions) -> Result<Vec<PendingCheck>, Failure> {
     let begun = harness.world.now_us();
     if let Some(reach) = harness.plan.damage {
         harness.injector.allow_damage(reach);
     }
     harness.schedule = Schedule::new(begun, draw_faults(harness, options));
-    if let Some((condition, seed)) = options.condition() {
-        options.trace.note("run", format_args!("condition: {}", condition.name));
+    let mut checks = Vec::new();
+    for (condition, seed) in options.conditions() {
+        // Applications have replaced the topics on which that script works. Their own are tiered.
+        if harness.plan.has_applications && condition.name == conditions::tiering::TIERING.name {
+            harness.disturb_bucket();
+            continue;
+        }
         (condition.script)(harness, seed)?;
+        checks.push((condition, seed, harness.of_condition.take()));
     }
     while harness.world.now_us() < begun + options.faulty_for.as_micros() as u64 {
         harness.step()?;
     }
-    Ok(())
+    Ok(checks)
 }

@@ -260,7 +260,9 @@ impl RunPlan {
         let of_transactions = self.transactions.iter().flat_map(|plan| plan.topics(self.topics[0].settings));
         let mut topics: Vec<TopicPlan> = self.all_topics().into_iter().chain(of_transactions).collect();
         if let Some(tiering) = self.tiering {
-            topics.iter_mut().for_each(|topic| tiering.tier(topic));
+            let has_delays =
+                |topic: &TopicPlan| topic.configs.iter().any(|(key, _)| key == "delivery.delay.max.ms");
+            topics.iter_mut().filter(|topic| !has_delays(topic)).for_each(|topic| tiering.tier(topic));
         }
         topics
     }

@@ -113,7 +113,8 @@ pub struct Seeds {
     #[arg(long, value_name = "K", default_value_t = 0)]
     pub from: u64,
 
-    /// Run only those of the seeds that draw this condition (see `list`), or with `any` some condition.
+    /// Run only those of the seeds that draw this condition (see `list`), or both of `NAME+NAME`. `any` stands for
+    /// some condition, and `pair` for two.
     #[arg(long, value_name = "NAME", value_parser = known_condition, conflicts_with_all = ["scenario", "dense"])]
     pub condition: Option<String>,
 
@@ -126,7 +127,12 @@ impl Seeds {
         let (from, wanted) = (self.from, self.condition.clone());
         let is_wanted = move |seed: &u64| {
             wanted.as_deref().is_none_or(|wanted| {
-                conditions::of(*seed).is_some_and(|drawn| wanted == ANY_CONDITION || wanted == drawn.name)
+                let drawn = conditions::all_of(*seed);
+                match wanted {
+                    ANY_CONDITION => !drawn.is_empty(),
+                    ANY_PAIR => drawn.len() == 2,
+                    _ => wanted.split('+').all(|name| drawn.iter().any(|it| it.name == name)),
+                }
             })
         };
         (0..self.seeds).map_while(move |n| from.checked_add(n)).filter(is_wanted)
@@ -156,9 +162,11 @@ impl Seeds {
 }
 
 const ANY_CONDITION: &str = "any";
+const ANY_PAIR: &str = "pair";
 
 fn known_condition(name: &str) -> Result<String, String> {
-    match name == ANY_CONDITION || conditions::ALL.iter().any(|(_, condition)| condition.name == name) {
+    let is_known = |name: &str| conditions::ALL.iter().any(|(_, condition)| condition.name == name);
+    match [ANY_CONDITION, ANY_PAIR].contains(&name) || name.split('+').all(is_known) {
         true => Ok(name.to_owned()),
         false => Err("there is no such condition; `strandline-sim list` names them all".to_owned()),
     }

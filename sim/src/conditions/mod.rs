@@ -1,5 +1,5 @@
 //! Conditions: circumstances that last and need several steps to come about, such as a missing volume or an
-//! operator at work. An exploration draws at most one. Its usual faults happen at the same time, and the
+//! operator at work. An exploration draws up to two. Its usual faults happen at the same time, and the
 //! oracle is the same.
 //!
 //! A scenario waits for one exact state in a cluster of its own choice. A condition takes the cluster and the
@@ -23,7 +23,7 @@ mod restored_application;
 pub(crate) mod shell;
 mod slow_disks;
 mod small_disks;
-mod tiering;
+pub(crate) mod tiering;
 mod topics_while_away;
 mod unreadable;
 mod version_skew;
@@ -34,21 +34,17 @@ use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
 use crate::world::Failure;
 use rand::RngExt;
+use rand::seq::IndexedRandom;
 use std::time::Duration;
 
 /// Shorter explorations have no condition, because a condition may last for minutes.
 pub const SHORTEST_EXPLORATION: Duration = Duration::from_secs(20);
 /// Explorations that are limited to fewer nodes have no condition.
 pub const FEWEST_NODES: usize = 3;
-/// Each condition takes one of this many equal shares of the seeds. A new one takes a free share that no seed
-/// of `sim/seeds.txt` draws, and leaves the seeds of the others alone.
-const SHARES: usize = 25;
-/// The seeds of the free shares are divided again, into this many. Their numbers begin at [`SHARES`].
-const FURTHER_SHARES: usize = 13;
-/// The seeds that are still free are divided a third time.
-const LAST_SHARES: usize = 7;
-/// One in this many of the remaining seeds has tiered topics.
-const TIER_SHARES: usize = 5;
+/// The weight of explorations without a condition, beside those in [`ALL`].
+const PLAIN_WEIGHT: usize = 8;
+/// The share of a condition's seeds that draw a second one, if it has [partners](PARTNERS).
+const PAIRED: f64 = 0.5;
 
 #[derive(Debug)]
 pub struct Condition {
@@ -82,40 +78,59 @@ impl Condition {
     }
 }
 
-/// All conditions, each with the number of its share.
+/// All conditions, each with its weight. The two of a pair take each step in this order.
 pub const ALL: &[(usize, Condition)] = &[
-    (0, operator::OPERATOR),
-    (1, topics_while_away::TOPICS_WHILE_AWAY),
+    (4, tiering::TIERING),
+    (4, queues::QUEUES),
+    (2, applications::APPLICATIONS),
+    (2, linked::MIGRATION),
+    (2, linked::MIRROR),
+    (2, linked::MIGRATED_APPLICATION),
+    (2, linked::MIRRORED_APPLICATION),
+    (2, operator::OPERATOR),
+    (2, topics_while_away::TOPICS_WHILE_AWAY),
     (2, unreadable::UNREADABLE),
-    (3, missing_volume::MISSING_VOLUME),
-    (4, slow_disks::SLOW_DISKS),
-    (5, wrong_clock::WRONG_CLOCK_AT_START),
-    (6, deaf_node::DEAF_NODE),
-    (7, restart_alone::RESTART_ALONE),
-    (8, recovering_connections::RECOVERING_CONNECTIONS),
-    (9, small_disks::SMALL_DISKS),
-    (10, older_copy::OLDER_COPY),
-    (11, version_skew::VERSION_SKEW),
-    (12, backup::BACKUP),
-    (13, lost_majority::LOST_MAJORITY),
-    (17, linked::MIGRATION),
-    (18, linked::MIRROR),
-    (SHARES + 2, applications::APPLICATIONS),
-    (SHARES + 3, linked::MIGRATED_APPLICATION),
-    (SHARES + 5, linked::MIRRORED_APPLICATION),
-    (SHARES + 8, restored_application::RESTORED_APPLICATION),
-    (SHARES + FURTHER_SHARES + 2, queues::QUEUES),
-    (SHARES + FURTHER_SHARES + LAST_SHARES + 4, tiering::TIERING),
+    (2, missing_volume::MISSING_VOLUME),
+    (2, slow_disks::SLOW_DISKS),
+    (2, wrong_clock::WRONG_CLOCK_AT_START),
+    (2, deaf_node::DEAF_NODE),
+    (2, restart_alone::RESTART_ALONE),
+    (2, recovering_connections::RECOVERING_CONNECTIONS),
+    (2, small_disks::SMALL_DISKS),
+    (2, older_copy::OLDER_COPY),
+    (2, version_skew::VERSION_SKEW),
+    // These end the first cluster in their checks.
+    (2, lost_majority::LOST_MAJORITY),
+    (2, restored_application::RESTORED_APPLICATION),
+    (3, backup::BACKUP),
 ];
 
-/// The condition of the exploration with this seed.
+/// The conditions that can share a run. The others need a calm cluster at first, or their own clients.
+const PARTNERS: &[(&str, &[&str])] = &[
+    ("tiering", &["queues", "backup", "missing-volume", "older-copy", "unreadable"]),
+    ("tiering", &["migration", "mirror", "migrated-application", "mirrored-application"]),
+    ("queues", &["backup", "missing-volume", "older-copy", "unreadable"]),
+];
+
+/// The first condition that the exploration with this seed draws.
 pub fn of(seed: u64) -> Option<&'static Condition> {
-    let draw = |stream: &str, shares: usize| Seed::new(seed).fork(stream).rng().random_range(0..shares);
-    let find = |drawn: usize| ALL.iter().find(|(share, _)| *share == drawn).map(|(_, condition)| condition);
-    find(draw("condition", SHARES))
-        .or_else(|| find(SHARES + draw("applications", FURTHER_SHARES)))
-        .or_else(|| find(SHARES + FURTHER_SHARES + draw("queues", LAST_SHARES)))
-        .or_else(|| find(SHARES + FURTHER_SHARES + LAST_SHARES + draw("tier", TIER_SHARES)))
+    let mut rng = Seed::new(seed).fork("condition").rng();
+    let total: usize = ALL.iter().map(|(weight, _)| weight).sum();
+    let (_, drawn) = ALL.choose_weighted(&mut rng, |(weight, _)| *weight).ok()?;
+    (rng.random_range(0..total + PLAIN_WEIGHT) < total).then_some(drawn)
+}
+
+/// The conditions of the exploration with this seed, in the order of [`ALL`]: none, one or two.
+pub fn all_of(seed: u64) -> Vec<&'static Condition> {
+    let Some(first) = of(seed) else { return Vec::new() };
+    let lists = |one, other| PARTNERS.iter().any(|(name, others)| *name == one && others.contains(&other));
+    let weight = |(weight, it): &(usize, Condition)| {
+        if lists(first.name, it.name) || lists(it.name, first.name) { *weight } else { 0 }
+    };
+    let mut rng = Seed::new(seed).fork("partner").rng();
+    let second = ALL.choose_weighted(&mut rng, weight).ok().filter(|_| rng.random_bool(PAIRED));
+    let names = [first.name, second.map_or(first.name, |(_, second)| second.name)];
+    ALL.iter().map(|(_, condition)| condition).filter(|it| names.contains(&it.name)).collect()
 }
 
 #[cfg(test)]
@@ -124,8 +139,10 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_condition_is_drawn_by_some_seed() {
-        let drawn: BTreeSet<&str> = (0..500).filter_map(of).map(|condition| condition.name).collect();
-        assert_eq!(drawn.len(), ALL.len(), "{drawn:?}");
+    fn every_condition_is_drawn_alone_and_with_each_of_its_partners() {
+        let names = |seed| Vec::from_iter(all_of(seed).iter().map(|condition| condition.name));
+        let drawn: BTreeSet<_> = (0..2_000).map(names).collect();
+        let pairs: usize = PARTNERS.iter().map(|(_, others)| others.len()).sum();
+        assert_eq!(drawn.len(), 1 + ALL.len() + pairs, "{drawn:?}");
     }
 }

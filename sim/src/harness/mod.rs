@@ -133,6 +133,14 @@ impl Harness<'_> {
         self.injector.inject(&mut self.world, planned)
     }
 
+    /// Gives the bucket faults until the next [`Harness::heal`], if the run has one.
+    pub fn disturb_bucket(&mut self) {
+        let now_us = self.world.now_us();
+        let seed = self.world.seed().fork("bucket faults").nth(now_us);
+        self.bucket_faults =
+            self.world.bucket().map(|bucket| BucketFaults::new(bucket.clone(), seed, now_us));
+    }
+
     /// Ends all faults and starts every node that is down.
     pub fn heal(&mut self) {
         self.schedule = Schedule::default();

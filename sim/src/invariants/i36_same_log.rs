@@ -123,7 +123,7 @@ mod tests {
             (TestBench::new(|one| Box::new(LedgerKeeper(one))), LinkLedger::default());
         ledger.allow_deletion(Side::Old, &tp(), 9);
         let mut start = |side, offset| {
-            bench.replica(1).log_start = offset;
+            bench.replica(1).first_offset = offset;
             ledger.observe(side, &Observation { now_us: 0, nodes: &bench.nodes });
             check_starts(&ledger)
         };

@@ -181,8 +181,8 @@ impl LinkLedger {
     pub(super) fn observe(&mut self, side: Side, seen: &Observation<'_>) -> Option<Arc<ImageView>> {
         let cluster = &mut self.clusters[side as usize];
         let replicas = seen.nodes.values().flat_map(|view| view.replicas.iter());
-        for (tp, replica) in replicas.filter(|(_, replica)| replica.log_start > 0) {
-            raise(&mut cluster.log_starts, tp, replica.log_start);
+        for (tp, replica) in replicas.filter(|(_, replica)| replica.first_offset > 0) {
+            raise(&mut cluster.log_starts, tp, replica.first_offset);
         }
         let newest = seen.nodes.values().map(|view| &view.image).max_by_key(|image| image.index)?;
         (newest.index > cluster.image.index).then(|| self.agree(side, newest.clone(), seen.now_us))

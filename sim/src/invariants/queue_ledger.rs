@@ -134,7 +134,7 @@ impl QueueLedger {
     pub fn observe(&mut self, seen: &Observation<'_>) -> bool {
         for (tp, state) in &mut self.partitions {
             for replica in seen.nodes.values().filter_map(|view| view.replicas.get(tp)) {
-                state.log_start = state.log_start.max(replica.log_start);
+                state.log_start = state.log_start.max(replica.first_offset);
                 if let Role::Leader { epoch } = replica.role {
                     state.led_until_us.insert(epoch, seen.now_us);
                 }

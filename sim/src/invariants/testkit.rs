@@ -84,6 +84,7 @@ impl TestBench {
         let replica = ReplicaView {
             role: Role::Follower { leader: 1, epoch: 1 },
             log_start: 0,
+            first_offset: 0,
             log_end: 0,
             flushed_end: 0,
             high_watermark: 0,

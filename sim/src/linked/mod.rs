@@ -201,6 +201,7 @@ impl Pair<'_, '_> {
         self.is_calm = false;
         schedule.postpone(self.now_us() - begun_us);
         self.harness.schedule = schedule;
+        self.harness.disturb_bucket();
         result
     }
 

@@ -32,7 +32,7 @@ impl Pair<'_, '_> {
     pub(super) fn begin(&mut self) -> Result<(), Failure> {
         self.note(format_args!("{:?}", self.kind));
         Side::BOTH.into_iter().try_for_each(|side| self.converge(side))?;
-        for topic in self.harness.plan.topics.clone() {
+        for topic in self.harness.plan.created_topics() {
             self.create_topic(topic)?;
         }
         self.start_writers(Side::Old);
@@ -291,8 +291,9 @@ impl Pair<'_, '_> {
 
     /// The log start and high watermark of each partition that has a leader.
     pub(super) fn bounds(&self, side: Side) -> BTreeMap<Tp, Range<i64>> {
-        let of =
-            |tp: Tp| self.leader(side, &tp).map(|(_, leader)| (tp, leader.log_start..leader.high_watermark));
+        let of = |tp: Tp| {
+            self.leader(side, &tp).map(|(_, leader)| (tp, leader.first_offset..leader.high_watermark))
+        };
         self.partitions().into_iter().filter_map(of).collect()
     }
 
@@ -336,8 +337,9 @@ impl Pair<'_, '_> {
         let ends = self.bounds(open);
         self.within(WITHIN, i40::NAME, "the copy did not catch up", |pair| {
             // A new leader may have a lower log start. The way back leaves it alone.
-            let start =
-                |tp| pair.leader(open, tp).filter(|_| pair.is_pulled()).map_or(0, |(_, one)| one.log_start);
+            let start = |tp| {
+                pair.leader(open, tp).filter(|_| pair.is_pulled()).map_or(0, |(_, one)| one.first_offset)
+            };
             let wanted = ends.iter().map(|(tp, bounds)| (tp.clone(), start(tp)..bounds.end)).collect();
             i40::reached(&pair.bounds(open.other()), &wanted)
         })

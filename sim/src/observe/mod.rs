@@ -147,6 +147,8 @@ pub struct ReplicaView {
     pub role: Role,
     /// In a tiered partition, the local start.
     pub log_start: i64,
+    /// The log start that clients see, which counts both tiers.
+    pub first_offset: i64,
     pub log_end: i64,
     pub flushed_end: i64,
     pub high_watermark: i64,
@@ -369,6 +371,7 @@ fn replica(marks: &PartitionOffsets) -> ReplicaView {
             ReplicaRole::Follower { leader, epoch } => Role::Follower { leader: leader.0, epoch: epoch.0 },
         },
         log_start: marks.local_start.0,
+        first_offset: marks.log_start.0,
         log_end: marks.log_end.0,
         flushed_end: marks.flushed_end.0,
         high_watermark: marks.high_watermark.0,
