@@ -280,7 +280,7 @@ impl Inner {
         self.call_with(deadline, via, effect, |connection, epoch| call(connection.wire, epoch)).await
     }
 
-    async fn call_with<T: Answer>(
+    pub(crate) async fn call_with<T: Answer>(
         &self,
         deadline: Instant,
         via: Via<'_>,

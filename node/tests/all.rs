@@ -16,6 +16,7 @@ mod kafka_rights;
 mod kafka_settings;
 mod kafka_share;
 mod kafka_share_groups;
+mod kafka_share_locks;
 mod kafka_strangers;
 mod kafka_tools;
 mod kafka_transaction_tools;

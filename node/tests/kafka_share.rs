@@ -25,10 +25,10 @@ use uuid::Uuid;
 
 const GAP: i8 = 0;
 pub const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
+pub const RELEASE: i8 = 2;
 const REJECT: i8 = 3;
 const RENEW: i8 = 4;
-const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
+pub const EARLIEST: (&str, &str) = ("share.auto.offset.reset", "earliest");
 
 /// First offset, last offset and types of each batch.
 type Batches<'a> = &'a [(i64, i64, &'a [i8])];
@@ -51,9 +51,10 @@ pub fn split_lock(response: &[u8]) -> (Bytes, i32) {
     ([before, after].concat().into(), i32::from_be_bytes(*lock))
 }
 
-/// A share session of group `g` for partition 0 of a topic.
+/// A share session of group `g` for one partition of a topic.
 pub struct Worker {
-    wire: Wire,
+    pub wire: Wire,
+    pub partition: i32,
     member: &'static str,
     topic: Uuid,
     epoch: i32,
@@ -61,7 +62,7 @@ pub struct Worker {
 
 impl Worker {
     pub fn new(wire: Wire, member: &'static str, topic: Uuid) -> Self {
-        Worker { wire, member, topic, epoch: 0 }
+        Worker { wire, partition: 0, member, topic, epoch: 0 }
     }
 
     fn fetch_request(&mut self, max_records: i32, batches: Batches<'_>) -> ShareFetchRequest {
@@ -70,7 +71,9 @@ impl Worker {
             batch.with_first_offset(*first).with_last_offset(*last).with_acknowledge_types(types.to_vec())
         });
         let is_named = self.epoch == 0 || batches.len() > 0;
-        let partition = FetchPartition::default().with_acknowledgement_batches(batches.collect());
+        let partition = FetchPartition::default()
+            .with_partition_index(self.partition)
+            .with_acknowledgement_batches(batches.collect());
         let topic = FetchTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
         self.epoch += 1;
         ShareFetchRequest::default()
@@ -87,7 +90,9 @@ impl Worker {
             let batch = share_acknowledge_request::AcknowledgementBatch::default();
             batch.with_first_offset(*first).with_last_offset(*last).with_acknowledge_types(types.to_vec())
         });
-        let partition = AcknowledgePartition::default().with_acknowledgement_batches(batches.collect());
+        let partition = AcknowledgePartition::default()
+            .with_partition_index(self.partition)
+            .with_acknowledgement_batches(batches.collect());
         let topic = AcknowledgeTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
         self.epoch += 1;
         ShareAcknowledgeRequest::default()

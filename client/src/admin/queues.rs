@@ -1,11 +1,11 @@
 //! Share groups: their settings, their progress, and the state of their records.
 
 use super::Admin;
-use crate::call::{Answer, CallFuture, Effect, answers};
-use crate::connection::Channel;
+use crate::call::{Answer, CallFuture, Effect, Via, answers};
+use crate::connection::{Channel, Connection};
 use crate::error::{Error, Result};
 use crate::queue::stub;
-use crate::types::TopicPartition;
+use crate::types::{TopicPartition, id_bytes};
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use strandline_wire::v1::{self, queues_client::QueuesClient};
@@ -14,8 +14,9 @@ use strandline_wire::v1::{self, queues_client::QueuesClient};
 const DESCRIBED_MAX: usize = 1000;
 
 /// Defines a struct with the fields of the message of the same name, and the conversion from that message.
+/// A list of messages names their struct after `=>`.
 macro_rules! from_wire {
-    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty,)* })*) => {$(
+    ($($(#[$doc:meta])* $name:ident { $($(#[$field_doc:meta])* $field:ident: $type:ty $(=> $item:ident)?,)* })*) => {$(
         $(#[$doc])*
         #[derive(Clone, Debug, Default, PartialEq, Eq)]
         #[non_exhaustive]
@@ -25,7 +26,7 @@ macro_rules! from_wire {
 
         impl $name {
             fn parse(wire: v1::$name) -> Self {
-                $name { $($field: wire.$field,)* }
+                $name { $($field: wire.$field$(.into_iter().map($item::parse).collect())?,)* }
             }
         }
     )*};
@@ -74,6 +75,44 @@ from_wire! {
         blocking_offset: Option<i64>,
         /// The reason why dead letters cannot be written.
         letters_problem: Option<String>,
+        /// The reasons why a waiting worker does not get some records.
+        holds: Vec<QueueHold> => QueueHold,
+        /// Up to ten records that are locked, dead, in backoff or delayed. Only [`Admin::describe_queue`]
+        /// lists them.
+        jobs: Vec<QueueJob> => QueueJob,
+        /// Whether the figures come from saved progress alone, as in a mirror. `delayed` is then unknown.
+        is_estimate: bool,
+    }
+
+    /// Records of one partition that are held back for one cause.
+    QueueHold {
+        /// `key`, `open-limit`, `lock-limit`, `transaction`, `clock`, `lost-session`, `unreadable`, `saves` or
+        /// `retention`. Later releases may add causes.
+        cause: String,
+        /// Number of records.
+        records: u64,
+        /// Offset of the record for which they wait, or else of the first of them.
+        offset: i64,
+        /// The cause in words.
+        explanation: String,
+        /// Whether an operator should act. Otherwise the wait is part of normal work.
+        is_fault: bool,
+    }
+
+    /// An unfinished record.
+    QueueJob {
+        /// Offset in its partition.
+        offset: i64,
+        /// `available`, `locked`, `backoff`, `delayed` or `dead`.
+        state: String,
+        /// Number of its deliveries, including one that is running.
+        deliveries: u32,
+        /// Milliseconds until its lock, backoff or delay ends.
+        remaining_ms: Option<u64>,
+        /// Id of the [member](QueueMember) that holds it.
+        member: Option<String>,
+        /// Offset of the record with the same key for which it waits.
+        behind_offset: Option<i64>,
     }
 
     /// A setting of a group.
@@ -115,7 +154,20 @@ pub struct QueuePartition {
     pub status: Option<QueueStatus>,
 }
 
+/// An operator's decision about one record, for [`Admin::settle_job`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum JobAction {
+    /// The record is finished, without a dead letter.
+    Accept,
+    /// The record is dead. Its dead letter, if the group writes them, has the first 256 bytes of this reason.
+    Reject(String),
+    /// The record is available now: its lock, backoff or delay ends.
+    Run,
+}
+
 answers!(
+    SettleJobResponse,
     ListQueuesResponse,
     DescribeQueuesResponse,
     DescribeGroupConfigsResponse,
@@ -153,6 +205,69 @@ impl Admin {
             described.extend(groups.iter().zip(answer.queues).map(|(group, wire)| description(group, wire)));
         }
         Ok(described)
+    }
+
+    /// Accepts, rejects or runs the record at an offset for one group, while its workers go on. A worker that
+    /// holds the record loses it. Returns the state that the record had.
+    ///
+    /// # Errors
+    /// `GROUP_NOT_FOUND`; `REJECTED` if the offset has no unfinished record, or if it is to run before an
+    /// earlier one of its key.
+    pub async fn settle_job(
+        &self,
+        group: &str,
+        partition: &TopicPartition,
+        offset: i64,
+        action: JobAction,
+    ) -> Result<QueueJob> {
+        self.client.inner.operation(self.send_action(group, partition, offset, action, false)).await
+    }
+
+    /// Like [`settle_job`](Self::settle_job), but changes nothing.
+    pub async fn preview_settle_job(
+        &self,
+        group: &str,
+        partition: &TopicPartition,
+        offset: i64,
+        action: JobAction,
+    ) -> Result<QueueJob> {
+        self.client.inner.operation(self.send_action(group, partition, offset, action, true)).await
+    }
+
+    async fn send_action(
+        &self,
+        group: &str,
+        tp: &TopicPartition,
+        offset: i64,
+        action: JobAction,
+        validate_only: bool,
+    ) -> Result<QueueJob> {
+        use v1::settle_job_request::Action;
+        let (verb, action, reason) = match action {
+            JobAction::Accept => ("accept", Action::Accept, String::new()),
+            JobAction::Reject(reason) => ("reject", Action::Reject, reason),
+            JobAction::Run => ("run", Action::Run, String::new()),
+        };
+        let request = v1::SettleJobRequest {
+            group: group.to_owned(),
+            topic_id: id_bytes(self.known(tp).await?.id),
+            partition: tp.partition,
+            offset,
+            action: action as i32,
+            reason,
+            validate_only,
+        };
+        let (inner, via) = (&self.client.inner, Via::Leader(&tp.topic, tp.partition));
+        let effect = if validate_only { Effect::ReadOnly } else { Effect::NotIdempotent };
+        let call = |connection: Connection, _| stub(connection.channel).settle_job(request.clone());
+        let answer = inner.call_with(inner.deadline(), via, effect, call).await.map_err(|error| {
+            let what = format!("{verb} offset {offset} of {tp} for group {group}");
+            error.reject_unsupported().lacking("decisions about single jobs").context(what)
+        })?;
+        answer
+            .before
+            .map(QueueJob::parse)
+            .ok_or_else(|| Error::protocol("the leader's response lacks the job"))
     }
 
     /// Creates a share group unless it exists. It gets those of the settings in `defaults` that it lacks.

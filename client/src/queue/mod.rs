@@ -15,7 +15,8 @@ mod request;
 mod source;
 
 pub use crate::admin::queues::{
-    GroupConfig, QueueDescription, QueueListing, QueueMember, QueuePartition, QueueStatus,
+    GroupConfig, JobAction, QueueDescription, QueueHold, QueueJob, QueueListing, QueueMember, QueuePartition,
+    QueueStatus,
 };
 pub use acknowledge::Outcome;
 pub use job::Job;

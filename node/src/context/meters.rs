@@ -245,6 +245,7 @@ const METHODS: &[&str] = &[
     "AcceptLosses",
     "Receive",
     "Acknowledge",
+    "SettleJob",
     "ListQueues",
     "DescribeQueues",
     "CreateQueue",

@@ -20,6 +20,7 @@ use strandline_wire::peer::{
     ReadRangeReply, ReadRangeRequest, RepairRangesReply, RepairRangesRequest, ReportReply, ReportRequest,
     SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
 };
+use strandline_wire::peer::{ForwardOutcomesReply, ForwardOutcomesRequest};
 use tokio::sync::mpsc;
 use tonic::{Request, Response, Status, Streaming};
 use uuid::Uuid;
@@ -302,6 +303,13 @@ impl Peer for PeerService {
         request: Request<WriteLettersRequest>,
     ) -> Result<Response<WriteLettersReply>, Status> {
         letters::append(&self.broker, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn forward_outcomes(
+        &self,
+        request: Request<ForwardOutcomesRequest>,
+    ) -> Result<Response<ForwardOutcomesReply>, Status> {
+        self.shares.take_forwarded(request.into_inner()).await.map(Response::new)
     }
 
     async fn queues(&self, request: Request<QueuesRequest>) -> Result<Response<QueuesReply>, Status> {

@@ -16,6 +16,17 @@ impl Partition {
         self.state.lock().settings.log.delay_max_ms > 0
     }
 
+    /// Whether compaction removes records of the topic.
+    pub fn compacts_records(&self) -> bool {
+        self.state.lock().settings.log.compaction.is_some()
+    }
+
+    /// The age from which retention may delete a record.
+    pub fn record_lifetime_ms(&self) -> Option<i64> {
+        let state = self.state.lock();
+        Some(state.settings.log.retention_ms?.saturating_add(state.settings.log.delay_max_ms))
+    }
+
     /// Whether the topic is for dead letters.
     pub fn takes_dead_letters(&self) -> bool {
         self.state.lock().settings.takes_dead_letters

@@ -230,7 +230,7 @@ async fn run_node(
                     // Raft failed while stopping, so the transfer was not committed: this is not a clean
                     // stop.
                     reason = context.raft.failed() => Err(RunError::Raft(reason)),
-                    () = stop_cleanly(&context, &session) => Ok(()),
+                    () = stop_cleanly(&context, &session, &shares) => Ok(()),
                 },
                 reason = context.raft.failed() => Err(RunError::Raft(reason)),
                 reason = &mut dismissed => Err(reason),
@@ -417,9 +417,10 @@ async fn until_stopped(
 }
 
 /// Transfers all leadership, unless no majority is left to agree on that.
-async fn stop_cleanly(context: &Arc<Context>, session: &Session) {
+async fn stop_cleanly(context: &Arc<Context>, session: &Session, shares: &Shares) {
     let deadline = context.config.shutdown_timeout / HAND_OVER_SHARE;
     tracing::info!("shutting down; transferring leadership");
+    shares.wind_down(deadline).await;
     tokio::select! {
         biased;
         handed_over = tokio::time::timeout(deadline, hand_over(context, session, deadline)) => {

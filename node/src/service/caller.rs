@@ -102,6 +102,18 @@ impl Caller {
         }
     }
 
+    /// Writes the audit line of a change that the client has made in a group without a command of its own.
+    pub(super) fn audit_group_change(&self, group: &str, change: &str) {
+        let asked = Asked { request: self.request, change };
+        self.context().access.audit(
+            self.identity(),
+            asked,
+            AclOperation::Alter,
+            Resource::Group(group),
+            true,
+        );
+    }
+
     /// Writes audit lines about the users, rules and settings that the client's command has changed.
     pub(super) fn audit_changes(&self, command: &Command) {
         self.context().access.audit_changes(self.identity(), self.request, command);

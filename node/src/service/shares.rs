@@ -10,13 +10,14 @@ use crate::share::{Acknowledged, Acknowledgements, Receive, Received};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::share::Outcome;
+use strandline_core::share::{JobAction, Outcome};
 use strandline_metadata::AclOperation::Read;
-use strandline_metadata::Command;
 use strandline_metadata::share::{
     MAX_LOCK_MS, MAX_REASON_BYTES, MIN_LOCK_MS, SHARE_GROUPS_SINCE, queue_defaults,
 };
-use strandline_record::TopicPartition;
+use strandline_metadata::{Command, Rejection};
+use strandline_record::{Offset, TopicPartition};
+use strandline_wire::v1::QueueJob;
 
 /// The range of `share.record.lock.duration.ms`.
 const LOCKS: RangeInclusive<Duration> =
@@ -136,8 +137,7 @@ impl Caller {
                 ServeError::InvalidRequest(format!("a release names a delay of {ms} ms; use at most 7 days")),
             ),
             Outcome::Reject { reason } if reason.len() > MAX_REASON_BYTES => {
-                let end = (0..=MAX_REASON_BYTES).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
-                *reason = reason[..end].into();
+                shorten(reason);
                 Ok(())
             }
             _ => Ok(()),
@@ -150,4 +150,41 @@ impl Caller {
         }
         self.service.shares.acknowledge(group, tp, acknowledgements).await
     }
+
+    /// Applies an operator's decision about one record, and returns its earlier state. The rights are those
+    /// of a reset.
+    pub async fn settle_job(
+        &self,
+        group: &Arc<str>,
+        tp: TopicPartition,
+        offset: Offset,
+        mut action: JobAction,
+        validate_only: bool,
+    ) -> Result<QueueJob, ServeError> {
+        self.service.queues_ready()?;
+        self.may(Read, Resource::Group(group))?;
+        let image = self.service.newest_image().await?;
+        let topic = self.topic(&image, Read, TopicRef::Id(tp.topic))?.name.clone();
+        image.partition(tp).ok_or(ServeError::UnknownPartition)?;
+        image.share_group(group).ok_or(ServeError::Rejected(Rejection::UnknownGroup))?;
+        let verb = match &mut action {
+            JobAction::Accept => "accept",
+            JobAction::Run => "run",
+            JobAction::Reject(reason) => {
+                shorten(reason);
+                "reject"
+            }
+        };
+        let settled = self.service.shares.settle(group, tp, offset, &action, validate_only).await;
+        if !validate_only && matches!(settled, Ok(_) | Err(ServeError::ProposalUnknown(_))) {
+            self.audit_group_change(group, &format!("{verb} offset {offset} of {topic}/{}", tp.partition));
+        }
+        settled
+    }
+}
+
+/// Cuts the reason of a rejection to the length that progress keeps.
+fn shorten(reason: &mut Arc<str>) {
+    let end = (0..=MAX_REASON_BYTES).rfind(|end| reason.is_char_boundary(*end)).unwrap_or(0);
+    *reason = reason[..end].into();
 }

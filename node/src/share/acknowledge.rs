@@ -15,7 +15,8 @@ use tokio::time::{Instant, timeout_at};
 
 /// Acknowledgements that wait for their save. It goes on if this is dropped.
 pub struct Acknowledged {
-    queue: Arc<Queue>,
+    /// `None` if another node has saved them.
+    queue: Option<Arc<Queue>>,
     revision: u64,
     deadline: Instant,
     results: Vec<Result<(), ServeError>>,
@@ -27,12 +28,11 @@ impl Acknowledged {
     /// # Errors
     /// If the time passes or the leadership ends first. The acknowledgements may count all the same.
     pub async fn saved(self) -> Result<Vec<Result<(), ServeError>>, ServeError> {
-        match timeout_at(self.deadline, self.queue.is_agreed(self.revision)).await {
+        let Some(queue) = self.queue else { return Ok(self.results) };
+        match timeout_at(self.deadline, queue.is_agreed(self.revision)).await {
             Ok(true) => Ok(self.results),
             // Kafka's clients need this error to find the next leader.
-            Ok(false) if self.results.is_empty() => {
-                Err(self.queue.common.not_leader(self.queue.partition.tp()))
-            }
+            Ok(false) if self.results.is_empty() => Err(queue.common.not_leader(queue.partition.tp())),
             Ok(false) => Err(ServeError::ProposalUnknown(
                 "the leader changed or the group was reset during the acknowledgement; send it again"
                     .to_owned(),
@@ -53,34 +53,21 @@ impl Shares {
         acknowledgements: Acknowledgements,
     ) -> BoxFuture<'a, Result<Acknowledged, ServeError>> {
         Box::pin(async move {
-            let (queue, deadline) = (self.open(group, tp)?, Instant::now() + SAVE_TIMEOUT);
-            let is_saved = |outcome: &Outcome| !matches!(outcome, Outcome::Renew | Outcome::Return);
-            let (needs_save, results) = match acknowledgements {
-                Acknowledgements::ByMember(member, ranges) => {
-                    let changed = queue.change(|core, now| core.acknowledge_ranges(&member, &ranges, now));
-                    changed
-                        .map_err(|offset| refusal(&queue, offset, "this member does not hold its lock"))?;
-                    (ranges.iter().any(|(_, outcome)| is_saved(outcome)), Vec::new())
-                }
-                Acknowledgements::ByReceipt(receipts) => {
-                    let checked = timeout_at(deadline, check(&queue, &receipts)).await;
-                    let checked = checked.unwrap_or(Err(ServeError::OffsetNotAvailable))?;
-                    let results = receipts.iter().zip(checked).map(|((receipt, outcome), checked)| {
-                        let lock_ms = receipt.serial & LOCK_MS_MASK;
-                        let apply =
-                            |()| queue.change(|core, now| core.acknowledge(receipt, outcome, lock_ms, now));
-                        checked.and_then(apply).map_err(|why| refusal(&queue, receipt.offset, why))
-                    });
-                    (receipts.iter().any(|(_, outcome)| is_saved(outcome)), results.collect())
-                }
+            let error = match self.open(group, tp) {
+                Ok(queue) => return apply(queue, acknowledgements).await,
+                Err(error) => error,
             };
-            queue.wake();
-            let revision = if needs_save { queue.inspect(|core| core.awaited_revision()) } else { 0 };
-            Ok(Acknowledged { queue, revision, deadline, results })
+            Box::pin(self.forward(group, tp, &acknowledgements)).await.ok_or(error)?;
+            Ok(Acknowledged { queue: None, revision: 0, deadline: Instant::now(), results: Vec::new() })
         })
     }
 
-    /// Releases the records of a member whose session has ended.
+    /// Whether a client with this member id has joined the group.
+    pub fn is_member(&self, group: &str, member: &str) -> bool {
+        self.common.context.image().share_group(group).is_some_and(|it| it.members.contains_key(member))
+    }
+
+    /// Releases the records of a member that has closed its session.
     pub fn release_member(&self, group: &str, member: &str) {
         let queues: Vec<_> = self.queues.lock().values().filter(|it| &*it.group == group).cloned().collect();
         for queue in queues {
@@ -88,6 +75,34 @@ impl Shares {
             queue.wake();
         }
     }
+}
+
+pub(super) async fn apply(
+    queue: Arc<Queue>,
+    acknowledgements: Acknowledgements,
+) -> Result<Acknowledged, ServeError> {
+    let deadline = Instant::now() + SAVE_TIMEOUT;
+    let is_saved = |outcome: &Outcome| !matches!(outcome, Outcome::Renew | Outcome::Return);
+    let (needs_save, results) = match acknowledgements {
+        Acknowledgements::ByMember(member, ranges) => {
+            let changed = queue.change(|core, now| core.acknowledge_ranges(&member, &ranges, now));
+            changed.map_err(|offset| refusal(&queue, offset, "this member does not hold its lock"))?;
+            (ranges.iter().any(|(_, outcome)| is_saved(outcome)), Vec::new())
+        }
+        Acknowledgements::ByReceipt(receipts) => {
+            let checked = timeout_at(deadline, check(&queue, &receipts)).await;
+            let checked = checked.unwrap_or(Err(ServeError::OffsetNotAvailable))?;
+            let results = receipts.iter().zip(checked).map(|((receipt, outcome), checked)| {
+                let lock_ms = receipt.serial & LOCK_MS_MASK;
+                let apply = |()| queue.change(|core, now| core.acknowledge(receipt, outcome, lock_ms, now));
+                checked.and_then(apply).map_err(|why| refusal(&queue, receipt.offset, why))
+            });
+            (receipts.iter().any(|(_, outcome)| is_saved(outcome)), results.collect())
+        }
+    };
+    queue.wake();
+    let revision = if needs_save { queue.inspect(|core| core.awaited_revision()) } else { 0 };
+    Ok(Acknowledged { queue: Some(queue), revision, deadline, results })
 }
 
 /// Checks that each receipt names a record of this queue, and admits those that only an earlier leader had

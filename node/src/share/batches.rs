@@ -55,6 +55,16 @@ impl Batch {
         (1..=self.header.last_offset_delta()).contains(&self.header.count())
     }
 
+    /// Counts those of some offsets, in the batch or just before it, whose records were removed.
+    pub fn gaps(&self, offsets: std::ops::Range<Offset>) -> u64 {
+        let kept = if self.header.count() == 0 || self.has_gaps() && !self.is_hidden {
+            self.records(offsets.start).take_while(|record| record.offset < offsets.end).count() as i64
+        } else {
+            (offsets.end.0 - offsets.start.max(self.header.base_offset()).0).max(0)
+        };
+        (offsets.end.0 - offsets.start.0 - kept).max(0).unsigned_abs()
+    }
+
     /// Whether the records are known to be unreadable. Workers get such a batch as it is, and reject it.
     pub fn is_unreadable(&self) -> bool {
         self.index.as_ref().is_some_and(Vec::is_empty)

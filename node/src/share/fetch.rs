@@ -1,7 +1,9 @@
 //! One request for records, from its arrival until it has locked some or its time is over.
 
+use super::elsewhere::holds_suspect;
 use super::queue::Queue;
 use super::reader::{Prepared, Reader};
+use super::saves::SAVE_TIMEOUT;
 use super::{Acquired, Delivery, Receive, Received, Shares};
 use crate::error::ServeError;
 use crate::partition::FetchWaiter;
@@ -13,6 +15,7 @@ use std::time::Duration;
 use strandline_core::share::{Lock, Outcome, Receipt};
 use strandline_limits::{Position, Reservation};
 use strandline_record::{Offset, TopicPartition};
+use tokio::time::Instant;
 
 /// Longest time for the reads of one partition, and for the wait for memory.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,6 +23,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const FURTHER_READ_TIMEOUT: Duration = Duration::from_millis(100);
 /// Responses up to this size may use the memory that is kept for readers at the log end.
 const SMALL_BYTES: usize = 64 << 10;
+/// Longest random pause of a fetch whose member holds a suspect. It parts the nodes that offer one at once.
+const SUSPECT_PAUSE_MS: u64 = 50;
 /// The bits of a serial that have the lock's duration, so that a later leader renews it by as much.
 pub(super) const LOCK_MS_MASK: u64 = (1 << 26) - 1;
 
@@ -33,6 +38,10 @@ struct Fetch<'a> {
     deliveries: Vec<(Arc<Queue>, Delivery)>,
     records_left: usize,
     bytes_left: usize,
+    /// Whether its only delivery is a suspect, see `Rules::is_suspect`.
+    has_suspect: bool,
+    /// Whether it has passed over a queue because its member holds a suspect.
+    is_barred: bool,
 }
 
 impl Shares {
@@ -51,6 +60,8 @@ impl Shares {
                 deliveries: Vec::new(),
                 records_left: request.max_records,
                 bytes_left: request.max_bytes,
+                has_suspect: false,
+                is_barred: false,
             };
             let mut errors = self.begin(&request.group, &request.partitions).await;
             // Partitions take turns at being first (KAFKA-17951).
@@ -64,22 +75,38 @@ impl Shares {
             }
             for queue in &fetch.queues {
                 errors.remove(&queue.partition.tp());
-                if request.member.is_none() {
-                    queue.keep_alive();
-                } else {
+                if let Some(member) = &request.member {
                     queue.save_time();
+                    if queue.change(|core, now| core.member_fetches(member, request.is_new_session, now)) {
+                        queue.wake();
+                    }
+                } else {
+                    queue.keep_alive();
                 }
             }
             let mut results: Vec<_> = errors.into_iter().map(|(tp, error)| (tp, Err(error))).collect();
             let (waiter, memory) = (FetchWaiter::new(), context.responses.reservation(&request.recipient));
+            let (began, mut move_on) = (Instant::now(), std::pin::pin!(self.work_is_elsewhere(request)));
             loop {
                 fetch.visit_queues(&waiter, &memory, &mut results).await;
+                if fetch.has_suspect && request.member.is_some() && self.common.is_lasting() {
+                    Box::pin(fetch.confirm_suspect()).await;
+                }
                 if !(results.is_empty() && fetch.deliveries.is_empty()) {
                     break;
                 }
-                if tokio::time::Instant::now() >= deadline
-                    || tokio::time::timeout_at(deadline, waiter.woken()).await.is_err()
-                {
+                let mut until = deadline;
+                if std::mem::take(&mut fetch.is_barred) {
+                    let pause = Duration::from_millis(1 + context.random_u64() % SUSPECT_PAUSE_MS);
+                    until = until.min(Instant::now() + pause + began.elapsed() / 4);
+                }
+                let is_over = Instant::now() >= deadline
+                    || tokio::select! {
+                        biased;
+                        woken = tokio::time::timeout_at(until, waiter.woken()) => woken.is_err() && until == deadline,
+                        () = &mut move_on => true,
+                    };
+                if is_over {
                     let by_receipt = fetch.queues.iter().filter(|_| request.member.is_none());
                     results.extend(
                         by_receipt.filter_map(|queue| Some((queue.partition.tp(), Err(full(queue)?)))),
@@ -121,6 +148,10 @@ impl Fetch<'_> {
                 continue;
             }
             let limit = if is_first { READ_TIMEOUT } else { FURTHER_READ_TIMEOUT };
+            if self.must_pass(&queue) {
+                self.is_barred = true;
+                continue;
+            }
             match tokio::time::timeout(limit, self.take(&queue, memory, is_first)).await {
                 Err(_) if !is_first => break,
                 // Retention has overtaken the read, and the next one begins at the new start.
@@ -130,6 +161,33 @@ impl Fetch<'_> {
             if self.deliveries.is_empty() {
                 queue.add_fetch(self.ticket, waiter, self.request.max_records);
             }
+        }
+    }
+
+    /// Whether the member holds a suspect of this queue, or holds one elsewhere and would get another.
+    fn must_pass(&self, queue: &Queue) -> bool {
+        let Some(member) = self.request.member.as_deref() else { return false };
+        let (holds, is_next) = queue.inspect(|core| {
+            (core.holds_suspect(member), core.choose(1, true).first().is_some_and(|it| core.is_suspect(*it)))
+        });
+        holds || is_next && holds_suspect(queue, member)
+    }
+
+    /// Gives a suspect back unless it is the member's only one. Clients fetch from all nodes at once, so each
+    /// node saves its lock first and then looks for others; of two nodes, the later one sees both locks.
+    async fn confirm_suspect(&mut self) {
+        let (Some(member), Some((queue, _))) = (&self.request.member, self.deliveries.first()) else {
+            return;
+        };
+        let is_alone = async {
+            queue.save_all_locks().await
+                && queue.common.context.metadata.linearize().await.is_ok()
+                && !holds_suspect(queue, member)
+        };
+        if !tokio::time::timeout(SAVE_TIMEOUT, is_alone).await.unwrap_or(false) {
+            self.give_back();
+            (self.records_left, self.bytes_left) = (self.request.max_records, self.request.max_bytes);
+            (self.has_suspect, self.is_barred) = (false, true);
         }
     }
 
@@ -144,15 +202,19 @@ impl Fetch<'_> {
         loop {
             let mut reader = Reader::new(queue).await?;
             let is_filled = match reader.fill(self.records_left.max(1)).await {
-                // The records in front of the range are delivered first.
-                Err(ServeError::DamagedRange(_)) if queue.inspect(|core| core.available() > 0) => true,
+                // The records in front of one that cannot be read are delivered first.
+                Err(ServeError::DamagedRange(_) | ServeError::Storage(_))
+                    if queue.inspect(|core| core.available() > 0) =>
+                {
+                    true
+                }
                 filled => filled?,
             };
             let offsets = queue.inspect(|core| core.choose(self.records_left.max(1), is_first));
             if offsets.is_empty() && !is_filled && is_first && self.request.wait.is_zero() {
                 continue;
             }
-            if offsets.is_empty() || queue.common.saves.is_stalled() {
+            if offsets.is_empty() || queue.common.is_paused() {
                 return Ok(());
             }
             // The task waits for the turn, and then sees what is left.
@@ -161,7 +223,11 @@ impl Fetch<'_> {
                 self.deliveries.push((queue.clone(), Delivery::default()));
                 return Ok(());
             }
-            let prepared = reader.prepare(&offsets, self.bytes_left.min(memory.room()), is_first).await?;
+            let prepared = match reader.prepare(&offsets, self.bytes_left.min(memory.room()), is_first).await
+            {
+                Err(_) if queue.inspect(|core| core.set_aside().any(|it| it == offsets[0])) => continue,
+                prepared => prepared?,
+            };
             let bytes = prepared.bytes;
             let position = if bytes <= SMALL_BYTES { Position::Tail } else { Position::Behind };
             let taken = part.take().or_else(|| memory.try_take(bytes, position));
@@ -186,8 +252,8 @@ impl Fetch<'_> {
         queue.change(|core, now| {
             for (offset, record_epoch) in prepared.offsets {
                 let Some(deliveries) = core.acquire(offset, &self.lock, now) else { continue };
-                let is_last = deliveries >= rules.delivery_limit;
-                self.records_left = if is_last { 0 } else { self.records_left.saturating_sub(1) };
+                self.has_suspect |= rules.is_suspect(deliveries);
+                self.records_left = if self.has_suspect { 0 } else { self.records_left.saturating_sub(1) };
                 let receipt = Receipt { offset, reset, leader_epoch, record_epoch, serial, deliveries };
                 match acquired.last_mut() {
                     Some(run) if (Receipt { offset: run.last.plus(1), ..run.receipt }) == receipt => {
@@ -208,12 +274,10 @@ impl Fetch<'_> {
         }
         Ok(())
     }
-}
 
-impl Drop for Fetch<'_> {
-    fn drop(&mut self) {
-        self.queues.iter().for_each(|queue| queue.remove_fetch(self.ticket));
-        for (queue, delivery) in &self.deliveries {
+    /// Unlocks the records that the fetch has taken, without counting their delivery.
+    fn give_back(&mut self) {
+        for (queue, delivery) in self.deliveries.drain(..) {
             queue.change(|core, now| {
                 for run in &delivery.acquired {
                     for offset in (run.first.0..=run.last.0).map(Offset) {
@@ -224,5 +288,12 @@ impl Drop for Fetch<'_> {
             });
             queue.wake();
         }
+    }
+}
+
+impl Drop for Fetch<'_> {
+    fn drop(&mut self) {
+        self.queues.iter().for_each(|queue| queue.remove_fetch(self.ticket));
+        self.give_back();
     }
 }

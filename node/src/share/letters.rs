@@ -37,6 +37,8 @@ pub struct Letter {
     pub reason: Arc<str>,
     /// `None` if the log no longer has the record. Ignored if the group wants no copies.
     pub record: Option<LetterCopy>,
+    /// Identifies the record if the letter gets no copy.
+    pub checksum: Option<String>,
 }
 
 /// The parts of a record that its letter repeats.
@@ -177,7 +179,8 @@ impl Sender<'_> {
         record.headers.retain(|header| !header.key.starts_with(PREFIX.as_bytes()));
         let header =
             |(name, value): (&str, String)| RecordHeader::new(format!("{PREFIX}{name}"), Some(value.into()));
-        record.headers.extend(own.into_iter().chain(missing).map(header));
+        let checksum = letter.checksum.clone().filter(|_| missing.is_some()).map(|it| ("checksum", it));
+        record.headers.extend(own.into_iter().chain(checksum).chain(missing).map(header));
         record
     }
 }

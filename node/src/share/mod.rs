@@ -8,7 +8,8 @@
 //!
 //! Invariants
 //! - A leader epoch and a reset have one [`Queue`], which stays in the map even if it has ended. Its memory
-//!   may be ahead of this node's image, so a second one would deliver finished records again.
+//!   may be ahead of this node's image, so a second one would deliver finished records again. If the leader
+//!   stays, the queue of the next epoch takes that memory over.
 //! - Every progress in a partition that this node leads has a queue, so that it is cut after an unclean
 //!   election and gets its letters. A link's copy is the exception: its progress belongs to the link until a
 //!   worker asks for it.
@@ -17,8 +18,12 @@
 
 mod acknowledge;
 mod batches;
+mod elsewhere;
+mod explain;
 mod fetch;
+mod forward;
 pub mod letters;
+mod operator;
 mod queue;
 mod reader;
 mod saves;
@@ -35,11 +40,11 @@ use parking_lot::Mutex;
 use queue::{Queue, epoch_before};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::clock::TOLERANCE_MS;
 use strandline_core::share::{Now, QueueStatus};
-use strandline_metadata::share::{ShareCursor, ShareSave, ShareStart};
+use strandline_metadata::share::{LASTING_QUEUES_SINCE, ShareCursor, ShareSave, ShareStart};
 use strandline_metadata::{Delta, Image};
 use strandline_record::{Isolation, PartitionId, TopicPartition};
 use tokio::sync::Notify;
@@ -48,6 +53,9 @@ use tokio::sync::Notify;
 /// incomplete.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(20);
 const FOLLOW_RETRY: Duration = Duration::from_millis(100);
+
+/// Longest time for which a node that stops waits for the acknowledgements of members, and then for saves.
+const WIND_DOWN: Duration = Duration::from_secs(1);
 
 type Queues = BTreeMap<(TopicPartition, Arc<str>), Arc<Queue>>;
 
@@ -59,6 +67,7 @@ pub struct Shares {
     image_changed: Notify,
     /// Numbers the fetches.
     tickets: AtomicU64,
+    backlogs: elsewhere::Backlogs,
 }
 
 /// The parts that all queues use.
@@ -68,6 +77,7 @@ struct Common {
     saves: saves::Saves,
     /// The newest time in the metadata that a clock with a wrong start cannot have written.
     proven_ms: AtomicI64,
+    is_winding_down: AtomicBool,
 }
 
 impl Common {
@@ -76,6 +86,16 @@ impl Common {
         let known_ms = clock.delivery_ms(self.proven_ms.load(Ordering::Relaxed));
         let wall_ms = known_ms.unwrap_or_else(|| clock.wall_ms());
         Now { monotonic_ms: clock.now_ms(), wall_ms, is_confirmed: known_ms.is_some() }
+    }
+
+    /// Whether the cluster has reached [`LASTING_QUEUES_SINCE`].
+    fn is_lasting(&self) -> bool {
+        self.context.image().metadata_version >= LASTING_QUEUES_SINCE
+    }
+
+    /// Whether this node hands out no records now.
+    fn is_paused(&self) -> bool {
+        self.saves.is_stalled() || self.is_winding_down.load(Ordering::Relaxed)
     }
 
     /// Takes the proven time from the saves of all queues. The time of revision 1 is not proven.
@@ -111,10 +131,12 @@ impl Shares {
                 batches: Default::default(),
                 saves: Default::default(),
                 proven_ms: AtomicI64::new(0),
+                is_winding_down: AtomicBool::new(false),
             }),
             queues: Mutex::default(),
             image_changed: Notify::new(),
             tickets: AtomicU64::new(0),
+            backlogs: Default::default(),
         })
     }
 
@@ -124,12 +146,29 @@ impl Shares {
         self.queues.lock().values().for_each(|queue| queue.end());
     }
 
+    /// Prepares a planned stop, within a part of `limit`: hands out no more records, and saves all locks. Short
+    /// jobs of members get time to end, because Kafka's clients acknowledge only at the node that delivered.
+    pub async fn wind_down(&self, limit: Duration) {
+        self.common.is_winding_down.store(true, Ordering::Relaxed);
+        let (queues, limit) = (self.running(), WIND_DOWN.min(limit / 4));
+        let end = tokio::time::Instant::now() + limit;
+        while queues.iter().any(|queue| queue.inspect(|core| core.has_busy_members()))
+            && tokio::time::Instant::now() < end
+        {
+            tokio::time::sleep(FOLLOW_PAUSE).await;
+        }
+        let saves: Vec<_> = queues.iter().map(|queue| queue.save_all_locks()).collect();
+        _ = tokio::time::timeout(limit, futures::future::join_all(saves)).await;
+    }
+
     /// Handles a change of the metadata that the partitions have applied.
     pub fn apply(&self, image: &Image, delta: &Delta) {
-        for queue in
-            self.queues.lock().values().filter(|it| delta.full || delta.group_configs.contains(&it.group))
-        {
-            queue.wake();
+        for queue in self.queues.lock().values() {
+            if delta.full || delta.group_configs.contains(&queue.group) || delta.groups.contains(&queue.group)
+            {
+                queue.follow_members();
+                queue.wake();
+            }
         }
         if !(image.share_groups.is_empty() && self.queues.lock().is_empty()) {
             self.image_changed.notify_one();
@@ -139,9 +178,14 @@ impl Shares {
     /// Describes the queues that this node has in its present image.
     pub fn status(&self) -> Vec<(Arc<str>, TopicPartition, QueueStatus)> {
         self.open_all();
-        let queues: Vec<_> =
-            self.queues.lock().values().filter(|queue| !queue.has_ended()).cloned().collect();
-        queues.iter().map(|queue| (queue.group.clone(), queue.partition.tp(), queue.status())).collect()
+        self.running()
+            .iter()
+            .map(|queue| (queue.group.clone(), queue.partition.tp(), queue.status()))
+            .collect()
+    }
+
+    fn running(&self) -> Vec<Arc<Queue>> {
+        self.queues.lock().values().filter(|queue| !queue.has_ended()).cloned().collect()
     }
 
     async fn follow(&self) {
@@ -181,7 +225,7 @@ impl Shares {
                 if !is_current {
                     queue.end();
                 }
-                is_current
+                is_current || queue.is_continued_in(&image)
             });
             if queues.is_empty() {
                 self.common.batches.clear();
@@ -189,6 +233,7 @@ impl Shares {
             image
         };
         self.common.find_proven_time(&image);
+        self.backlogs.forget_deleted(&image);
         let led = image.progress.iter().filter(|(_, tp, _)| self.leads(&image, *tp));
         let own = led.filter(|(_, tp, _)| image.check_writable(tp.topic).is_ok());
         own.filter(|(group, tp, _)| self.open(group, *tp).is_err()).count() == 0
@@ -221,6 +266,9 @@ impl Shares {
         let queue = Queue::new(self.common.clone(), group.clone(), partition, epoch, &image, progress)?;
         if let Some(previous) = queues.insert(key, queue.clone()) {
             previous.end();
+            if previous.is_continued_in(&image) {
+                queue.take_over(&previous);
+            }
         }
         let (task, env) =
             (crate::env::spawn(queue.clone().run(self.broker.clone())), self.common.context.env.clone());

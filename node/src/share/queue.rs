@@ -9,11 +9,12 @@ use crate::partition::broker::Broker;
 use crate::partition::{FetchWaiter, Partition};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 use strandline_core::share::{Now, QueueStatus, Rules, SharePartition};
 use strandline_metadata::Image;
-use strandline_metadata::share::{ShareProgress, ShareSave};
+use strandline_metadata::share::{ShareGroup, ShareProgress, ShareSave, letter_checksum};
 use strandline_record::{LeaderEpoch, Offset};
 use tokio::sync::{Notify, watch};
 
@@ -22,11 +23,13 @@ const OFFER_MS: u64 = 5;
 /// Pause after a failed read, and after a failed write of letters.
 const READ_RETRY_MS: u64 = 100;
 const LETTER_RETRY: Duration = Duration::from_millis(500);
+/// Pause after a read beside the deliveries.
+const PROBE_PAUSE: Duration = Duration::from_millis(500);
 /// Most letters that are written together, and the bytes of copies at which no more are added.
 const LETTERS_MAX: usize = 500;
 const LETTER_BYTES: usize = 1 << 20;
-/// Interval between empty saves while workers without membership ask. Half of the shortest retention of
-/// offsets.
+/// Interval between empty saves while workers without membership ask, as long as progress can expire. Half of
+/// the shortest retention of offsets.
 const KEEP_ALIVE_MS: u64 = 30_000;
 /// The same while members ask or records wait for a time. A node that starts checks its clock by these saves.
 const SAVE_TIME_MS: u64 = 300_000;
@@ -42,12 +45,15 @@ pub(super) struct Queue {
     pub common: Arc<Common>,
     /// Held by the [`Reader`].
     pub turn: tokio::sync::Mutex<Turn>,
+    /// Whether a read has met a transaction, so that some unread offsets may have no job.
+    pub has_transactions: AtomicBool,
     /// The agreed revision, and whether the queue has ended.
     agreed: watch::Sender<(u64, bool)>,
     state: Mutex<State>,
     /// Wakes the task.
     events: Arc<FetchWaiter>,
     has_dead: Notify,
+    wants_probe: Notify,
     this: Weak<Queue>,
 }
 
@@ -61,6 +67,10 @@ struct State {
     is_listed_to_save: bool,
     saved_at_ms: Option<u64>,
     letters_error: Option<String>,
+    /// The offset and the error of the last read that failed, until a read there succeeds.
+    read_error: Option<(Offset, String)>,
+    /// The group when its members were last compared with the locks.
+    members: Arc<ShareGroup>,
 }
 
 /// Returns the rules of a group in a partition, and whether it reads only committed records.
@@ -106,6 +116,9 @@ impl Queue {
         }
         let (rules, _) = rules(image, &group, &partition);
         let mut core = SharePartition::new(rules, progress.revision, cursor, &mut progress.open(), cut);
+        let (members, now) = (image.share_group(&group).cloned().unwrap_or_default(), common.now());
+        core.inherit_locks(&mut progress.open(), now);
+        core.members_left(&|member| !members.members.contains_key(member), now);
         if cursor.next_epoch.is_none() && !is_copy {
             core.request_save();
         }
@@ -125,9 +138,13 @@ impl Queue {
                 is_listed_to_save: false,
                 saved_at_ms: None,
                 letters_error: None,
+                read_error: None,
+                members,
             }),
             events: FetchWaiter::new(),
             has_dead: Notify::new(),
+            wants_probe: Notify::new(),
+            has_transactions: AtomicBool::new(false),
             this: this.clone(),
         }))
     }
@@ -137,6 +154,63 @@ impl Queue {
         let tp = self.partition.tp();
         image.partition(tp).is_some_and(|agreed| agreed.leader_epoch == self.epoch)
             && image.share_progress(&self.group, tp).is_some_and(|progress| progress.reset == self.reset)
+    }
+
+    /// Whether `image` has the next leader epoch with the same leader and reset, as after a reassignment.
+    pub fn is_continued_in(&self, image: &Image) -> bool {
+        let (tp, next) = (self.partition.tp(), (Some(self.common.context.id), self.epoch.0 + 1));
+        image.partition(tp).is_some_and(|agreed| (agreed.leader, agreed.leader_epoch.0) == next)
+            && image.share_progress(&self.group, tp).is_some_and(|progress| progress.reset == self.reset)
+    }
+
+    /// Gives a new queue the memory of the ended one that it continues, with the locks that are not saved.
+    pub fn take_over(&self, previous: &Queue) {
+        let Ok(Some((_, cut))) = self.partition.end_of_epoch(previous.epoch, Some(self.epoch)) else {
+            return;
+        };
+        let revision = self.agreed.borrow().0;
+        let Some(core) = previous.inspect(|core| core.continued(revision, cut)) else { return };
+        let members = previous.state.lock().members.clone();
+        self.state.lock().members = members;
+        self.change(|own, _| *own = core);
+        self.follow_members();
+    }
+
+    /// Ends the locks of the members that the group has lost since the last call.
+    pub fn follow_members(&self) {
+        let state = &mut *self.state.lock();
+        let group = self.common.context.image().share_group(&self.group).cloned().unwrap_or_default();
+        let before = std::mem::replace(&mut state.members, group.clone());
+        let has_left = |id: &str| before.members.contains_key(id) && !group.members.contains_key(id);
+        state.core.members_left(&has_left, self.common.now());
+    }
+
+    /// Saves the locks whatever their age. Returns whether the metadata has them.
+    pub async fn save_all_locks(&self) -> bool {
+        if !self.common.is_lasting() {
+            return false;
+        }
+        self.change(|core, now| core.save_locks(true, now));
+        self.is_agreed(self.inspect(SharePartition::awaited_revision)).await
+    }
+
+    /// Notes the result of a read. While the bucket fails, its records do not hold back the local ones.
+    pub fn note_read(&self, offset: Offset, error: Option<String>) {
+        let Some(error) = error else {
+            self.state.lock().read_error.take_if(|(at, _)| *at == offset);
+            return;
+        };
+        let local_start = self.partition.offsets().local_start;
+        let mut state = self.state.lock();
+        state.read_error = Some((offset, error));
+        if offset < local_start {
+            state.core.set_readable_from(local_start);
+            self.wants_probe.notify_one();
+        }
+    }
+
+    pub fn read_error(&self) -> Option<(Offset, String)> {
+        self.state.lock().read_error.clone()
     }
 
     pub fn has_ended(&self) -> bool {
@@ -208,8 +282,11 @@ impl Queue {
         std::mem::take(&mut self.state.lock().fetches).values().for_each(|(waiter, _)| waiter.wake());
     }
 
-    /// Saves unless that was done lately, so that the progress does not expire.
+    /// Saves unless that was done lately, so that the progress has a recent time and does not expire.
     pub fn keep_alive(&self) {
+        if self.common.is_lasting() {
+            return self.save_time();
+        }
         let saved_at_ms = self.state.lock().saved_at_ms;
         if saved_at_ms.is_none_or(|at_ms| self.common.context.now_ms() - at_ms >= KEEP_ALIVE_MS) {
             self.change(|core, _| core.request_save());
@@ -272,6 +349,7 @@ impl Queue {
             biased;
             _ = self.is_agreed(u64::MAX) => {}
             () = self.serve() => {}
+            () = self.probe() => {}
             () = self.write_letters(&broker) => {}
         }
     }
@@ -282,7 +360,7 @@ impl Queue {
         loop {
             self.partition.wake_on_change(&self.events);
             let filled = async { Reader::new(self).await?.fill(1).await }.await;
-            let mut sleep_ms = self.offer();
+            let mut sleep_ms = self.offer().into_iter().chain(self.save_open_records()).min();
             if self.inspect(SharePartition::has_timers) {
                 self.save_time();
                 sleep_ms = Some(sleep_ms.map_or(SAVE_TIME_MS, |ms| ms.min(SAVE_TIME_MS)));
@@ -317,6 +395,33 @@ impl Queue {
         }
     }
 
+    /// Saves locks, and returns the milliseconds until the next call. As long as progress can expire, it saves
+    /// instead that a record waits for a worker.
+    fn save_open_records(&self) -> Option<u64> {
+        if self.common.is_lasting() {
+            return self.change(|core, now| core.save_locks(false, now));
+        }
+        self.inspect(|core| core.available() > 0).then(|| {
+            self.keep_alive();
+            KEEP_ALIVE_MS
+        })
+    }
+
+    /// Makes the reads for which no delivery should wait.
+    async fn probe(&self) {
+        loop {
+            self.wants_probe.notified().await;
+            while let Some(offset) = self.inspect(SharePartition::wanted_probe) {
+                let read = Box::pin(async { Reader::beside(self).await?.read_open(offset).await });
+                if read.await.is_ok() {
+                    self.change(|core, _| core.set_readable_from(Offset::ZERO));
+                }
+                self.wake();
+                tokio::time::sleep(PROBE_PAUSE).await;
+            }
+        }
+    }
+
     /// Wakes as many fetches as the available records suffice for. Returns the milliseconds until the next
     /// call.
     fn offer(&self) -> Option<u64> {
@@ -324,7 +429,10 @@ impl Queue {
         if state.core.dead().next().is_some() {
             self.has_dead.notify_one();
         }
-        let available = if self.common.saves.is_stalled() { 0 } else { state.core.available() };
+        if state.core.wanted_probe().is_some() {
+            self.wants_probe.notify_one();
+        }
+        let available = if self.common.is_paused() { 0 } else { state.core.available() };
         if available == 0 || now.monotonic_ms >= state.offered_until_ms {
             state.offered = 0;
         }
@@ -364,17 +472,27 @@ impl Queue {
     }
 
     async fn read_letters(&self, with_copies: bool) -> Result<Vec<Letter>, ServeError> {
-        let mut reader = Reader::new(self).await?;
+        let mut reader = Reader::beside(self).await?;
         let dead: Vec<_> = self.inspect(|core| core.dead().take(LETTERS_MAX).collect());
-        let (mut letters, mut bytes) = (Vec::new(), 0);
+        let (mut letters, mut bytes, mut is_readable) = (Vec::new(), 0, true);
         for (offset, deliveries, reason) in dead {
-            let record = if with_copies { reader.record(offset).await? } else { None };
+            let record = if with_copies {
+                reader.record(offset).await?
+            } else if is_readable {
+                // No letter waits for its checksum alone.
+                reader.record(offset).await.inspect_err(|_| is_readable = false).unwrap_or(None)
+            } else {
+                None
+            };
+            let checksum = record
+                .as_ref()
+                .map(|it| letter_checksum(it.timestamp_ms, it.key.as_deref(), it.value.as_deref()));
             let record = record.map(|it| LetterCopy { key: it.key, value: it.value, headers: it.headers });
             if let Some(LetterCopy { key, value, headers }) = &record {
                 let texts = headers.iter().flat_map(|header| header.value.iter().chain([&header.key]));
                 bytes += texts.chain(key).chain(value).map(|text| text.len()).sum::<usize>();
             }
-            letters.push(Letter { offset, deliveries, reason, record });
+            letters.push(Letter { offset, deliveries, reason, record, checksum });
             if bytes >= LETTER_BYTES || reader.is_spent() {
                 break;
             }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use std::hash::{DefaultHasher, Hasher};
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_core::share::{RecordFacts, UPCOMING_MAX};
+use std::sync::atomic::Ordering;
+use strandline_core::share::{RecordFacts, Rules, UPCOMING_MAX};
 use strandline_metadata::share::Due;
 use strandline_record::{Isolation, LeaderEpoch, Offset, Record, deliver_at};
 
@@ -18,6 +19,8 @@ const READ_BYTES: Range<usize> = 16 << 10..512 << 10;
 const TURN_BYTES: usize = 2 << 20;
 /// Time after which a delivery takes no further batch. Each of its records may need a read of its own.
 const PREPARE_TIME: std::time::Duration = std::time::Duration::from_millis(50);
+/// Time after which a read counts as failing, because its fetch may give up before it ends.
+const SLOW_READ: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The state that one [`Reader`] leaves for the next.
 #[derive(Default)]
@@ -30,7 +33,9 @@ pub(super) struct Turn {
 /// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
 pub(super) struct Reader<'a> {
     queue: &'a Queue,
-    turn: tokio::sync::MutexGuard<'a, Turn>,
+    /// `None` in a reader that moves no cursor.
+    turn: Option<tokio::sync::MutexGuard<'a, Turn>>,
+    rules: Rules,
     view: View,
     isolation: Isolation,
     visible: Range<Offset>,
@@ -54,24 +59,41 @@ impl<'a> Reader<'a> {
     /// Waits for the turn, and tells the queue its present settings and the visible offsets.
     pub async fn new(queue: &'a Queue) -> Result<Self, ServeError> {
         let turn = queue.turn.lock().await;
+        let reader = Reader { turn: Some(turn), ..Reader::beside(queue).await? };
+        queue.change(|core, now| {
+            core.set_rules(reader.rules);
+            core.set_visible(reader.visible.clone());
+            core.tick(now);
+        });
+        Ok(reader)
+    }
+
+    /// Returns a reader of single records, for which no fetch waits.
+    pub async fn beside(queue: &'a Queue) -> Result<Self, ServeError> {
         let (rules, is_committed) = queue.rules()?;
         let isolation = if is_committed { Isolation::Committed } else { Isolation::Uncommitted };
         let visible = queue.partition.visible(queue.epoch, isolation).await?;
-        queue.change(|core, now| {
-            core.set_rules(rules);
-            core.set_visible(visible.clone());
-            core.tick(now);
-        });
         let view = View { tp: queue.partition.tp(), epoch: queue.epoch, is_committed };
         let has_delays = queue.partition.has_delays();
         let needs_content = rules.is_ordered || has_delays;
-        Ok(Reader { queue, turn, view, isolation, visible, needs_content, has_delays, read_bytes: 0 })
+        Ok(Reader {
+            queue,
+            turn: None,
+            rules,
+            view,
+            isolation,
+            visible,
+            needs_content,
+            has_delays,
+            read_bytes: 0,
+        })
     }
 
     /// Admits records until `wanted` are available or there are no more. Returns `false` if it stopped before
     /// that.
     pub async fn fill(&mut self, wanted: usize) -> Result<bool, ServeError> {
-        let has_enough = self.turn.has_leftovers && self.queue.inspect(|core| core.available() > 0);
+        let has_enough = self.turn.as_ref().is_some_and(|turn| turn.has_leftovers)
+            && self.queue.inspect(|core| core.available() > 0);
         let wanted = if has_enough { 0 } else { wanted };
         while self.read_bytes < TURN_BYTES {
             let (unread, lacking) = self.queue.inspect(|core| (core.unread(), core.lacking(wanted)));
@@ -108,11 +130,42 @@ impl<'a> Reader<'a> {
             most.saturating_mul(RECORD_BYTES).max(self.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
         let batch = self.batch(next, ahead, self.needs_content).await?;
         let mut records = batch.records(next).map(|record| (record.offset, self.facts(&record)));
-        queue.change(|core, now| {
+        let end = queue.change(|core, now| {
             core.admit(&mut records, batch.header.next_offset().min(self.visible.end), most);
             core.tick(now);
+            core.next_offset()
         });
+        let gaps = batch.gaps(next..end);
+        if gaps > 0 && queue.partition.compacts_records() {
+            queue.change(|core, _| core.passed_gaps(gaps));
+        }
         Ok(true)
+    }
+
+    /// Moves `next` beyond a visible offset, as far as the open list has room.
+    pub async fn pass(&mut self, offset: Offset) -> Result<(), ServeError> {
+        while let Some(next) = self.queue.inspect(|core| core.unadmitted()).filter(|next| *next <= offset) {
+            self.advance(offset.0.abs_diff(next.0) as usize + 1).await?;
+            tokio::task::coop::consume_budget().await;
+        }
+        Ok(())
+    }
+
+    /// The end of the records that the group may see.
+    pub fn end(&self) -> Offset {
+        self.visible.end
+    }
+
+    /// Counts the markers and aborted records from an offset on, as far as one turn reads.
+    pub async fn count_hidden(&mut self, mut from: Offset) -> Result<u64, ServeError> {
+        let mut hidden = 0;
+        while self.visible.contains(&from) && !self.is_spent() {
+            let batch = self.batch(from, READ_BYTES.end, false).await?;
+            let end = batch.header.next_offset();
+            hidden += if batch.is_hidden { end.0.abs_diff(from.0) } else { 0 };
+            from = end;
+        }
+        Ok(hidden)
     }
 
     /// Admits records up to one that an earlier leader has delivered without saving that. Returns whether it
@@ -133,10 +186,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    async fn read_open(&mut self, offset: Offset) -> Result<(), ServeError> {
+    /// Tells the queue the properties of an open record, or that it is missing.
+    pub async fn read_open(&mut self, offset: Offset) -> Result<(), ServeError> {
         let batch = self.batch_for(&[offset], 1, self.needs_content).await?;
         let facts = batch.record(offset).map(|record| self.facts(&record));
         self.queue.change(|core, _| match facts {
+            // The ordering has changed during a read without the turn.
+            _ if core.rules().is_ordered != self.rules.is_ordered => {}
             Some(facts) => core.read(offset, facts),
             None => core.found_missing(offset, !batch.is_hidden),
         });
@@ -156,7 +212,7 @@ impl<'a> Reader<'a> {
         while !offsets.is_empty() && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME) {
             let ahead = (offsets.len() * RECORD_BYTES).min(READ_BYTES.start);
             let mut batch = match self.batch_for(offsets, ahead, false).await {
-                Err(ServeError::DamagedRange(_)) if prepared.bytes > 0 => break,
+                Err(_) if prepared.bytes > 0 => break,
                 batch => batch?,
             };
             let within;
@@ -181,7 +237,9 @@ impl<'a> Reader<'a> {
             prepared.batches.push(bytes);
             prepared.offsets.extend(present.into_iter().map(|offset| (offset, batch.header.leader_epoch())));
         }
-        self.turn.has_leftovers = self.has_delays && prepared.offsets.last().map(|it| it.0) != last;
+        if let Some(turn) = &mut self.turn {
+            turn.has_leftovers = self.has_delays && prepared.offsets.last().map(|it| it.0) != last;
+        }
         Ok(prepared)
     }
 
@@ -219,7 +277,18 @@ impl<'a> Reader<'a> {
             Some(batch) => batch,
             None => {
                 let read = partition.read_visible(*epoch, self.isolation, offset..self.visible.end, ahead);
-                let fetched = Box::pin(read).await?;
+                let mut read = Box::pin(read);
+                let fetched = match tokio::time::timeout(SLOW_READ, &mut read).await {
+                    Ok(fetched) => fetched,
+                    Err(_) => {
+                        self.queue.note_read(offset, Some(format!("the read takes more than {SLOW_READ:?}")));
+                        read.await
+                    }
+                };
+                if !matches!(fetched, Err(ServeError::OffsetOutOfRange { .. })) {
+                    self.queue.note_read(offset, fetched.as_ref().err().map(ToString::to_string));
+                }
+                let fetched = fetched?;
                 self.read_bytes += fetched.batches.len();
                 let first = common.batches.add(self.view, &fetched);
                 first
@@ -227,6 +296,9 @@ impl<'a> Reader<'a> {
                     .ok_or(ServeError::OffsetNotAvailable)?
             }
         };
+        if batch.header.is_transactional() {
+            self.queue.has_transactions.store(true, Ordering::Relaxed);
+        }
         if decoded || batch.has_gaps() { self.decode(batch).await } else { Ok(batch) }
     }
 
@@ -235,7 +307,7 @@ impl<'a> Reader<'a> {
         self.queue.common.batches.decode(&self.queue.common.context, self.view, batch, due).await
     }
 
-    fn facts(&self, record: &Record) -> RecordFacts {
+    pub fn facts(&self, record: &Record) -> RecordFacts {
         // Keys with equal hashes only wait for each other.
         let key = record.key.as_ref().map(|key| {
             let mut hasher = DefaultHasher::new();

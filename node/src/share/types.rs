@@ -15,6 +15,10 @@ pub struct Receive {
     pub group: Arc<str>,
     /// A member of Kafka's protocol. `None` acknowledges by receipt, and creates a missing group.
     pub member: Option<Arc<str>>,
+    /// Whether the member opens a share session with this request.
+    pub is_new_session: bool,
+    /// Whether the member's client may ask one node at a time.
+    pub takes_turns: bool,
     pub partitions: Vec<TopicPartition>,
     /// Most records of all partitions. 0 takes none, and waits until some are available.
     pub max_records: usize,

@@ -30,6 +30,36 @@ fn a_new_leader_knows_outcomes_counts_keys_and_times_and_takes_old_receipts() {
 }
 
 #[test]
+fn a_lock_outlasts_a_reassignment_a_planned_stop_and_a_crash_and_ends_at_its_time() {
+    let mut bed = Bed::new(3, 1, &[], &[ORDERED]);
+    let (leader, mut held) = block_on(async {
+        bed.send(["a1", "b1", "c1", "a2"].map(|value| record(value).key(&value[..1]))).await;
+        let (leader, first) = (bed.leader().await, bed.one().await);
+        let replicas = |count: u64| (0..count).map(|n| (leader as u64 + n) % 3 + 1).collect::<Vec<_>>();
+        for count in [2, 3] {
+            bed.client.admin().reassign(&first_partition(), replicas(count)).await.unwrap();
+            sleep(3 * SECOND).await;
+        }
+        (leader, vec![first, bed.one().await])
+    });
+    bed.nodes[leader].stop();
+    bed.nodes[leader].start();
+    block_on(async {
+        held.push(bed.one().await);
+        let taken = Instant::now();
+        assert_eq!(values(&held), ["a1", "b1", "c1"]);
+        sleep(3 * SECOND).await;
+        bed.kill_leader().await;
+        assert_eq!((bed.receive(9, 3 * SECOND).await, bed.status().await.locked), (vec![], 3));
+        bed.acknowledge_all(&held[..2], Outcome::Accept).await;
+        assert_eq!(values(&bed.drain().await), ["a2"]);
+        let again = bed.receive(9, 30 * SECOND).await;
+        assert_eq!((values(&again), again[0].deliveries), (vec!["c1"], 1));
+        assert!((29_900..30_200).contains(&taken.elapsed().as_millis()), "{:?}", taken.elapsed());
+    });
+}
+
+#[test]
 fn a_new_leader_accepts_a_record_that_no_save_has_mentioned() {
     let mut bed = Bed::new(3, 1, &[], &[]);
     block_on(async {
@@ -46,10 +76,12 @@ fn a_waiting_worker_has_a_job_within_a_second_of_the_death_of_the_leader() {
     for victim in 0..3 {
         let mut bed = Bed::new(3, 3, &[], &[]);
         block_on(async {
-            bed.send((0..3).map(|n| record(n).partition(n))).await;
-            let _held = [bed.one().await, bed.one().await, bed.one().await];
             let mut queue = bed.queue().await;
-            assert!(timeout(SECOND, queue.next()).await.is_err());
+            sleep(SECOND).await;
+            bed.send((0..3).map(|n| record(n).partition(n))).await;
+            // These locks are too young to be saved.
+            let _held = [bed.one().await, bed.one().await, bed.one().await];
+            assert!(timeout(20 * MS, queue.next()).await.is_err());
             bed.nodes[victim].kill();
             let died = Instant::now();
             next(&mut queue).await.accept().await.unwrap();

@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::secured::{ADMIN, admin, on_a_secured_node};
+use strandline_client::queue::JobAction;
 use strandline_client::{AclOperation, AclResource, AclRule, Credentials, Quota, QuotaName};
 use strandline_metrics::{Format, Page, Source};
 
@@ -66,12 +67,14 @@ fn records_that_compaction_removes_are_finished_whether_open_or_unread() {
     });
     // The leader may still deliver an open record from its cache.
     bed.nodes[0].stop();
-    bed.nodes[0].start();
+    let view = bed.nodes[0].start_observed();
     block_on(async {
         let mut records = bed.drain().await;
         records.sort_by_key(|locked| locked.record.offset);
         assert_eq!(values(&records), ["kept", "latest", "last"]);
         assert_eq!(bed.describe().await.start_offset, 5);
+        let page = Page::of([&view.get().unwrap().metrics(9) as &dyn Source]).render(Format::accepted(None));
+        assert!(page.contains("event=\"removed\"} 2\n"), "{page}");
         let topic = NewTopic::new("u").config("cleanup.policy", "compact").config(DELAYS.0, DELAYS.1);
         refused(bed.client.admin().create_topic(topic).await, Reason::InvalidConfig, "compact");
     });
@@ -159,6 +162,9 @@ fn receiving_and_acknowledging_need_read_on_group_and_topic_and_a_receipt_grants
                 denied(client.queue("t", "g").await.map(drop));
                 denied(client.receive("t", "g", ReceiveOptions::default()).await.map(drop));
                 denied(client.acknowledge("t", "g", accept).await.remove(0));
+                denied(
+                    client.admin().settle_job("g", &first_partition(), 1, JobAction::Accept).await.map(drop),
+                );
                 denied(client.admin().reset_queue("g", [(first_partition(), 2)].into()).await);
                 denied(client.admin().import_queue("g", admin.export_queue("g").await.unwrap()).await);
             }

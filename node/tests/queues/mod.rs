@@ -4,6 +4,7 @@ mod administration;
 mod edges;
 mod failover;
 mod features;
+mod operator;
 mod receipts;
 mod scheduling;
 mod workers;

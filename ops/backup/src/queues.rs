@@ -210,7 +210,7 @@ fn may_follow(found: &SharePosition, saved: &SharePosition) -> bool {
     let keeps_counts = found.open.iter().all(|(range, state)| {
         let from = saved.open.partition_point(|(before, _)| before.end <= range.start);
         let mut overlapping = saved.open[from..].iter().take_while(|(before, _)| before.start < range.end);
-        overlapping.all(|(_, before)| before.deliveries <= state.deliveries)
+        overlapping.all(|(_, before)| before.count() <= state.count())
     });
     let (found, saved) = (found.cursor, saved.cursor);
     keeps_counts && found.first == saved.first && found.next >= saved.next && found.due >= saved.due

@@ -28,6 +28,9 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
     assert_eq!(created["created_topics"], json!(["dlq.g", "mail"]));
     cli.refuses(&words("queue create mail g"), "", 6, &["already"]);
     assert_eq!(cli.json(&words("queue create mail g --if-not-exists"))["created"], false);
+    cli.ok(&words("queue create mail g --if-not-exists --max-delay 2d --config share.ordering=none"));
+    cli.refuses(&words("queue create mail g --if-not-exists --max-delay 3d"), "", 6, &["delay.max.ms"]);
+    cli.refuses(&words("queue create mail g --if-not-exists --ordered"), "", 6, &["share.ordering"]);
     for typo in ["describe h", "receive mail h", "redrive h", "delete h", "reset h --topic mail --to 0"] {
         cli.refuses(&words(&format!("queue {typo}")), "", 3, &["strandline queue list"]);
     }
@@ -51,6 +54,21 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
     for line in series {
         wait_for(line, || http::get(&dev.http(1), "/metrics").body.contains(line));
     }
+
+    for (line, says) in [
+        ("reset g --topic mail --to latest", "skip 2 unfinished records and up to 1 delayed"),
+        ("delete g", "3 unfinished records"),
+        ("reject mail g --partition 0 --offset 2", "state is backoff"),
+    ] {
+        assert_says(&cli.ok(&words(&format!("queue {line} --dry-run"))), &["would", says]);
+    }
+    assert_eq!(total(cli, "g"), expected);
+    cli.ok(&words("queue run mail g --partition 0 --offset 0"));
+    assert_eq!(receive(cli, "g", 1, "accept"), ":later\n");
+    cli.refuses(&words("queue accept mail g --partition 0 --offset 0"), "", 6, &["finished"]);
+    cli.refuses(&words("queue accept mail g --partition 1 --offset 0"), "", 3, &["mail-1"]);
+    cli.ok(&words("queue reject mail g --partition 0 --offset 2"));
+    wait_for("the letter", || cli.json(&words("queue describe g"))["dead_letters"] == 1);
 
     cli.ok(&words("queue reset g --topic mail --to earliest"));
     assert_eq!(receive(cli, "g", 3, "accept"), ":a\n:b\n:c\n");
@@ -93,6 +111,38 @@ fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
     redrive("bare", 0, 1);
     let records = cli.ok(&words("consume mail --exit-at-end --format %k:%v%h"));
     assert_eq!(records, ":a\nknown:b\n:c\n:a\n:c\nknown:b\n:a\n");
+}
+
+#[test]
+fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
+    let single = Single::start(&[]);
+    let (cli, backup) = (&single.cli, single.dir.path().join("backup").display().to_string());
+    cli.ok(&words(
+        "queue create mail g --partitions 1 --config errors.deadletterqueue.copy.record.enable=false",
+    ));
+    cli.produce_ok(&words("mail --key-separator :"), "k:a\n");
+    receive(cli, "g", 1, "reject");
+    wait_for("the letter", || total(cli, "g")["lag"] == 0);
+    cli.ok(&["cluster", "backup", &backup]);
+    cli.ok(&words("topic delete mail"));
+    cli.ok(&["cluster", "restore", &backup, "--topic", "mail"]);
+    assert_eq!(cli.json(&words("queue redrive g --dry-run"))["topics"], json!({ "mail": 1 }));
+    assert_eq!(cli.json(&words("queue redrive g"))["topics"], json!({ "mail": 1 }));
+
+    cli.ok(&words("topic create other --partitions 1 --config dedup.key=key"));
+    cli.produce_ok(&["other"], "first\n");
+    let headers = ["topic=other", "partition=0", "offset=0", "group=g"]
+        .map(|it| format!(" --header __dlq.errors.{it}"));
+    cli.produce_ok(&words(&format!("dlq.g --key-separator :{}", headers.concat())), "k:x\nk:y\n");
+    for (line, says, records) in [
+        ("queue redrive g", "group's topics", "first\n"),
+        ("queue redrive g --topic other", "duplicate", "first\nx\n"),
+    ] {
+        let output = cli.run(&words(line));
+        assert_eq!(output.status.code(), Some(8), "{output:?}");
+        assert_says(&String::from_utf8_lossy(&output.stdout), &[says]);
+        assert_eq!(cli.read("other"), records);
+    }
 }
 
 #[test]

@@ -197,6 +197,7 @@ async fn recover_from_a_copy(has_newest_metadata: bool, expected: &[&str]) {
     cli.ok(&[&CREATE[..], &["--replication", "3", "--config", "min.insync.replicas=1"]].concat());
     cli.produce_ok(&["jobs"], "first\nsecond\n");
     let taken = take(&client, &["first", "second"]).await;
+    end(&client, &taken[1], Outcome::Return).await.unwrap();
     end(&client, &taken[0], Outcome::Accept).await.unwrap();
     settle();
     (1..=3).rev().for_each(|id| cluster.kill(id));

@@ -271,9 +271,10 @@ fn new_partitions_begin_at_zero_and_progress_goes_with_its_topic_or_group() {
 }
 
 #[test]
-fn expiry_forgets_no_progress_whose_loss_would_skip_records() {
+fn progress_expires_only_before_version_13_and_if_its_loss_skips_no_record() {
     let stays = |prepare: fn(&mut World)| {
         let mut world = World::with_queue();
+        world.image.metadata_version = MetadataVersion::V12;
         world.save(9, &[]);
         prepare(&mut world);
         world.pass_retention();
@@ -281,6 +282,7 @@ fn expiry_forgets_no_progress_whose_loss_would_skip_records() {
         (!world.image.progress.is_empty(), world.image.share_group("q").is_some())
     };
     assert_eq!(stays(|_| {}), (false, false));
+    assert_eq!(stays(|world| world.image.metadata_version = LASTING_QUEUES_SINCE), (true, true));
     assert_eq!(stays(|world| world.done(world.membership(Some("other")))), (false, true));
     assert_eq!(stays(|world| world.done(world.membership(Some("events")))), (true, true));
     assert_eq!(stays(|world| world.save(9, &[(3..4, Some(1))])), (true, true));
@@ -301,6 +303,7 @@ fn expiry_forgets_no_progress_whose_loss_would_skip_records() {
 #[test]
 fn an_empty_save_postpones_the_expiry_of_the_whole_topic() {
     let mut world = World::with_queue();
+    world.image.metadata_version = MetadataVersion::V12;
     world.save(9, &[]);
     world.done(Command::AddPartitions { topic: TOPIC, expected: 1, assignments: vec![vec![id(1)]] });
     world.pass_retention();
@@ -390,7 +393,7 @@ fn the_commands_of_version_10_keep_their_bytes() {
     let follow = |change| Command::FollowLink { link: "l".into(), change, seen: 1 };
     let mut whole = position(9, &[(3, 5)]);
     (whole.cursor.due, whole.cursor.delayed_from) = (Due { time_ms: 6, offset: Offset(7) }, Some(Offset(8)));
-    whole.open[0].1 = OpenState { deliveries: 2, not_before_ms: Some(4), dead: Some("x".into()) };
+    whole.open[0].1 = OpenState { deliveries: 2, not_before_ms: Some(4), dead: Some("x".into()), lock: None };
     let save =
         ShareSave { expected: Some((5, 6)), cursor: whole.cursor, ..world.next_save(9, &[(3..5, None)]) };
     let (tp, cursor) = ("100000000000000000000000000000007000", "0012000c0e0110");
@@ -423,4 +426,23 @@ fn the_commands_of_version_10_keep_their_bytes() {
         assert_eq!((command.required_version(), digits.concat()), (MetadataVersion::V10, agreed));
         assert_eq!(Command::decode(&command.encode()), Ok(command));
     }
+}
+
+#[test]
+fn a_lock_needs_version_13_and_is_no_part_of_a_position() {
+    let mut world = World::with_queue();
+    let member = Some("m".into());
+    let lock = SavedLock { member, serial: 7, delivery: 2, duration_ms: 9, until_ms: 4, fetches_ahead: true };
+    let locked = OpenState { lock: Some(Arc::new(lock)), ..delivered(1) };
+    let mut save = world.next_save(9, &[(3..6, Some(1))]);
+    save.changes.push((offsets(&(4..5)), Some(locked.clone())));
+    world.send_saves(&[&save]);
+    assert_eq!(world.progress().state(Offset(4)), Some(&locked));
+    assert_eq!(world.progress().position(), position(9, &[(3, 6)]));
+    assert!(SharePosition { open: vec![(offsets(&(4..5)), locked)], ..position(9, &[]) }.check().is_err());
+
+    let command = Command::SaveShareProgress { saves: vec![save], now_ms: 0 };
+    assert_eq!(command.required_version(), MetadataVersion::V13);
+    assert!(command.encode().ends_with(&[1, 0, 2, 1, 1, b'm', 7, 2, 9, 8, 1, 0]));
+    assert_eq!(Command::decode(&command.encode()), Ok(command));
 }

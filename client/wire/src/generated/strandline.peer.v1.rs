@@ -525,6 +525,84 @@ pub struct WriteLettersReply {
     #[prost(uint64, optional, tag = "1")]
     pub max_batch_bytes: ::core::option::Option<u64>,
 }
+/// To the leader of a partition: acknowledgements that a member has sent to an earlier leader. Failures are a status.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ForwardOutcomesRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub member: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "3")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "4")]
+    pub partition: i32,
+    #[prost(message, repeated, tag = "5")]
+    pub ranges: ::prost::alloc::vec::Vec<forward_outcomes_request::Range>,
+}
+/// Nested message and enum types in `ForwardOutcomesRequest`.
+pub mod forward_outcomes_request {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+    pub struct Range {
+        #[prost(int64, tag = "1")]
+        pub first: i64,
+        #[prost(int64, tag = "2")]
+        pub last: i64,
+        #[prost(enumeration = "range::Outcome", tag = "3")]
+        pub outcome: i32,
+        #[prost(string, tag = "4")]
+        pub reason: ::prost::alloc::string::String,
+    }
+    /// Nested message and enum types in `Range`.
+    pub mod range {
+        #[derive(
+            Clone,
+            Copy,
+            Debug,
+            PartialEq,
+            Eq,
+            Hash,
+            PartialOrd,
+            Ord,
+            ::prost::Enumeration
+        )]
+        #[repr(i32)]
+        pub enum Outcome {
+            Unspecified = 0,
+            Accept = 1,
+            Release = 2,
+            Reject = 3,
+            Renew = 4,
+        }
+        impl Outcome {
+            /// String value of the enum field names used in the ProtoBuf definition.
+            ///
+            /// The values are not transformed in any way and thus are considered stable
+            /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+            pub fn as_str_name(&self) -> &'static str {
+                match self {
+                    Self::Unspecified => "UNSPECIFIED",
+                    Self::Accept => "ACCEPT",
+                    Self::Release => "RELEASE",
+                    Self::Reject => "REJECT",
+                    Self::Renew => "RENEW",
+                }
+            }
+            /// Creates an enum from field names used in the ProtoBuf definition.
+            pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+                match value {
+                    "UNSPECIFIED" => Some(Self::Unspecified),
+                    "ACCEPT" => Some(Self::Accept),
+                    "RELEASE" => Some(Self::Release),
+                    "REJECT" => Some(Self::Reject),
+                    "RENEW" => Some(Self::Renew),
+                    _ => None,
+                }
+            }
+        }
+    }
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ForwardOutcomesReply {}
 /// A request for the status of share groups in the partitions that the node leads.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueuesRequest {
@@ -701,6 +779,8 @@ crate::rpc::stubs::message!(LinkCall);
 crate::rpc::stubs::message!(LinkReply);
 crate::rpc::stubs::message!(WriteLettersRequest);
 crate::rpc::stubs::message!(WriteLettersReply);
+crate::rpc::stubs::message!(ForwardOutcomesRequest);
+crate::rpc::stubs::message!(ForwardOutcomesReply);
 crate::rpc::stubs::message!(QueuesRequest);
 crate::rpc::stubs::message!(QueuesReply);
 crate::rpc::stubs::message!(CheckBucketRequest);
@@ -723,11 +803,13 @@ crate::rpc::stubs::service! {
     ReportReply, ReportStream, "/strandline.peer.v1.Peer/Report"; unary link(LinkCall) ->
     LinkReply, LinkStream, "/strandline.peer.v1.Peer/Link"; unary
     write_letters(WriteLettersRequest) -> WriteLettersReply, WriteLettersStream,
-    "/strandline.peer.v1.Peer/WriteLetters"; unary queues(QueuesRequest) -> QueuesReply,
-    QueuesStream, "/strandline.peer.v1.Peer/Queues"; unary
-    check_bucket(CheckBucketRequest) -> CheckBucketReply, CheckBucketStream,
-    "/strandline.peer.v1.Peer/CheckBucket"; unary read_range(ReadRangeRequest) ->
-    ReadRangeReply, ReadRangeStream, "/strandline.peer.v1.Peer/ReadRange"; unary
-    repair_ranges(RepairRangesRequest) -> RepairRangesReply, RepairRangesStream,
-    "/strandline.peer.v1.Peer/RepairRanges";
+    "/strandline.peer.v1.Peer/WriteLetters"; unary
+    forward_outcomes(ForwardOutcomesRequest) -> ForwardOutcomesReply,
+    ForwardOutcomesStream, "/strandline.peer.v1.Peer/ForwardOutcomes"; unary
+    queues(QueuesRequest) -> QueuesReply, QueuesStream,
+    "/strandline.peer.v1.Peer/Queues"; unary check_bucket(CheckBucketRequest) ->
+    CheckBucketReply, CheckBucketStream, "/strandline.peer.v1.Peer/CheckBucket"; unary
+    read_range(ReadRangeRequest) -> ReadRangeReply, ReadRangeStream,
+    "/strandline.peer.v1.Peer/ReadRange"; unary repair_ranges(RepairRangesRequest) ->
+    RepairRangesReply, RepairRangesStream, "/strandline.peer.v1.Peer/RepairRanges";
 }

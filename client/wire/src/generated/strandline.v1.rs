@@ -4003,7 +4003,7 @@ pub struct QueueMember {
     #[prost(string, repeated, tag = "4")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueuePartition {
     #[prost(string, tag = "1")]
     pub topic: ::prost::alloc::string::String,
@@ -4019,7 +4019,7 @@ pub struct QueuePartition {
     pub status: ::core::option::Option<QueueStatus>,
 }
 /// Numbers of records, as the leader of a partition sees them.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct QueueStatus {
     #[prost(uint64, tag = "1")]
     pub available: u64,
@@ -4043,6 +4043,121 @@ pub struct QueueStatus {
     /// why dead letters cannot be written
     #[prost(string, optional, tag = "9")]
     pub letters_problem: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(message, repeated, tag = "10")]
+    pub holds: ::prost::alloc::vec::Vec<QueueHold>,
+    /// the first that are not available; only if one group is described
+    #[prost(message, repeated, tag = "11")]
+    pub jobs: ::prost::alloc::vec::Vec<QueueJob>,
+    /// from saved progress alone, which lacks the number of delayed records
+    #[prost(bool, tag = "12")]
+    pub is_estimate: bool,
+}
+/// Records that a waiting worker does not get, for one cause.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueHold {
+    #[prost(string, tag = "1")]
+    pub cause: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "2")]
+    pub records: u64,
+    /// the record for which they wait, or else the first of them
+    #[prost(int64, tag = "3")]
+    pub offset: i64,
+    #[prost(string, tag = "4")]
+    pub explanation: ::prost::alloc::string::String,
+    /// false for a wait that is part of normal work
+    #[prost(bool, tag = "5")]
+    pub is_fault: bool,
+}
+/// An unfinished record.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct QueueJob {
+    #[prost(int64, tag = "1")]
+    pub offset: i64,
+    /// available, locked, backoff, delayed or dead
+    #[prost(string, tag = "2")]
+    pub state: ::prost::alloc::string::String,
+    #[prost(uint32, tag = "3")]
+    pub deliveries: u32,
+    /// of its lock, backoff or delay
+    #[prost(uint64, optional, tag = "4")]
+    pub remaining_ms: ::core::option::Option<u64>,
+    /// the Kafka client that holds it
+    #[prost(string, optional, tag = "5")]
+    pub member: ::core::option::Option<::prost::alloc::string::String>,
+    /// the record of the same key for which it waits
+    #[prost(int64, optional, tag = "6")]
+    pub behind_offset: ::core::option::Option<i64>,
+}
+/// An operator's decision about one record. Only the leader of the partition answers.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettleJobRequest {
+    #[prost(string, tag = "1")]
+    pub group: ::prost::alloc::string::String,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub topic_id: ::prost::bytes::Bytes,
+    #[prost(int32, tag = "3")]
+    pub partition: i32,
+    #[prost(int64, tag = "4")]
+    pub offset: i64,
+    #[prost(enumeration = "settle_job_request::Action", tag = "5")]
+    pub action: i32,
+    /// REJECT
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(bool, tag = "7")]
+    pub validate_only: bool,
+}
+/// Nested message and enum types in `SettleJobRequest`.
+pub mod settle_job_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Action {
+        Unspecified = 0,
+        Accept = 1,
+        Reject = 2,
+        Run = 3,
+    }
+    impl Action {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Unspecified => "UNSPECIFIED",
+                Self::Accept => "ACCEPT",
+                Self::Reject => "REJECT",
+                Self::Run => "RUN",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "UNSPECIFIED" => Some(Self::Unspecified),
+                "ACCEPT" => Some(Self::Accept),
+                "REJECT" => Some(Self::Reject),
+                "RUN" => Some(Self::Run),
+                _ => None,
+            }
+        }
+    }
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SettleJobResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, optional, tag = "2")]
+    pub before: ::core::option::Option<QueueJob>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateQueueRequest {
@@ -4150,6 +4265,8 @@ pub struct QueueProgress {
 }
 crate::rpc::stubs::message!(AcknowledgeRequest);
 crate::rpc::stubs::message!(AcknowledgeResponse);
+crate::rpc::stubs::message!(SettleJobRequest);
+crate::rpc::stubs::message!(SettleJobResponse);
 crate::rpc::stubs::message!(ListQueuesRequest);
 crate::rpc::stubs::message!(ListQueuesResponse);
 crate::rpc::stubs::message!(DescribeQueuesRequest);
@@ -4173,11 +4290,12 @@ crate::rpc::stubs::service! {
     "/strandline.v1.Queues/Receive"; #[doc =
     "Responds when the cluster has stored the outcomes."] unary
     acknowledge(AcknowledgeRequest) -> AcknowledgeResponse, AcknowledgeStream,
-    "/strandline.v1.Queues/Acknowledge"; unary list_queues(ListQueuesRequest) ->
-    ListQueuesResponse, ListQueuesStream, "/strandline.v1.Queues/ListQueues"; unary
-    describe_queues(DescribeQueuesRequest) -> DescribeQueuesResponse,
-    DescribeQueuesStream, "/strandline.v1.Queues/DescribeQueues"; unary
-    create_queue(CreateQueueRequest) -> AdminResponse, CreateQueueStream,
+    "/strandline.v1.Queues/Acknowledge"; unary settle_job(SettleJobRequest) ->
+    SettleJobResponse, SettleJobStream, "/strandline.v1.Queues/SettleJob"; unary
+    list_queues(ListQueuesRequest) -> ListQueuesResponse, ListQueuesStream,
+    "/strandline.v1.Queues/ListQueues"; unary describe_queues(DescribeQueuesRequest) ->
+    DescribeQueuesResponse, DescribeQueuesStream, "/strandline.v1.Queues/DescribeQueues";
+    unary create_queue(CreateQueueRequest) -> AdminResponse, CreateQueueStream,
     "/strandline.v1.Queues/CreateQueue"; unary delete_queue(QueueRequest) ->
     AdminResponse, DeleteQueueStream, "/strandline.v1.Queues/DeleteQueue"; unary
     list_group_configs(ListQueuesRequest) -> ListGroupConfigsResponse,

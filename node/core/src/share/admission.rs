@@ -11,7 +11,7 @@ use strandline_record::Offset;
 impl SharePartition {
     /// Number of records that the open list can still take.
     pub(super) fn room(&self) -> usize {
-        self.rules.open_max.saturating_sub(self.entries.len())
+        self.rules.open_max.saturating_sub(self.entries.len() + self.early.len())
     }
 
     /// Sets the offsets that the group may see, and finishes the records below them.
@@ -19,6 +19,10 @@ impl SharePartition {
         self.end = end;
         let below: Vec<Offset> = self.entries.range(..start).map(|(offset, _)| *offset).collect();
         below.into_iter().for_each(|offset| self.found_missing(offset, true));
+        while let Some(offset) = self.early.first().copied().filter(|offset| *offset < start) {
+            self.early.remove(&offset);
+            self.save_soon(offset);
+        }
         if self.cursor.next < start {
             self.counters.removed += start.0.abs_diff(self.cursor.next.0);
             (self.cursor.next, self.wants_save) = (start, true);
@@ -31,7 +35,7 @@ impl SharePartition {
 
     /// Number of records to admit so that `wanted` are available.
     pub fn lacking(&self, wanted: usize) -> usize {
-        wanted.min(self.rules.locks_max).saturating_sub(self.ready.len()).min(self.room())
+        wanted.min(self.rules.locks_max).saturating_sub(self.readable()).min(self.room())
     }
 
     /// The offset at which [`SharePartition::admit`] continues, if it has a visible record and the list has
@@ -79,8 +83,10 @@ impl SharePartition {
         {
             self.cursor.due = due;
             self.delayed.remove_first(&mut self.cursor.delayed_from);
-            // Progress that was set from outside may list it already.
-            if !self.entries.contains_key(&due.offset) {
+            if self.early.remove(&due.offset) {
+                self.save_soon(due.offset);
+            } else if !self.entries.contains_key(&due.offset) {
+                // Progress that was set from outside may list it already.
                 self.open(due.offset, Some(due.time_ms), None);
             }
             admitted += 1;
@@ -100,8 +106,8 @@ impl SharePartition {
         if offset >= self.cursor.next {
             return Some(false);
         }
-        (self.entries.contains_key(&offset) || self.cursor.delayed_from.is_none_or(|from| offset < from))
-            .then_some(true)
+        let is_listed = self.entries.contains_key(&offset) || self.early.contains(&offset);
+        (is_listed || self.cursor.delayed_from.is_none_or(|from| offset < from)).then_some(true)
     }
 
     /// The last delayed record that the cursor `due` has reached.
@@ -122,15 +128,42 @@ impl SharePartition {
         self.wants_save |= std::mem::replace(&mut self.cursor.delayed_from, lowest) != lowest;
     }
 
-    /// The next open record to read: any with an unknown key, or the first one for its age.
+    /// The next open record whose key is unknown. None is delivered until it is read.
     pub fn unread(&self) -> Option<Offset> {
-        let first = self.entries.first_key_value().filter(|(_, entry)| entry.facts.is_none());
-        self.order
-            .unread
-            .first()
-            .or(first.map(|(offset, _)| offset))
-            .copied()
-            .filter(|offset| *offset < self.end)
+        self.order.unread.first().copied().filter(|offset| *offset < self.end)
+    }
+
+    /// The next open record to read beside the deliveries: one that was set aside, or the first for its age.
+    pub fn wanted_probe(&self) -> Option<Offset> {
+        let first = self
+            .entries
+            .first_key_value()
+            .filter(|(_, it)| it.facts.is_none() && it.stage != Stage::Finished);
+        self.set_aside().next().or(first.map(|(offset, _)| *offset)).filter(|offset| *offset < self.end)
+    }
+
+    /// Sets the records below an offset aside, because their reads fail. Zero ends that.
+    pub fn set_readable_from(&mut self, offset: Offset) {
+        self.readable_from = offset;
+    }
+
+    /// The records that would be available if they could be read.
+    pub fn set_aside(&self) -> impl Iterator<Item = Offset> {
+        self.ready.range(..self.readable_from).copied()
+    }
+
+    pub(super) fn readable(&self) -> usize {
+        self.ready.len() - self.set_aside().count()
+    }
+
+    /// The lowest offset that has not been read.
+    pub fn next_offset(&self) -> Offset {
+        self.cursor.next
+    }
+
+    /// Counts offsets that `next` has passed, and whose records compaction had removed.
+    pub fn passed_gaps(&mut self, count: u64) {
+        self.counters.removed += count;
     }
 
     /// Takes the properties of an open record.
@@ -141,7 +174,7 @@ impl SharePartition {
         self.order.unread.remove(&offset);
         if let Some(key) = facts.key {
             self.order.open.insert((key, offset));
-            if matches!(entry.stage, Stage::Locked { .. }) {
+            if matches!(entry.stage, Stage::Locked(_)) {
                 self.order.locked.insert((key, offset));
             }
             self.place(offset);
@@ -150,12 +183,15 @@ impl SharePartition {
     }
 
     /// Finishes an open record that was removed from the log, or else aborted. A locked one stays with its
-    /// worker, and a dead one still gets its letter.
+    /// worker. One that is dead or awaits another delivery gets a letter.
     pub fn found_missing(&mut self, offset: Offset, was_removed: bool) {
         self.read(offset, RecordFacts { timestamp_ms: -1, ..RecordFacts::default() });
-        if self.entries.get(&offset).is_some_and(|entry| matches!(entry.stage, Stage::Waiting | Stage::Idle))
-        {
-            self.counters.removed += u64::from(was_removed);
+        let entry = self.entries.get(&offset).filter(|it| matches!(it.stage, Stage::Waiting | Stage::Idle));
+        let Some(deliveries) = entry.map(|entry| entry.deliveries) else { return };
+        self.counters.removed += u64::from(was_removed);
+        if was_removed && deliveries > 0 && self.rules.has_letters {
+            self.kill(offset, Stage::Dead("the record was deleted before its next delivery".into()));
+        } else {
             self.save_stage(offset, Stage::Finished, None);
         }
     }

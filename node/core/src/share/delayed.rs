@@ -7,7 +7,7 @@ use strandline_record::Offset;
 /// Most delayed records of a group and partition in memory. The log is scanned for the next ones.
 pub const UPCOMING_MAX: usize = 65_536;
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Delayed {
     /// The earliest of them, without gaps.
     upcoming: BTreeSet<Due>,
@@ -37,6 +37,11 @@ impl Delayed {
     /// Counts the records in memory whose time is at most `time_ms`.
     pub fn due_by(&self, time_ms: i64) -> u64 {
         self.upcoming.iter().take_while(|due| due.time_ms <= time_ms).count() as u64
+    }
+
+    /// The records in memory, earliest first.
+    pub fn upcoming(&self) -> impl Iterator<Item = Due> {
+        self.upcoming.iter().copied()
     }
 
     pub fn outdate(&mut self) {

@@ -1,10 +1,10 @@
 //! The events that come from workers: deliveries begin, and end by an acknowledgement or by time.
 
-use super::{Lock, Now, Outcome, Receipt, SharePartition, Stage, Stale};
+use super::{Lease, Lock, Now, Outcome, Receipt, SharePartition, Stage, Stale};
 use std::ops::RangeInclusive;
 use strandline_record::Offset;
 
-/// Shortest interval between searches for expired locks, each of which visits every entry.
+/// Shortest interval between searches for expired locks, each of which visits every lock.
 const EXPIRY_STEP_MS: u64 = 20;
 
 impl SharePartition {
@@ -13,20 +13,26 @@ impl SharePartition {
         if !self.order.unread.is_empty() {
             return 0;
         }
-        let visible = self.ready.len() - self.ready.range(self.end..).count();
-        visible.min(self.rules.locks_max.saturating_sub(self.locked))
+        let visible = self.readable() - self.ready.range(self.end.max(self.readable_from)..).count();
+        visible.min(self.rules.locks_max.saturating_sub(self.locked.len()))
     }
 
-    /// Chooses the records of a fetch, lowest first. A record's last delivery is alone in its fetch, so that
-    /// a record that kills workers takes no others along; `is_first` says that the fetch has none yet.
+    /// Chooses the records of a fetch, lowest first. A [suspect](super::Rules::is_suspect) is alone in its
+    /// fetch; `is_first` says that the fetch has no record yet.
     pub fn choose(&self, most: usize, is_first: bool) -> Vec<Offset> {
-        let is_last =
-            |offset: &Offset| self.entries[offset].deliveries.saturating_add(1) >= self.rules.delivery_limit;
-        let mut offsets = self.ready.iter().copied().take(most.min(self.available())).peekable();
-        match offsets.next_if(is_last) {
-            Some(last) => Vec::from_iter(is_first.then_some(last)),
-            None => offsets.take_while(|offset| !is_last(offset)).collect(),
+        let ready = self.ready.range(self.readable_from..).copied();
+        let mut offsets = ready.take(most.min(self.available())).peekable();
+        match offsets.next_if(|offset| self.is_suspect(*offset)) {
+            Some(suspect) => Vec::from_iter(is_first.then_some(suspect)),
+            None => offsets.take_while(|offset| !self.is_suspect(*offset)).collect(),
         }
+    }
+
+    /// Whether the next delivery of a record is that of a [suspect](super::Rules::is_suspect).
+    pub fn is_suspect(&self, offset: Offset) -> bool {
+        self.entries
+            .get(&offset)
+            .is_some_and(|entry| self.rules.is_suspect(entry.deliveries.saturating_add(1)))
     }
 
     /// Locks a record if it is still available. Returns the number of this delivery.
@@ -41,12 +47,11 @@ impl SharePartition {
     }
 
     fn may_lock(&self, offset: Offset) -> bool {
-        offset < self.end && self.locked < self.rules.locks_max && self.order.unread.is_empty()
+        offset < self.end && self.locked.len() < self.rules.locks_max && self.order.unread.is_empty()
     }
 
     fn lock(&mut self, offset: Offset, lock: Lock, delivery: u16, now: Now) {
-        let until_ms = now.monotonic_ms.saturating_add(lock.duration_ms);
-        self.set_stage(offset, Stage::Locked { lock, delivery, until_ms }, None);
+        self.set_stage(offset, Stage::Locked(Lease::new(lock, delivery, now)), None);
     }
 
     /// Applies a member's decisions about ascending ranges.
@@ -64,13 +69,28 @@ impl SharePartition {
         });
         let mut previous = None;
         for (offset, _) in decisions.clone() {
-            let is_held = self.entries.get(&offset).is_some_and(|entry| entry.stage.is_held_by(member));
-            if !is_held || previous.replace(offset) >= Some(offset) {
+            // A record that an operator has taken must not fail the others.
+            let is_known = self.is_held_by(offset, member) || self.is_overruled(offset, member);
+            if !is_known || previous.replace(offset) >= Some(offset) {
                 return Err(offset);
             }
         }
-        decisions.for_each(|(offset, outcome)| self.settle_lock(offset, outcome, now));
+        for (offset, outcome) in decisions {
+            if self.is_held_by(offset, member) {
+                self.settle_lock(offset, outcome, now);
+            } else if *outcome != Outcome::Renew {
+                self.overruled.remove(&offset);
+            }
+        }
         Ok(())
+    }
+
+    fn is_held_by(&self, offset: Offset, member: &str) -> bool {
+        self.lease(offset).is_some_and(|lease| lease.lock.member.as_deref() == Some(member))
+    }
+
+    fn is_overruled(&self, offset: Offset, member: &str) -> bool {
+        self.overruled.get(&offset).is_some_and(|holder| **holder == *member)
     }
 
     /// Applies a decision about an admitted record. A late one counts while nobody else holds the record; a
@@ -90,11 +110,11 @@ impl SharePartition {
         // Receipts come from clients, and must not skip deliveries.
         let deliveries = deliveries.min(entry.deliveries.saturating_add(1));
         match (&entry.stage, outcome) {
-            (Stage::Locked { lock, .. }, _) if lock.serial == serial => {
+            (Stage::Locked(lease), _) if lease.lock.serial == serial => {
                 self.settle_lock(offset, outcome, now)
             }
             (_, Outcome::Release { .. } | Outcome::Return) if has_ended => return Ok(()),
-            (Stage::Locked { .. }, _) => return Err(Stale::HeldByOther),
+            (Stage::Locked(_), _) => return Err(Stale::HeldByOther),
             (Stage::Dead(_), Outcome::Reject { .. }) => {}
             (Stage::Dead(_), _) => return Err(Stale::Dead),
             (_, Outcome::Accept) => self.end_delivery(offset, deliveries, outcome, now),
@@ -118,40 +138,37 @@ impl SharePartition {
         Ok(())
     }
 
-    /// Releases all records of a member.
-    pub fn release_member(&mut self, member: &str, now: Now) {
-        let held = self.entries.iter().filter(|(_, entry)| entry.stage.is_held_by(member));
-        for offset in held.map(|(offset, _)| *offset).collect::<Vec<_>>() {
-            self.settle_lock(offset, &Outcome::Release { delay_ms: None }, now);
-        }
-    }
-
     pub(super) fn expire_locks(&mut self, now: Now) {
         if self.expiry_ms.take_if(|at_ms| *at_ms <= now.monotonic_ms).is_none() {
             return;
         }
-        let locks = self.entries.iter().filter_map(|(offset, entry)| match entry.stage {
-            Stage::Locked { until_ms, delivery, .. } => Some((until_ms, *offset, delivery)),
-            _ => None,
-        });
+        let locks = self.leases().map(|(offset, it)| (it.until_ms, offset, it.delivery, it.is_inherited));
         let (expired, live): (Vec<_>, Vec<_>) = locks.partition(|lock| lock.0 <= now.monotonic_ms);
         self.expiry_ms = live.iter().map(|lock| lock.0.max(now.monotonic_ms + EXPIRY_STEP_MS)).min();
-        for (_, offset, delivery) in expired {
+        for (_, offset, delivery, is_inherited) in expired {
             self.counters.expired += 1;
-            self.retry(offset, delivery, None, "its lock expired", now);
+            if is_inherited {
+                // The change of leader may have cost the acknowledgement, which is not the record's fault.
+                self.end_delivery(offset, delivery, &Outcome::Return, now);
+            } else {
+                self.retry(offset, delivery, None, "its lock expired", now);
+            }
         }
     }
 
-    fn settle_lock(&mut self, offset: Offset, outcome: &Outcome, now: Now) {
-        let Stage::Locked { lock, delivery, .. } = &self.entries[&offset].stage else { return };
+    pub(super) fn settle_lock(&mut self, offset: Offset, outcome: &Outcome, now: Now) {
+        let Some(lease) = self.lease_mut(offset) else { return };
+        let delivery = lease.delivery;
         if *outcome == Outcome::Renew {
-            self.lock(offset, lock.clone(), *delivery, now);
+            lease.until_ms = now.monotonic_ms.saturating_add(lease.lock.duration_ms);
+            (lease.is_inherited, lease.has_lost_session) = (false, false);
+            self.save_lock_again(offset, now);
         } else {
-            self.end_delivery(offset, *delivery, outcome, now);
+            self.end_delivery(offset, delivery, outcome, now);
         }
     }
 
-    fn end_delivery(&mut self, offset: Offset, delivery: u16, outcome: &Outcome, now: Now) {
+    pub(super) fn end_delivery(&mut self, offset: Offset, delivery: u16, outcome: &Outcome, now: Now) {
         match outcome {
             Outcome::Accept => {
                 self.counters.accepted += 1;
@@ -204,7 +221,7 @@ impl SharePartition {
         }
     }
 
-    fn kill(&mut self, offset: Offset, dead: Stage) {
+    pub(super) fn kill(&mut self, offset: Offset, dead: Stage) {
         self.counters.died += 1;
         self.save_stage(offset, if self.rules.has_letters { dead } else { Stage::Finished }, None);
     }
@@ -216,11 +233,5 @@ impl SharePartition {
         let random = now.wall_ms.unsigned_abs().wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 24;
         let longest_ms = self.rules.backoff_max_ms.max(self.rules.backoff_ms);
         pause_ms.saturating_add(random % (pause_ms / 5 + 1)).min(longest_ms)
-    }
-}
-
-impl Stage {
-    fn is_held_by(&self, member: &str) -> bool {
-        matches!(self, Stage::Locked { lock, .. } if lock.member.as_deref() == Some(member))
     }
 }

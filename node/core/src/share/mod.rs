@@ -8,7 +8,7 @@
 //!
 //! Invariants
 //! - A record has been admitted if its offset is below `next`, and it has no time or its time and offset are
-//!   at most `due`. An admitted record without an entry is finished.
+//!   at most `due`, or an operator has opened it early. An admitted record without an entry is finished.
 //! - Nothing is rolled back. The end of a delivery takes effect for other workers only when its save is
 //!   agreed.
 //! - With ordering, only the first entry of a key is available, and only while no entry of that key is
@@ -18,24 +18,29 @@
 
 mod admission;
 mod delayed;
+mod holders;
 mod locks;
+mod operator;
+mod status;
 mod types;
 
 pub use delayed::UPCOMING_MAX;
+pub use operator::{JobAction, JobRefusal};
+pub use status::{Hold, HoldCause, JobState, JobStatus};
 pub use types::*;
 
 use delayed::Delayed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_metadata::share::{OpenState, ShareCursor};
+use strandline_metadata::share::{OpenState, SavedLock, ShareCursor};
 use strandline_record::Offset;
 
 /// Longest sleep before the wall clock is read again, because it may jump or become confirmed.
 const CLOCK_CHECK_MS: u64 = 250;
 
 /// The leader's view of one group's progress in one partition.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SharePartition {
     rules: Rules,
     cursor: ShareCursor,
@@ -53,7 +58,15 @@ pub struct SharePartition {
     dead: BTreeSet<Offset>,
     order: Order,
     delayed: Delayed,
-    locked: usize,
+    /// The delayed records that an operator has opened, until the cursor `due` reaches them.
+    early: BTreeSet<Offset>,
+    /// The members from which an operator has taken a record, until they acknowledge it.
+    overruled: BTreeMap<Offset, Arc<str>>,
+    /// Records below this offset cannot be read now, and do not hold back the others.
+    readable_from: Offset,
+    locked: BTreeSet<Offset>,
+    /// The time of the next search for locks to save.
+    lock_save_ms: Option<u64>,
     /// No lock expires before this time.
     expiry_ms: Option<u64>,
     /// The agreed revision.
@@ -66,7 +79,7 @@ pub struct SharePartition {
     counters: QueueCounters,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Entry {
     stage: Stage,
     /// Deliveries that have ended.
@@ -80,17 +93,35 @@ struct Entry {
     ended_serial: Option<u64>,
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum Stage {
     Waiting,
     Idle,
-    Locked { lock: Lock, delivery: u16, until_ms: u64 },
+    Locked(Lease),
     Dead(Arc<str>),
     Finished,
 }
 
+/// A lock on one record. Its times are monotonic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Lease {
+    lock: Lock,
+    delivery: u16,
+    until_ms: u64,
+    /// The lock as the next leader gets it.
+    saved: Option<Arc<SavedLock>>,
+    /// The time at which `saved` is brought up to date, unless it is.
+    save_at_ms: Option<u64>,
+    /// See [`SavedLock::fetches_ahead`].
+    fetches_ahead: bool,
+    /// Whether an earlier leader has granted or last renewed it.
+    is_inherited: bool,
+    /// Whether the member has lost the share session in which it got the record.
+    has_lost_session: bool,
+}
+
 /// The entries by the hash of their key. Empty without ordering.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Order {
     open: BTreeSet<(u64, Offset)>,
     locked: BTreeSet<(u64, Offset)>,
@@ -117,18 +148,19 @@ impl Entry {
     }
 
     fn to_save(&self) -> Option<OpenState> {
-        let dead = match &self.stage {
+        let (dead, lock) = match &self.stage {
             Stage::Finished => return None,
-            Stage::Dead(reason) => Some(reason.clone()),
-            _ => None,
+            Stage::Dead(reason) => (Some(reason.clone()), None),
+            Stage::Locked(lease) => (None, lease.saved.clone()),
+            Stage::Waiting | Stage::Idle => (None, None),
         };
-        Some(OpenState { deliveries: self.deliveries, not_before_ms: self.not_before_ms, dead })
+        Some(OpenState { deliveries: self.deliveries, not_before_ms: self.not_before_ms, dead, lock })
     }
 }
 
 impl SharePartition {
     /// Continues agreed progress. From `cut` on, this log does not have the records that the progress
-    /// describes.
+    /// describes. [`SharePartition::inherit_locks`] comes next.
     pub fn new(
         rules: Rules,
         revision: u64,
@@ -147,7 +179,11 @@ impl SharePartition {
             undated: BTreeMap::new(),
             dead: BTreeSet::new(),
             order: Order::default(),
-            locked: 0,
+            early: BTreeSet::new(),
+            overruled: BTreeMap::new(),
+            readable_from: Offset::ZERO,
+            locked: BTreeSet::new(),
+            lock_save_ms: None,
             expiry_ms: None,
             revision,
             changed: Vec::new(),
@@ -172,6 +208,21 @@ impl SharePartition {
         this
     }
 
+    /// Returns the state for the next epoch of the same leader, whose log is unchanged below `cut`. The save
+    /// that was under way has either led to the agreed `revision`, or is repeated.
+    pub fn continued(&self, revision: u64, cut: Offset) -> Option<Self> {
+        let mut next = self.clone();
+        if next.saving.is_some() && revision == next.revision + 1 {
+            next.saved();
+        }
+        if let Some(refused) = next.saving.take() {
+            refused.into_iter().for_each(|offset| next.save_soon(offset));
+            next.request_save();
+            next.entries.values_mut().for_each(|entry| entry.revision = entry.revision.min(revision + 1));
+        }
+        (next.revision == revision && cut >= next.cursor.next).then_some(next)
+    }
+
     pub fn rules(&self) -> Rules {
         self.rules
     }
@@ -188,6 +239,12 @@ impl SharePartition {
     }
 
     fn insert(&mut self, offset: Offset, state: &OpenState, facts: Option<RecordFacts>) {
+        if state.deliveries & OpenState::EARLY != 0 {
+            self.early.insert(offset);
+            if *state == OpenState::FINISHED_EARLY {
+                return;
+            }
+        }
         let stage = match (&state.dead, state.not_before_ms) {
             (Some(reason), _) => Stage::Dead(reason.clone()),
             (None, Some(time_ms)) => {
@@ -196,7 +253,7 @@ impl SharePartition {
             }
             (None, None) => Stage::Idle,
         };
-        let OpenState { deliveries, not_before_ms, .. } = *state;
+        let (deliveries, not_before_ms) = (state.count(), state.not_before_ms);
         let facts =
             facts.map(|facts| RecordFacts { key: facts.key.filter(|_| self.rules.is_ordered), ..facts });
         self.entries.insert(
@@ -244,8 +301,12 @@ impl SharePartition {
                 self.undated.remove(&offset);
                 _ = entry.not_before_ms.map(|time_ms| self.waiting.remove(&(time_ms, offset)));
             }
-            Stage::Locked { .. } => {
-                self.locked -= 1;
+            Stage::Locked(lease) => {
+                self.locked.remove(&offset);
+                if lease.saved.is_some() {
+                    self.changed.push(offset);
+                    self.wants_save = true;
+                }
                 _ = key.map(|key| self.order.locked.remove(&(key, offset)));
             }
             Stage::Dead(_) => _ = self.dead.remove(&offset),
@@ -254,8 +315,9 @@ impl SharePartition {
         entry.not_before_ms = not_before_ms.or(entry.not_before_ms);
         match entry.stage {
             Stage::Waiting => self.waiting.extend(entry.not_before_ms.map(|time_ms| (time_ms, offset))),
-            Stage::Locked { until_ms, .. } => {
-                self.locked += 1;
+            Stage::Locked(Lease { until_ms, save_at_ms, .. }) => {
+                self.locked.insert(offset);
+                self.lock_save_ms = self.lock_save_ms.or(save_at_ms);
                 self.order.locked.extend(key.map(|key| (key, offset)));
                 self.expiry_ms = Some(self.expiry_ms.map_or(until_ms, |known| known.min(until_ms)));
             }
@@ -269,11 +331,16 @@ impl SharePartition {
 
     /// Like [`SharePartition::set_stage`], for a change that takes effect when it is saved.
     fn save_stage(&mut self, offset: Offset, stage: Stage, not_before_ms: Option<i64>) {
-        self.wants_save = true;
-        self.changed.push(offset);
+        self.save_soon(offset);
         let revision = self.awaited_revision();
         self.entries.get_mut(&offset).expect("the caller has found the entry").revision = revision;
         self.set_stage(offset, stage, not_before_ms);
+    }
+
+    /// Asks for a save with the state of a record.
+    fn save_soon(&mut self, offset: Offset) {
+        self.wants_save = true;
+        self.changed.push(offset);
     }
 
     /// The revision that will have every acknowledgement so far.
@@ -302,12 +369,17 @@ impl SharePartition {
         changed.dedup();
         let mut ranges: Vec<(Range<Offset>, Option<OpenState>)> = Vec::new();
         for &offset in &changed {
-            let state = self.entries.get(&offset).and_then(Entry::to_save);
+            let mut state = self.entries.get(&offset).and_then(Entry::to_save);
+            if self.early.contains(&offset) {
+                state.get_or_insert(OpenState::FINISHED_EARLY).deliveries |= OpenState::EARLY;
+            }
             match ranges.last_mut() {
                 Some((range, last)) if range.end == offset && *last == state => range.end = offset.plus(1),
                 // Scattered records, such as delayed ones, share a range if none between them is open.
                 Some((range, None))
-                    if state.is_none() && self.entries.range(range.end..offset).next().is_none() =>
+                    if state.is_none()
+                        && self.entries.range(range.end..offset).next().is_none()
+                        && self.early.range(range.end..offset).next().is_none() =>
                 {
                     range.end = offset.plus(1);
                 }
@@ -364,13 +436,14 @@ impl SharePartition {
     /// Milliseconds until a tick or [`SharePartition::admit_due`] may change something.
     pub fn sleep_ms(&self, now: Now) -> Option<u64> {
         // Due records wait in the log while others are available.
-        let due = self.delayed.first().filter(|_| self.room() > 0 && self.ready.is_empty());
+        let due = self.delayed.first().filter(|_| self.lacking(1) > 0);
         let times = [self.waiting.first().map(|(time_ms, _)| *time_ms), due.map(|due| due.time_ms)];
         let by_wall = times.into_iter().flatten().min().map(|time_ms| {
             let left = time_ms.saturating_sub(now.wall_ms).max(1).unsigned_abs();
             if now.is_confirmed { left.min(CLOCK_CHECK_MS) } else { CLOCK_CHECK_MS }
         });
-        let expiry = self.expiry_ms.filter(|_| self.locked > 0).map(|at| at.saturating_sub(now.monotonic_ms));
+        let expiry =
+            self.expiry_ms.filter(|_| !self.locked.is_empty()).map(|at| at.saturating_sub(now.monotonic_ms));
         by_wall.into_iter().chain(expiry).min()
     }
 
@@ -393,7 +466,7 @@ impl SharePartition {
 
     /// The first open record, if the open list is full and no worker has or can get any of it.
     pub fn stuck_at(&self) -> Option<Offset> {
-        self.blocking_offset().filter(|_| self.locked == 0 && self.awaited_revision() == self.revision)
+        self.blocking_offset().filter(|_| self.locked.is_empty() && self.awaited_revision() == self.revision)
     }
 
     fn blocking_offset(&self) -> Option<Offset> {
@@ -402,32 +475,5 @@ impl SharePartition {
 
     pub fn counters(&self) -> QueueCounters {
         self.counters
-    }
-
-    /// Counts the records below `end`. Visits every entry.
-    pub fn status(&self, end: Offset, now: Now) -> QueueStatus {
-        let overdue = if now.is_confirmed { self.delayed.due_by(now.wall_ms) } else { 0 };
-        let mut status = QueueStatus {
-            available: (end.0 - self.cursor.next.0).max(0).unsigned_abs() + overdue,
-            delayed: self.delayed.count() - overdue,
-            blocking_offset: self.blocking_offset(),
-            counters: self.counters,
-            ..QueueStatus::default()
-        };
-        for entry in self.entries.values() {
-            *match entry.stage {
-                Stage::Waiting if entry.deliveries == 0 => &mut status.delayed,
-                Stage::Waiting => &mut status.backoff,
-                Stage::Idle => &mut status.available,
-                Stage::Locked { .. } => &mut status.locked,
-                Stage::Dead(_) => &mut status.dead,
-                Stage::Finished => continue,
-            } += 1;
-            let since_ms = entry.facts.map(|facts| facts.timestamp_ms.max(facts.deliver_at_ms.unwrap_or(-1)));
-            let age_ms = since_ms.filter(|ms| *ms >= 0).map(|ms| (now.wall_ms - ms).max(0).unsigned_abs());
-            status.oldest_age_ms = status.oldest_age_ms.or(age_ms);
-        }
-        status.lag = status.available + status.locked + status.backoff + status.delayed + status.dead;
-        status
     }
 }

@@ -23,6 +23,14 @@ pub struct Rules {
     pub has_letters: bool,
 }
 
+impl Rules {
+    /// Whether a record has failed in half of its deliveries before this one. Such a *suspect* may kill its
+    /// worker, or may only have been delivered with one that does, so suspects are kept apart.
+    pub fn is_suspect(&self, delivery: u16) -> bool {
+        delivery > self.delivery_limit.div_ceil(2)
+    }
+}
+
 /// The time of an event.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {

@@ -40,6 +40,7 @@ replies! {
     // Queues.
     ReceiveResponse, ReceivedPartition, AcknowledgeResponse, ListQueuesResponse, DescribeQueuesResponse,
     QueueDescription, ListGroupConfigsResponse, DescribeGroupConfigsResponse, ExportQueueResponse,
+    SettleJobResponse,
     // Links.
     CheckLinkResponse, MovedTopicsResponse, LinkStatusResponse, VerifyLinkResponse, ListLostResponse,
     LinkRecordsResponse, AddStraysResponse, CompareLinkResponse,

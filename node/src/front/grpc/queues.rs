@@ -13,7 +13,7 @@ use crate::share::{Acknowledgements, Delivery, Receive};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::share::{Outcome, Receipt};
+use strandline_core::share::{JobAction, Outcome, Receipt};
 use strandline_limits::{InFlight, Recipient};
 use strandline_metadata::share::SharePosition;
 use strandline_record::{LeaderEpoch, Offset};
@@ -54,6 +54,8 @@ impl QueuesFront {
         let receive = Receive {
             group: request.group.into(),
             member: None,
+            is_new_session: false,
+            takes_turns: false,
             partitions: partitions.collect::<Result<_, _>>()?,
             max_records: request.max_records.min(MAX_RECORDS) as usize,
             max_bytes: max_bytes.min(MAX_BYTES),
@@ -108,6 +110,26 @@ impl Queues for QueuesFront {
             Ok(AcknowledgeResponse { error: None, results: results.map(Option::unwrap_or_default).collect() })
         };
         self.answer(saved.await)
+    }
+
+    async fn settle_job(&self, request: Request<SettleJobRequest>) -> Answer<SettleJobResponse> {
+        use settle_job_request::Action;
+        let (caller, request) = split(request);
+        let settled = async {
+            let tp = convert::topic_partition(&request.topic_id, request.partition)?;
+            let action = match request.action() {
+                Action::Unspecified => {
+                    return Err(ServeError::InvalidRequest("it names no action".to_owned()));
+                }
+                Action::Accept => JobAction::Accept,
+                Action::Reject => JobAction::Reject(request.reason.as_str().into()),
+                Action::Run => JobAction::Run,
+            };
+            let (group, offset): (Arc<str>, _) = (request.group.as_str().into(), Offset(request.offset));
+            let before = caller.settle_job(&group, tp, offset, action, request.validate_only).await?;
+            Ok(SettleJobResponse { error: None, before: Some(before) })
+        };
+        self.answer(settled.await)
     }
 
     async fn list_queues(&self, request: Request<ListQueuesRequest>) -> Answer<ListQueuesResponse> {

@@ -151,6 +151,7 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         &[
             ("Receive", Login),
             ("Acknowledge", Login),
+            ("SettleJob", Login),
             ("ListQueues", Login),
             ("DescribeQueues", Login),
             ("CreateQueue", Login),

@@ -82,6 +82,9 @@ impl Command {
             | Command::AlterLinkedConfigs { .. } => MetadataVersion::V7,
             Command::SetTransactionLimit { .. } | Command::AgeTransactions { .. } => MetadataVersion::V8,
             Command::SetListeners { .. } => MetadataVersion::V9,
+            Command::SaveShareProgress { saves, .. } if saves.iter().any(|save| save.has_locks()) => {
+                MetadataVersion::V13
+            }
             Command::AlterGroupConfigs { .. }
             | Command::AlterShareGroup { .. }
             | Command::SaveShareProgress { .. }

@@ -4,11 +4,13 @@
 //! id. Progress exists only together with its group and its partition. Settings are independent of both: as
 //! in Kafka, they can be set before the group exists, and they outlast it.
 
+mod open;
 mod progress;
 mod settings;
 mod table;
 
-pub use progress::{Due, OpenState, ShareCopy, ShareCursor, SharePosition, ShareProgress, ShareSave};
+pub use open::{OpenState, SavedLock};
+pub use progress::{Due, ShareCopy, ShareCursor, SharePosition, ShareProgress, ShareSave};
 pub use settings::*;
 pub use table::ProgressTable;
 
@@ -19,10 +21,12 @@ use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_record::TopicPartition;
+use strandline_record::{TopicPartition, crc32c};
 
 /// The first metadata version with share groups.
 pub const SHARE_GROUPS_SINCE: MetadataVersion = MetadataVersion::V10;
+/// The first one in which progress does not expire, and has locks and records that were opened early.
+pub const LASTING_QUEUES_SINCE: MetadataVersion = MetadataVersion::V13;
 /// Most open records of a group in one partition.
 pub const MAX_OPEN_RECORDS: usize = 10_000;
 /// Takes the place of [`MAX_OPEN_RECORDS`] while progress uses [`MAX_PROGRESS_BYTES`].
@@ -65,6 +69,13 @@ pub struct ShareGroupChange {
     /// Settings for the keys that have no value, if this change creates the group.
     pub defaults: GroupConfigs,
     pub changed_at_ms: i64,
+}
+
+/// Returns the text by which a dead letter without a copy identifies its record. Unlike topic ids and leader
+/// epochs, it is the same in a restored topic and in a mirror.
+pub fn letter_checksum(timestamp_ms: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> String {
+    let [key, value] = [key, value].map(|bytes| crc32c(bytes.unwrap_or_default()));
+    format!("{timestamp_ms}/{:08x}", key.rotate_left(1) ^ value)
 }
 
 impl ShareGroup {

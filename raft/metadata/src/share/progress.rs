@@ -3,16 +3,17 @@
 //! A record has been admitted if its offset is below `next`, and it has no due time or its [`Due`] is at most
 //! the cursor's. An admitted record is finished unless it is open.
 
-use super::{MAX_OPEN_RECORDS, MAX_REASON_BYTES};
+use super::{MAX_OPEN_RECORDS, MAX_REASON_BYTES, OpenState};
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 
-/// Bytes of a progress and of an open range, besides their texts.
+/// Bytes of a progress, an open range and a lock, besides their texts.
 const PROGRESS_BYTES: u64 = 512;
 const RANGE_BYTES: u64 = 160;
+const LOCK_BYTES: usize = 80;
 
 /// The agreed progress. Cloning is cheap, and a save costs time only for the ranges that it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,17 +58,6 @@ pub struct Due {
     pub offset: Offset,
 }
 
-/// The state of an unfinished record. Locks are not agreed.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct OpenState {
-    /// Number of deliveries that have ended.
-    pub deliveries: u16,
-    /// Earliest time of the next delivery, in milliseconds since 1970.
-    pub not_before_ms: Option<i64>,
-    /// The reason, of at most [`MAX_REASON_BYTES`], if the record only waits for its dead letter.
-    pub dead: Option<Arc<str>>,
-}
-
 /// One part of `Command::SaveShareProgress`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ShareSave {
@@ -96,6 +86,12 @@ pub struct ShareCopy {
     pub position: SharePosition,
     /// [`ShareProgress::began_at_ms`] there. Kafka has none.
     pub began_at_ms: Option<i64>,
+}
+
+impl ShareSave {
+    pub(crate) fn has_locks(&self) -> bool {
+        self.changes.iter().filter_map(|(_, state)| state.as_ref()).any(|state| state.lock.is_some())
+    }
 }
 
 impl ShareCopy {
@@ -183,7 +179,7 @@ impl ShareProgress {
     }
 
     /// The open records in ascending order. Neighbours with equal states form one range.
-    pub fn open(&self) -> impl Iterator<Item = (Range<Offset>, &OpenState)> {
+    pub fn open(&self) -> impl DoubleEndedIterator<Item = (Range<Offset>, &OpenState)> {
         self.open.by_start.iter().map(|(start, (end, state))| (*start..*end, state))
     }
 
@@ -203,8 +199,16 @@ impl ShareProgress {
         self.cursor.start_offset(self.open.by_start.first().map(|(start, _)| *start))
     }
 
+    /// The progress without its locks, which count only in this cluster and until a reset.
     pub fn position(&self) -> SharePosition {
-        let open = self.open().map(|(range, state)| (range, state.clone())).collect();
+        let mut open: Vec<(Range<Offset>, OpenState)> = Vec::new();
+        for (range, state) in self.open() {
+            let state = OpenState { lock: None, ..state.clone() };
+            match open.last_mut() {
+                Some((last, same)) if last.end == range.start && *same == state => last.end = range.end,
+                _ => open.push((range, state)),
+            }
+        }
         SharePosition { cursor: ShareCursor { next_epoch: None, ..self.cursor }, open }
     }
 
@@ -252,6 +256,9 @@ impl SharePosition {
         let count: i64 = self.open.iter().map(|(range, _)| range.end.0 - range.start.0).sum();
         if count > MAX_OPEN_RECORDS as i64 {
             return Err(format!("{count} records are open, and the limit is {MAX_OPEN_RECORDS}"));
+        }
+        if self.open.iter().any(|(_, state)| state.lock.is_some()) {
+            return Err("a record is locked".to_owned());
         }
         if self.open.iter().any(|(_, state)| reason_bytes(state) > MAX_REASON_BYTES) {
             return Err(format!("the reason of a dead record has more than {MAX_REASON_BYTES} bytes"));
@@ -339,6 +346,7 @@ impl OpenRanges {
     }
 
     fn cost(state: &OpenState) -> u64 {
-        RANGE_BYTES + reason_bytes(state) as u64
+        let lock = state.lock.as_ref().map(|lock| LOCK_BYTES + lock.member.as_deref().map_or(0, str::len));
+        RANGE_BYTES + (reason_bytes(state) + lock.unwrap_or(0)) as u64
     }
 }

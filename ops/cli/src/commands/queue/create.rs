@@ -52,7 +52,7 @@ pub struct CreateArgs {
     /// Configuration of the group, such as share.delivery.count.limit=10; may be repeated
     #[arg(long = "config", value_name = "KEY=VALUE", value_parser = parse_pair)]
     configs: Vec<(String, String)>,
-    /// Succeed without a change if the group reads the topic already
+    /// Succeed without a change if the group reads the topic already, as --max-delay, --ordered and --config ask
     #[arg(long)]
     if_not_exists: bool,
 }
@@ -76,6 +76,7 @@ pub async fn run(
         let message =
             format!("group {group} reads topic {topic} already; {}", fate(own.get(DEAD_LETTER_TOPIC)));
         if args.if_not_exists {
+            check_existing(&admin, &args).await?;
             return out.show(&json!({ "topic": topic, "group": group, "created": false }), || message);
         }
         return Err(Failure::new(Exit::Refused, message).hint("`strandline queue alter GROUP` changes it"));
@@ -94,6 +95,7 @@ pub async fn run(
     let letters = settings.get(DEAD_LETTER_TOPIC).filter(|name| !name.is_empty()).cloned();
 
     let missing = missing_topics(&admin, &args, letters.as_deref()).await?;
+    warn_of_topic(&admin, &args).await;
     for new in missing.values() {
         admin.create_topic(new.clone().validate_only()).await?;
     }
@@ -122,6 +124,50 @@ pub async fn run(
         lines.push(format!("group {group} reads topic {topic}; {}", fate(letters.as_ref())));
         lines.join("\n")
     })
+}
+
+/// Refuses a queue that is not as the flags ask.
+async fn check_existing(admin: &Admin, args: &CreateArgs) -> Result<(), Failure> {
+    if args.max_delay.is_some() {
+        missing_topics(admin, args, None).await?;
+    }
+    let (group, configs) = (&args.group, admin.group_configs(&args.group).await?);
+    let mut differences = Vec::new();
+    for (key, wanted) in &args.configs {
+        let Some(config) = configs.iter().find(|config| config.name == *key) else {
+            return Err(Failure::usage(format_args!("groups have no key {key}")));
+        };
+        let value = config.value.as_deref().unwrap_or_default();
+        if value != wanted.trim() && (key == DEAD_LETTER_TOPIC || !value.eq_ignore_ascii_case(wanted.trim()))
+        {
+            differences.push(format!("{key} is {value:?}, not {wanted:?}"));
+        }
+    }
+    if !differences.is_empty() {
+        let message = format!("group {group} exists, but {}", differences.join("; "));
+        return Err(Failure::new(Exit::Refused, message).hint("`strandline queue alter GROUP` changes it"));
+    }
+    warn_of_topic(admin, args).await;
+    Ok(())
+}
+
+/// Warns, also with `--json`, if the topic exists and loses jobs or has another shape than a new one would.
+async fn warn_of_topic(admin: &Admin, args: &CreateArgs) {
+    let topics = admin.list_topics().await.unwrap_or_default();
+    let Some(topic) = topics.iter().find(|topic| *topic.name == *args.topic) else { return };
+    let warn = |what: &str| Output { json: false }.remark(&format!("warning: topic {} {what}", args.topic));
+    let replicas = topic.partitions.first().map_or(0, |first| first.replicas.len());
+    for (what, has, asked) in
+        [("partitions", topic.partitions.len(), args.partitions), ("replicas", replicas, args.replication)]
+    {
+        if let Some(asked) = asked.filter(|asked| *asked as usize != has) {
+            warn(&format!("exists, and keeps its number of {what}: {has}, not {asked}"));
+        }
+    }
+    let configs = admin.topic_configs(&args.topic).await.unwrap_or_default();
+    if configs.iter().any(|it| it.name == "cleanup.policy" && it.value.contains("compact")) {
+        warn("is compacted: a job may be deleted before it runs if a later one has the same key");
+    }
 }
 
 /// Says what becomes of the dead records of a group with this dead-letter topic.

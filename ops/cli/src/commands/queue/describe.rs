@@ -1,23 +1,28 @@
 //! `strandline queue list` and `describe`. Figures that depend on a silent leader are unknown, not 0.
 
-use super::existing;
+use super::{DEAD_LETTER_TOPIC, existing, redrive};
 use crate::exit::Failure;
 use crate::output::{Output, human_ms};
 use crate::table::{list, or_dash, table};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use strandline_client::Admin;
-use strandline_client::queue::{GroupConfig, QueueMember, QueuePartition};
+use strandline_client::queue::{GroupConfig, QueueHold, QueueJob, QueueMember, QueuePartition};
 
 const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dead"];
+const NO_TOPIC: &str = "the group reads no topic that this user may see. If its topic was deleted and created \
+                        again, jobs count from the next worker or `strandline queue create TOPIC GROUP` on";
+const ESTIMATE: &str =
+    "some figures come from saved progress, as in a mirror; their delayed records are unknown";
 
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     let queues = admin.list_queues().await?;
     let groups: Vec<String> = queues.iter().map(|queue| queue.group.clone()).collect();
     let (mut documents, mut rows) = (Vec::new(), Vec::new());
     for (queue, described) in queues.into_iter().zip(admin.describe_queues(&groups).await?) {
-        let total = described.map_or(Value::Null, |described| total(&described.partitions));
-        let [available, locked, backoff, delayed, dead] = cells(&total);
+        let total = described.as_ref().map_or(Value::Null, |described| total(&described.partitions));
+        let partitions = described.map(|described| described.partitions).unwrap_or_default();
+        let [available, locked, backoff, delayed, dead] = cells(&partitions);
         documents.push(json!({
             "group": queue.group, "topics": queue.topics, "members": queue.members, "total": total,
         }));
@@ -38,10 +43,23 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         configs => configs?,
     };
     let (mut partitions, mut rows, mut notes) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut jobs = Vec::new();
+    let letters = configs.iter().find(|it| it.name == DEAD_LETTER_TOPIC).and_then(|it| it.value.as_deref());
+    let mut waiting = None;
+    if let Some(topic) = letters {
+        waiting = redrive::count_waiting(admin, group, topic).await;
+        let note = |count: u64| {
+            format!("dead letters in {topic} that `strandline queue redrive` has not sent: {count}")
+        };
+        notes.extend(waiting.filter(|count| *count > 0).map(note));
+    }
+    if queue.partitions.is_empty() {
+        notes.insert(NO_TOPIC.to_owned());
+    }
     for it in &queue.partitions {
         let (tp, status) = (&it.partition, it.status.clone().unwrap_or_default());
         let records = total(std::slice::from_ref(it));
-        let [available, locked, backoff, delayed, dead] = cells(&records);
+        let [available, locked, backoff, delayed, dead] = cells(std::slice::from_ref(it));
         let (topic, number, start) =
             (tp.topic.to_string(), tp.partition.to_string(), it.start_offset.to_string());
         let oldest = or_dash(status.oldest_age_ms.map(|ms| human_ms(ms as f64)));
@@ -50,6 +68,17 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
             "topic": &*tp.topic, "partition": tp.partition, "leader": it.leader,
             "start_offset": it.start_offset, "records": records, "oldest_age_ms": status.oldest_age_ms,
             "blocking_offset": status.blocking_offset, "letters_problem": status.letters_problem,
+            "holds": Value::from_iter(status.holds.iter().map(hold_document)),
+            "estimate": status.is_estimate, "jobs": Value::from_iter(status.jobs.iter().map(job_document)),
+        }));
+        notes.extend(
+            status.holds.iter().map(|it| format!("{tp} holds back {}: {}", it.records, it.explanation)),
+        );
+        notes.extend(status.is_estimate.then(|| ESTIMATE.to_owned()));
+        jobs.extend(status.jobs.iter().map(|job| {
+            let (left, member) = (job.remaining_ms.map(|ms| human_ms(ms as f64)), job.member.as_ref());
+            let (offset, deliveries) = (job.offset.to_string(), job.deliveries.to_string());
+            [tp.to_string(), offset, job_state(job), deliveries, or_dash(left), or_dash(member)]
         }));
         notes.extend(it.status.is_none().then(|| format!("no leader of {tp} responds")));
         notes.extend(status.letters_problem.map(|why| format!("dead letters wait: {why}")));
@@ -66,6 +95,7 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
     let config = |it: &GroupConfig| json!({ "name": it.name, "value": it.value, "default": it.is_default });
     let document = json!({
         "group": group, "total": total(&queue.partitions), "partitions": partitions,
+        "dead_letters": waiting,
         "members": Value::from_iter(queue.members.iter().map(member)),
         "configs": Value::from_iter(configs.iter().map(config)),
     });
@@ -74,6 +104,10 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
             ["topic", "partition", "start", "available", "locked", "backoff", "delayed", "dead", "oldest"];
         let mut parts = vec![table(header, rows)];
         parts.extend(notes);
+        if !jobs.is_empty() {
+            parts.push(table(["partition", "offset", "state", "deliveries", "remaining", "member"], jobs));
+            parts.push("`strandline queue accept`, `reject` and `run` settle one job".to_owned());
+        }
         if !queue.members.is_empty() {
             let row = |it: QueueMember| [it.member_id, it.client_id, it.client_host, list(it.topics)];
             parts.push(table(["member", "client", "host", "topics"], queue.members.into_iter().map(row)));
@@ -83,6 +117,24 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         parts.push(table(["key", "value", "source"], configs.into_iter().map(row)));
         parts.join("\n\n")
     })
+}
+
+fn hold_document(it: &QueueHold) -> Value {
+    json!({
+        "cause": it.cause, "records": it.records, "offset": it.offset, "explanation": it.explanation,
+        "fault": it.is_fault,
+    })
+}
+
+pub fn job_document(it: &QueueJob) -> Value {
+    json!({
+        "offset": it.offset, "state": it.state, "deliveries": it.deliveries, "remaining_ms": it.remaining_ms,
+        "member": it.member, "behind_offset": it.behind_offset,
+    })
+}
+
+pub fn job_state(job: &QueueJob) -> String {
+    job.behind_offset.map_or_else(|| job.state.clone(), |first| format!("behind offset {first}"))
 }
 
 /// Returns the unfinished records of the partitions by state; null if a leader has not responded.
@@ -96,6 +148,8 @@ fn total(partitions: &[QueuePartition]) -> Value {
     STATES.into_iter().chain(["lag"]).zip(sums).collect()
 }
 
-fn cells(total: &Value) -> [String; 5] {
-    STATES.map(|state| or_dash(total[state].as_u64()))
+fn cells(partitions: &[QueuePartition]) -> [String; 5] {
+    let is_estimate = partitions.iter().filter_map(|it| it.status.as_ref()).any(|status| status.is_estimate);
+    let total = if partitions.is_empty() { Value::Null } else { total(partitions) };
+    STATES.map(|state| or_dash(total[state].as_u64().filter(|_| !is_estimate || state != "delayed")))
 }

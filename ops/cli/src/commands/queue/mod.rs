@@ -2,8 +2,10 @@
 
 mod create;
 mod describe;
+mod preview;
 mod receive;
 mod redrive;
+mod settle;
 
 use super::topic::each_key_once;
 use super::{connect, group};
@@ -13,7 +15,7 @@ use crate::output::Output;
 use crate::position::{self, Position};
 use serde_json::json;
 use std::collections::BTreeMap;
-use strandline_client::queue::QueueDescription;
+use strandline_client::queue::{JobAction, QueueDescription};
 use strandline_client::{Admin, Error, ErrorCode};
 
 /// The key of a group that names its dead-letter topic.
@@ -56,11 +58,42 @@ Examples:
         unset: Vec<String>,
     },
     Receive(receive::ReceiveArgs),
+    /// Finish one job without running it, in whatever state it is; this also cancels a delayed job
+    #[command(after_help = "\
+Examples:
+    strandline queue accept mail senders --partition 0 --offset 42 --dry-run
+    strandline queue accept mail senders --partition 0 --offset 42
+
+Exits with 6 if the offset has no unfinished job.")]
+    Accept(settle::JobArgs),
+    /// Send one job to the dead-letter topic, in whatever state it is
+    #[command(after_help = "\
+Examples:
+    strandline queue reject mail senders --partition 0 --offset 42 --dry-run
+    strandline queue reject mail senders --partition 0 --offset 42 --reason 'blocks its key'
+
+Exits with 6 if the offset has no unfinished job.")]
+    Reject {
+        #[command(flatten)]
+        job: settle::JobArgs,
+        /// Reason in the dead letter
+        #[arg(long, value_name = "TEXT", default_value = "rejected by an operator")]
+        reason: String,
+    },
+    /// Make one job available now: end its backoff, delay or lock
+    #[command(after_help = "\
+Examples:
+    strandline queue run mail senders --partition 0 --offset 42 --dry-run
+    strandline queue run mail senders --partition 0 --offset 42
+
+Exits with 6 if the offset has no unfinished job, or if the job waits for an earlier one of its key.")]
+    Run(settle::JobArgs),
     /// Make a share group begin again: earlier records count as finished, all others are delivered
     #[command(after_help = "\
 Examples:
     strandline queue reset senders --topic mail --to earliest
     strandline queue reset senders --topic mail --partition 3 --to 1042
+    strandline queue reset senders --topic mail --to latest --dry-run
 
 Exits with 6 while Kafka clients are members of the group. Other workers lose the records that they hold.")]
     Reset {
@@ -74,11 +107,15 @@ Exits with 6 while Kafka clients are members of the group. Other workers lose th
         partitions: Vec<i32>,
         #[arg(long, value_name = "WHERE", help = format!("New position: {}", position::HELP))]
         to: Position,
+        /// Count the records that would be skipped or repeated, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
     Redrive(redrive::RedriveArgs),
     /// Delete a share group with its progress and settings; its topics and dead letters stay
     #[command(after_help = "\
-Example:
+Examples:
+    strandline queue delete senders --dry-run
     strandline queue delete senders
 
 Stop the workers first. Exits with 6 while Kafka clients are members; other workers create the group again.")]
@@ -88,6 +125,9 @@ Stop the workers first. Exits with 6 while Kafka clients are members; other work
         /// Delete only the group's progress in this topic
         #[arg(long)]
         topic: Option<String>,
+        /// Count the unfinished records, and change nothing
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -99,6 +139,11 @@ pub async fn run(command: QueueCommand, global: &Global, out: Output) -> Result<
         QueueCommand::List => describe::show_all(&admin, out).await,
         QueueCommand::Describe { group } => describe::show(&admin, &group, out).await,
         QueueCommand::Receive(args) => receive::run(args, &client, out).await,
+        QueueCommand::Accept(job) => settle::run(job, JobAction::Accept, &admin, out).await,
+        QueueCommand::Reject { job, reason } => {
+            settle::run(job, JobAction::Reject(reason), &admin, out).await
+        }
+        QueueCommand::Run(job) => settle::run(job, JobAction::Run, &admin, out).await,
         QueueCommand::Redrive(args) => redrive::run(args, &client, global.timeout, out).await,
         QueueCommand::Alter { group, configs, unset } => {
             each_key_once(&configs, &unset)?;
@@ -111,24 +156,34 @@ pub async fn run(command: QueueCommand, global: &Global, out: Output) -> Result<
             admin.alter_group_configs(&group, set, unset).await?;
             out.show(&document, || format!("altered group {group}"))
         }
-        QueueCommand::Reset { group, topic, partitions, to } => {
-            existing(&admin, &group).await?;
+        QueueCommand::Reset { group, topic, partitions, to, dry_run } => {
+            let queue = existing(&admin, &group).await?;
             let partitions = group::chosen_partitions(&admin, &topic, partitions).await?;
             let offsets = admin.reset_targets(&partitions, to.0).await?;
+            if dry_run {
+                return preview::reset(&admin, &queue, &topic, &offsets, out).await;
+            }
             admin.reset_queue(&group, offsets.clone()).await.map_err(failure)?;
             group::show_reset(&group, &topic, to.0, &offsets, out)
         }
-        QueueCommand::Delete { group, topic: Some(topic) } => {
-            if !existing(&admin, &group).await?.partitions.iter().any(|it| *it.partition.topic == topic) {
+        QueueCommand::Delete { group, topic: Some(topic), dry_run } => {
+            let queue = existing(&admin, &group).await?;
+            if !queue.partitions.iter().any(|it| *it.partition.topic == topic) {
                 let message = format!("group {group} has no progress in topic {topic}");
                 return Err(Failure::new(Exit::NotFound, message));
+            }
+            if dry_run {
+                return preview::delete(&queue, Some(&topic), out);
             }
             admin.delete_queue_offsets(&group, vec![topic.clone()]).await.map_err(failure)?;
             let document = json!({ "group": group, "topic": topic, "deleted": true });
             out.show(&document, || format!("deleted the progress of group {group} in topic {topic}"))
         }
-        QueueCommand::Delete { group, topic: None } => {
+        QueueCommand::Delete { group, topic: None, dry_run } => {
             let keys: Vec<String> = own_settings(&admin, &group).await?.into_keys().collect();
+            if dry_run {
+                return preview::delete(&existing(&admin, &group).await?, None, out);
+            }
             admin.delete_queue(&group).await.map_err(failure)?;
             if !keys.is_empty()
                 && let Err(error) = admin.alter_group_configs(&group, BTreeMap::new(), keys).await

@@ -2,8 +2,11 @@
 //!
 //! The command is a worker of its own share group on the dead-letter topic. It accepts a letter only after
 //! the record is in its topic, and gives all others back. Its locks keep two runs from sending one letter.
+//!
+//! Any writer of the dead-letter topic can make up a letter, so its headers alone do not choose a topic.
 
 use super::create::{begin, owned};
+use super::preview::positions;
 use super::receive::{RECORDS_AT_ONCE, acknowledge};
 use super::{DEAD_LETTER_TOPIC, existing, own_settings};
 use crate::commands::group::chosen_partitions;
@@ -16,12 +19,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use strandline_client::{
-    Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec,
-    Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition, shell,
+    Admin, Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation,
+    OffsetSpec, Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition, shell,
 };
+use strandline_metadata::share::letter_checksum;
 
 /// The beginning of the names of a letter's own headers.
 const PREFIX: &[u8] = b"__dlq.errors.";
+/// Time after which the number of waiting letters is left out of a description.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Send the records of a group's dead letters to their topics again
 ///
@@ -31,7 +37,8 @@ const PREFIX: &[u8] = b"__dlq.errors.";
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-    strandline queue redrive senders
+    strandline queue redrive senders --dry-run
+    strandline queue redrive senders --topic mail
     strandline queue redrive payers --id-header payment --json | jq .not_sent
 
 Exits with 8 if some letters were not sent. It lists the reasons, and the next run tries them again.")]
@@ -42,6 +49,12 @@ pub struct RedriveArgs {
     /// not drop the record as a duplicate
     #[arg(long, value_name = "NAME")]
     id_header: Option<String>,
+    /// Send records only to this topic; may be repeated. The topics that the group reads if not given
+    #[arg(long = "topic", value_name = "TOPIC")]
+    topics: Vec<String>,
+    /// Count the letters for each topic, and change nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 /// Partition and offset of a letter.
@@ -59,9 +72,10 @@ struct Redrive<'a> {
     memory: &'a str,
     /// The ends of the topic at the start. A record that dies again must not go round for ever.
     ends: BTreeMap<TopicPartition, i64>,
-    /// All topics, because the SDK would wait for a deleted one at each letter.
+    /// The topics to which records may go.
     topics: Vec<TopicDescription>,
-    sent: u64,
+    /// Number of records by topic.
+    sent: BTreeMap<String, u64>,
     /// Records of the topic that are no letters of this group.
     foreign: u64,
     not_sent: BTreeMap<Place, String>,
@@ -94,6 +108,10 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
         return Err(Failure::new(Exit::NotFound, format_args!("group {group} has no {DEAD_LETTER_TOPIC}")));
     };
     let partitions = chosen_partitions(&admin, topic, Vec::new()).await?;
+    let topics = targets(&admin, &args).await?;
+    if args.dry_run {
+        return preview(client, group, topic, &partitions, &topics, out).await;
+    }
     let defaults = owned(&[
         ("share.auto.offset.reset", "earliest"),
         ("share.delivery.count.limit", "1000"),
@@ -103,7 +121,6 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
     admin.create_queue(memory, defaults).await?;
     let waiting = begin(client, topic, memory, timeout).await?;
     let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
-    let topics = admin.list_topics().await?;
     let builder = || client.producer().auto_create_topics(false).delivery_timeout(timeout);
     let (producer, compressing) = (builder().build()?, builder().compression(Compression::Gzip).build()?);
     let (sent, foreign, not_sent, held) = Default::default();
@@ -123,16 +140,18 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
     };
 
     let ended = redrive.send_all().await;
-    let Redrive { sent, foreign, not_sent, held, .. } = redrive;
+    let Redrive { sent: by_topic, foreign, not_sent, held, .. } = redrive;
+    let sent: u64 = by_topic.values().sum();
     let returned = acknowledge(client, topic, memory, held.into_values().collect(), &Outcome::Return).await;
     let missed = waiting.saturating_sub(sent + foreign + not_sent.len() as u64);
     let listed = not_sent.iter().map(|(at, why)| json!({ "partition": at.0, "offset": at.1, "reason": why }));
     let document = json!({
         "group": group, "dead_letter_topic": topic, "sent": sent, "of_other_groups": foreign,
-        "not_sent": Value::from_iter(listed), "not_reached": missed,
+        "not_sent": Value::from_iter(listed), "not_reached": missed, "topics": by_topic,
     });
     out.show(&document, || {
         let mut lines = vec![format!("sent {sent} records of {topic} again")];
+        lines.extend(by_topic.iter().map(|(name, count)| format!("{count} to topic {name}")));
         lines.extend(not_sent.iter().map(|(at, why)| format!("offset {} of {topic}-{}: {why}", at.1, at.0)));
         lines.join("\n")
     })?;
@@ -149,6 +168,94 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
         return Err(Failure::new(Exit::Warning, message).hint(hint));
     }
     check_letters(client, group).await
+}
+
+/// Returns the topics to which records may go.
+async fn targets(admin: &Admin, args: &RedriveArgs) -> Result<Vec<TopicDescription>, Failure> {
+    let (mut topics, mut names) = (admin.list_topics().await?, args.topics.clone());
+    if names.is_empty() {
+        match admin.describe_queue(&args.group).await {
+            Ok(queue) => names.extend(queue.partitions.iter().map(|it| it.partition.topic.to_string())),
+            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => {}
+            // Sending needs no permission to describe the group.
+            Err(error) if error.is_access_denied() => {
+                let what = "warning: without --topic, records go to any topic that a letter names";
+                Output { json: false }.remark(&format!("{what}: {error}"));
+                return Ok(topics);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    topics.retain(|topic| names.iter().any(|name| **name == *topic.name));
+    Ok(topics)
+}
+
+/// Counts the records of a dead-letter topic that no run for this group has finished, if the user may know.
+pub async fn count_waiting(admin: &Admin, group: &str, topic: &str) -> Option<u64> {
+    let count = async {
+        let memory = match admin.describe_queue(&format!("{group}.redrive")).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
+            described => described.ok()?.partitions,
+        };
+        let read: Vec<_> = memory.into_iter().filter(|it| *it.partition.topic == *topic).collect();
+        if !read.is_empty() {
+            return read.into_iter().map(|it| it.status.map(|status| status.lag)).sum::<Option<u64>>();
+        }
+        // The SDK would wait for an unknown topic to appear.
+        admin.list_topics().await.ok()?.iter().find(|it| *it.name == *topic)?;
+        let partitions = chosen_partitions(admin, topic, Vec::new()).await.ok()?;
+        let starts = admin.reset_targets(&partitions, OffsetSpec::Earliest).await.ok()?;
+        let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await.ok()?;
+        Some(starts.values().zip(ends.values()).map(|(start, end)| end.abs_diff(*start)).sum::<u64>())
+    };
+    tokio::time::timeout(COUNT_TIMEOUT, count).await.ok()?
+}
+
+/// Counts the letters that a run would try to send. It reads as a consumer, because a worker leaves progress.
+async fn preview(
+    client: &Client,
+    group: &str,
+    topic: &str,
+    partitions: &[TopicPartition],
+    targets: &[TopicDescription],
+    out: Output,
+) -> Result<(), Failure> {
+    let (admin, mut by_topic, mut refused) = (client.admin(), BTreeMap::<String, u64>::new(), 0_u64);
+    let memory = positions(&admin, &format!("{group}.redrive")).await?;
+    let starts = admin.reset_targets(partitions, OffsetSpec::Earliest).await?;
+    let ends = admin.reset_targets(partitions, OffsetSpec::Latest).await?;
+    for ((tp, start), end) in starts.into_iter().zip(ends.into_values()) {
+        let position = memory.get(&tp);
+        let is_left = |offset: i64| {
+            position.is_none_or(|it| {
+                offset >= it.cursor.next.0
+                    || it.open.iter().any(|(at, _)| (at.start.0..at.end.0).contains(&offset))
+            })
+        };
+        let mut next = start.max(position.map_or(0, |it| it.start_offset().0));
+        while next < end {
+            let letters = client.read(&tp, OffsetSpec::Offset(next), ReadOptions::default()).await?.records;
+            next = letters.last().map_or(end, |last| last.offset + 1);
+            for letter in letters.iter().filter(|it| is_left(it.offset) && header(it, "group") == Some(group))
+            {
+                match source(letter).filter(|(to, _)| targets.iter().any(|it| it.name == to.topic)) {
+                    Some((to, _)) => *by_topic.entry(to.topic.to_string()).or_default() += 1,
+                    None => refused += 1,
+                }
+            }
+        }
+    }
+    let document = json!({
+        "group": group, "dead_letter_topic": topic, "topics": by_topic, "for_other_topics": refused,
+        "dry_run": true,
+    });
+    out.show(&document, || {
+        let mut lines =
+            vec![format!("would send {} records of {topic} again", by_topic.values().sum::<u64>())];
+        lines.extend(by_topic.iter().map(|(name, count)| format!("{count} to topic {name}")));
+        lines.extend((refused > 0).then(|| format!("{refused} letters name other topics, and would stay")));
+        lines.join("\n")
+    })
 }
 
 /// Fails unless the leaders confirm that they can write the group's letters.
@@ -208,8 +315,8 @@ impl Redrive<'_> {
         }
         for (place, sending) in started {
             match async { self.finish(sending?).await }.await {
-                Ok(()) => {
-                    self.sent += 1;
+                Ok(topic) => {
+                    *self.sent.entry(topic).or_default() += 1;
                     finished.extend(self.held.remove(&place));
                 }
                 Err(Obstacle::Letter(why)) => drop(self.not_sent.insert(place, why)),
@@ -228,7 +335,13 @@ impl Redrive<'_> {
     async fn start(&self, letter: &ConsumerRecord) -> Result<Sending, Obstacle> {
         let unfit = || Obstacle::Letter("its headers do not name a record".to_owned());
         let (tp, offset) = source(letter).ok_or_else(unfit)?;
-        let unknown = || Obstacle::Letter(format!("there is no topic {} that this user may see", tp.topic));
+        let unknown = || {
+            Obstacle::Letter(format!(
+                "it names topic {:?}, which is missing, hidden from this user, or not among the group's topics; \
+                 --topic chooses the topics",
+                tp.topic
+            ))
+        };
         let topic = self.topics.iter().find(|topic| topic.name == tp.topic).ok_or_else(unknown)?;
         let (id, mut copy) = (header(letter, "id"), letter.clone());
         // Kafka's letters have no id, and do not say whether they have a copy.
@@ -239,7 +352,15 @@ impl Redrive<'_> {
             copy = self.read(&tp, offset).await?.ok_or_else(gone)?;
             // The offset has another record if the topic was created again, or after an unclean election.
             let expected = format!("{}/{}/{offset}/{}/", topic.id.0, tp.partition, copy.leader_epoch);
-            id.filter(|id| id.starts_with(&expected)).ok_or_else(gone)?;
+            let checksum = letter_checksum(copy.timestamp_ms, copy.key.as_deref(), copy.value.as_deref());
+            if id.is_none_or(|id| !id.starts_with(&expected))
+                && header(letter, "checksum") != Some(checksum.as_str())
+            {
+                return Err(Obstacle::Letter(format!(
+                    "it has no copy ({why}), and offset {offset} of {tp} may have another record by now; look at it \
+                     with `strandline consume`"
+                )));
+            }
         }
         let mut record = Record::to(tp.topic).partition(tp.partition % topic.partitions.len() as i32);
         if let Some(name) = self.args.id_header.clone() {
@@ -253,11 +374,11 @@ impl Redrive<'_> {
             .into_iter()
             .filter(|it| !it.key.starts_with(PREFIX))
             .fold(record, Record::with_header);
-        Ok(Sending { handle: self.producer.send(record.clone()).await?, record, dead_offset: offset })
+        Ok(Sending { handle: self.producer.send(record.clone()).await?, record })
     }
 
-    /// Waits until a record is in its topic.
-    async fn finish(&self, sending: Sending) -> Result<(), Obstacle> {
+    /// Waits until a record is in its topic, and returns the topic's name.
+    async fn finish(&self, sending: Sending) -> Result<String, Obstacle> {
         let delivery = match sending.handle.await {
             // The fault may be that of another record in the batch.
             Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
@@ -268,15 +389,24 @@ impl Redrive<'_> {
             }
             delivery => delivery?,
         };
-        // A match after the dead record has brought the work back already, perhaps in a run that was killed.
-        if delivery.key_deduplicated() && delivery.offset <= Some(sending.dead_offset) {
+        if delivery.key_deduplicated() && !self.compares_ids(&delivery.topic).await? {
             return Err(Obstacle::Letter(format!(
                 "topic {} drops the record as a duplicate; wait for its dedup.window.ms, or use \
                  --id-header NAME with dedup.key=header:NAME",
                 delivery.topic
             )));
         }
-        Ok(())
+        Ok(delivery.topic.to_string())
+    }
+
+    /// Whether a topic's `dedup.key` is the letter's id. Only then is a duplicate the same job, from a run that
+    /// was killed.
+    async fn compares_ids(&self, topic: &str) -> Result<bool, Error> {
+        let Some(name) = &self.args.id_header else { return Ok(false) };
+        let configs = self.client.admin().topic_configs(topic).await?;
+        Ok(configs
+            .iter()
+            .any(|it| it.name == "dedup.key" && it.value.strip_prefix("header:") == Some(name.as_str())))
     }
 
     /// Reads the record at an offset, if the log still has it.
@@ -298,8 +428,6 @@ impl Redrive<'_> {
 struct Sending {
     handle: DeliveryHandle,
     record: Record,
-    /// Offset of the record that it repeats.
-    dead_offset: i64,
 }
 
 fn is_too_large(error: &Error) -> bool {

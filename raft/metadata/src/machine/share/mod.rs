@@ -13,7 +13,8 @@ use crate::configs::TopicSettings;
 use crate::group_bytes::share_cost;
 use crate::image::{Delta, Image};
 use crate::share::{
-    GroupConfigs, MAX_PROGRESS_BYTES, ShareGroup, ShareGroupChange, ShareStart, altered_group_configs,
+    GroupConfigs, LASTING_QUEUES_SINCE, MAX_PROGRESS_BYTES, ShareGroup, ShareGroupChange, ShareStart,
+    altered_group_configs,
 };
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -122,16 +123,16 @@ pub(super) fn remove_if_unused(image: &mut Image, id: &Arc<str>, delta: &mut Del
     }
 }
 
-/// Removes progress and groups that have not changed after Raft index `until`.
+/// Removes groups without members and progress that have not changed after Raft index `until`.
 ///
-/// Only a group that begins at the earliest record loses progress. Any other would skip the records that
-/// wait above `next`, which the metadata does not know. The partitions of a topic expire together, so that a
-/// quiet one does not repeat its finished records while workers are busy in another. Progress in a
-/// dead-letter topic stays too: it tells which letters have been sent again.
+/// Progress does not expire, because the metadata does not know the records that wait above `next`. Before
+/// [`LASTING_QUEUES_SINCE`], all releases must decide alike: a group that begins at the earliest record loses
+/// its progress in an idle topic with nothing open, unless that is a dead-letter topic.
 pub(super) fn expire(image: &mut Image, until: u64, delta: &mut Delta) {
     let before = image.clone();
+    let expires = image.metadata_version < LASTING_QUEUES_SINCE;
     for (id, group) in before.share_groups.iter().filter(|(_, group)| group.version <= until) {
-        if before.share_settings(id).start == ShareStart::Earliest {
+        if expires && before.share_settings(id).start == ShareStart::Earliest {
             let used = before.progress.of_group(id).filter(|(tp, progress)| {
                 progress.changed > until
                     || progress.start_offset() < progress.cursor.next

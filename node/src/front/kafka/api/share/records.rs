@@ -6,7 +6,7 @@
 
 use super::answer::{PartitionAnswer, SessionAnswer};
 use super::request::{AcknowledgementBatch, SessionRequest, ShareAcknowledgeRequest, ShareFetchRequest};
-use super::sessions::{CLOSE_EPOCH, Turn};
+use super::sessions::{CLOSE_EPOCH, OPEN_EPOCH, Turn};
 use super::{Status, status};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -109,7 +109,7 @@ async fn begin(call: &Call, request: &SessionRequest) -> Result<Turn, Status> {
             "a ShareFetch that renews locks must have 0 for its wait and limits",
         ));
     }
-    let begun = call.front.share_sessions.begin(request, call.connection.number);
+    let begun = call.front.share_sessions.begin(request, call.connection.number, &call.service.shares);
     if begun.as_ref().is_err_and(|(code, _)| *code == ShareSessionLimitReached.code()) {
         pause().await;
     }
@@ -184,6 +184,8 @@ async fn receive(call: &Call, request: &SessionRequest, turn: &Turn) -> Option<R
     let receive = Receive {
         group: request.group.clone(),
         member: Some(request.member.clone()),
+        is_new_session: request.epoch == OPEN_EPOCH,
+        takes_turns: request.takes_turns,
         partitions: turn.partitions.clone(),
         max_records: request.max_records,
         max_bytes: request.max_bytes,

@@ -20,6 +20,8 @@ use uuid::Uuid;
 
 /// From this version on, locks can be renewed (KIP-1222).
 pub(super) const RENEWALS: i16 = 2;
+/// A value of `share.acquire.mode` (KIP-1206).
+const RECORD_LIMIT: u8 = 1;
 
 /// ShareFetch, or ShareAcknowledge, which has the first five fields.
 #[derive(Debug, Default)]
@@ -34,6 +36,8 @@ pub struct SessionRequest {
     pub wait: Duration,
     pub max_bytes: usize,
     pub max_records: usize,
+    /// Whether the client may ask one node at a time: with `record_limit`, or in version 1 as librdkafka does.
+    pub takes_turns: bool,
 }
 
 /// Decisions about consecutive offsets, as the client sent them.
@@ -76,11 +80,9 @@ fn decode(body: &mut Bytes, version: i16, is_fetch: bool) -> Result<SessionReque
         // A fetch ends with its first records and never exceeds its maximum, which suits both acquire modes.
         let (wait_ms, _min_bytes, max_bytes) = (limit()?, limit()?, limit()?);
         let (max_records, _batch_size) = (limit()?, limit()?);
-        if version >= RENEWALS {
-            let [_acquire_mode] = input.fixed()?;
-        }
+        let takes_turns = version < RENEWALS || input.fixed()? == [RECORD_LIMIT];
         let wait = Duration::from_millis(wait_ms as u64);
-        request = SessionRequest { wait, max_bytes, max_records, ..request };
+        request = SessionRequest { wait, max_bytes, max_records, takes_turns, ..request };
     }
     request.is_renewal = version >= RENEWALS && input.fixed()? != [0];
     for_each_partition(&mut input, &mut |input, tp| {

@@ -1,7 +1,7 @@
 //! Share sessions: the partitions that a member fetches from this node, and the order of its requests.
 //!
-//! A session belongs to the connection that opened it, and its end releases the member's locks. A new session
-//! of the member takes the locks over, so the end of the earlier connection leaves them alone (KAFKA-19950).
+//! A session and its locks outlast the connection, because clients close one that is idle during a long job.
+//! Closing the session releases the locks, and a new session of the member takes them over (KAFKA-19950).
 //!
 //! Clients fetch ahead, and send one request at a time. So a waiting fetch holds back acknowledgements, and
 //! with them the next record of a key. While some are due, it waits only half the time since the delivery.
@@ -21,7 +21,7 @@ use strandline_record::TopicPartition;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-const OPEN_EPOCH: i32 = 0;
+pub(super) const OPEN_EPOCH: i32 = 0;
 pub(super) const CLOSE_EPOCH: i32 = -1;
 /// Kafka's default of `group.share.max.share.sessions`.
 const MAX_SESSIONS: usize = 2000;
@@ -38,7 +38,8 @@ type Key = (Arc<str>, Arc<str>);
 pub struct ShareSessions(Mutex<BTreeMap<Key, Session>>);
 
 struct Session {
-    connection: ConnectionNumber,
+    /// The connection of the last request, while it is open.
+    connection: Option<ConnectionNumber>,
     next_epoch: i32,
     partitions: BTreeSet<TopicPartition>,
     ended: CancellationToken,
@@ -69,6 +70,7 @@ impl ShareSessions {
         &self,
         request: &SessionRequest,
         connection: ConnectionNumber,
+        shares: &Shares,
     ) -> Result<Turn, Status> {
         let key = (request.group.clone(), request.member.clone());
         let mut sessions = self.0.lock();
@@ -82,16 +84,36 @@ impl ShareSessions {
                     "a request that opens a share session cannot acknowledge",
                 ));
             }
+            if sessions.len() >= MAX_SESSIONS {
+                // Their members keep their locks, and can still acknowledge.
+                sessions.retain(|_, session| session.connection.is_some());
+            }
             if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&key) {
                 let why = format!("this node has {MAX_SESSIONS} share sessions; stop some consumers");
                 return Err(status(ShareSessionLimitReached, &why));
             }
             let (partitions, ended, undecided, delivered_at) = Default::default();
-            let session =
-                Session { connection, next_epoch: OPEN_EPOCH, partitions, ended, undecided, delivered_at };
+            let session = Session {
+                connection: Some(connection),
+                next_epoch: OPEN_EPOCH,
+                partitions,
+                ended,
+                undecided,
+                delivered_at,
+            };
             sessions.insert(key.clone(), session);
         }
         let Some(session) = sessions.get(&key) else {
+            // After a restart of this node, the client would drop its acknowledgements with the session. It
+            // learns of the loss from its next request without any.
+            let mut named = request.partitions.iter().filter(|(_, batches)| !batches.is_empty());
+            if named.any(|(tp, _)| shares.has_saved_lock(&request.group, &request.member, *tp)) {
+                return Ok(Turn {
+                    partitions: Vec::new(),
+                    wait: request.wait,
+                    ended: CancellationToken::new(),
+                });
+            }
             return Err(status(ShareSessionNotFound, "the member has no share session here; open one"));
         };
         let mut turn = Turn { partitions: Vec::new(), wait: request.wait, ended: session.ended.clone() };
@@ -111,6 +133,7 @@ impl ShareSessions {
             return Err(status(ShareSessionLimitReached, &why));
         }
         let session = sessions.get_mut(&key).expect("found above");
+        session.connection = Some(connection);
         session.next_epoch = session.next_epoch.checked_add(1).unwrap_or(1);
         // A client names and forgets a partition in one request if it only acknowledges there.
         session.partitions.extend(added);
@@ -145,13 +168,19 @@ impl ShareSessions {
         }
     }
 
-    /// Ends the sessions that a connection has opened.
+    /// Handles the end of a connection. A client that is no member of its group has no other sign of life, so
+    /// it loses its session and its locks.
     pub fn disconnect(&self, connection: ConnectionNumber, shares: &Arc<Shares>) {
         self.0.lock().retain(|(group, member), session| {
-            if session.connection == connection {
+            let has_ended = session.connection.take_if(|own| *own == connection).is_some();
+            if has_ended {
+                std::mem::take(&mut session.ended).cancel();
+            }
+            let stays = session.connection.is_some() || shares.is_member(group, member);
+            if has_ended && !stays {
                 shares.release_member(group, member);
             }
-            session.connection != connection
+            stays
         });
     }
 }
