@@ -86,8 +86,8 @@ from_wire! {
 
     /// Records of one partition that are held back for one cause.
     QueueHold {
-        /// `key`, `open-limit`, `lock-limit`, `transaction`, `clock`, `lost-session`, `unreadable`, `saves` or
-        /// `retention`. Later releases may add causes.
+        /// `key`, `open-limit`, `lock-limit`, `transaction`, `clock`, `lost-session`, `unreadable`, `saves`,
+        /// `suspect` or `retention`. Later releases may add causes.
         cause: String,
         /// Number of records.
         records: u64,

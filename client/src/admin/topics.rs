@@ -366,7 +366,10 @@ impl Admin {
     }
 
     /// Returns the topic that has the name now. A change keeps its id, so no retry reaches a later topic of that name.
-    fn known<'a>(&'a self, tp: &'a TopicPartition) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
+    pub(super) fn known<'a>(
+        &'a self,
+        tp: &'a TopicPartition,
+    ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
         self.client.inner.resolve(&tp.topic, Need { current: true, ..Need::partition(tp.partition) })
     }
 

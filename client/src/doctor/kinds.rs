@@ -83,6 +83,8 @@ kinds! {
     ONE_REPLICA: "topics-with-one-replica", "Topics with one replica", Notice;
     ORPHANED: "orphaned-files", "Orphaned files", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
+    JOBS_HELD: "jobs-held-back", "Jobs held back", Notice;
+    QUEUE_WITHOUT_TOPIC: "queue-without-a-topic", "Queue without a topic", Notice;
 }
 
 /// Position of a kind in [`FINDING_KINDS`].

@@ -1,11 +1,13 @@
-//! Queues whose dead letters cannot be written, or whose list of unfinished records is full.
+//! Queues whose dead letters cannot be written, that hold jobs back, or that have lost their topic.
 
 use super::Finding;
 use super::examine::{add, count, some};
-use super::kinds::{LETTERS_WAIT, QUEUE_BLOCKED};
+use super::kinds::{JOBS_HELD, LETTERS_WAIT, QUEUE_BLOCKED, QUEUE_WITHOUT_TOPIC};
 use crate::admin::Admin;
 use crate::error::{ErrorCode, Reason, Result};
-use crate::queue::QueueDescription;
+use crate::queue::{QueueDescription, QueueHold};
+use crate::types::TopicPartition;
+use std::collections::BTreeMap;
 use strandline_wire::shell;
 
 /// Maximum number of share groups that are examined, the first ones by name.
@@ -55,10 +57,43 @@ pub(super) fn examine(queues: &[QueueDescription]) -> Vec<Finding> {
             );
             let cure = format!(
                 "`strandline queue describe {operand}` shows their states. Read the workers' logs: they \
-                 release every record, or fail at one for whose key all others wait"
+                 release every record, or fail at one for whose key all others wait. {}",
+                settling(&operand)
             );
             add(&mut findings, &QUEUE_BLOCKED, Vec::new(), what, cure);
         }
+        let mut by_cause = BTreeMap::<&str, (u64, &TopicPartition, &QueueHold)>::new();
+        for (tp, status) in known() {
+            for hold in status.holds.iter().filter(|hold| hold.cause != "open-limit") {
+                by_cause.entry(hold.cause.as_str()).or_insert((0, tp, hold)).0 += hold.records;
+            }
+        }
+        for (records, tp, hold) in by_cause.into_values() {
+            let jobs = count(records as usize, "job");
+            let what = format!("group {name} holds back {jobs}; in {tp}, {}", hold.explanation);
+            let cure =
+                format!("`strandline queue describe {operand}` shows each partition. {}", settling(&operand));
+            add(
+                &mut findings,
+                if hold.is_fault { &QUEUE_BLOCKED } else { &JOBS_HELD },
+                Vec::new(),
+                what,
+                cure,
+            );
+        }
+        if queue.partitions.is_empty() && queue.members.is_empty() {
+            let what =
+                format!("group {name} reads no topic that this user may see, so no figure shows its jobs");
+            let cure =
+                format!("If its topic was created again, run `strandline queue create TOPIC {operand}`");
+            add(&mut findings, &QUEUE_WITHOUT_TOPIC, Vec::new(), what, cure);
+        }
     }
     findings
+}
+
+fn settling(group: &str) -> String {
+    format!(
+        "`strandline queue reject --partition N --offset N TOPIC {group}` ends one job; see also `accept` and `run`"
+    )
 }

@@ -73,6 +73,12 @@ fn own_hold(core: &SharePartition, Hold { cause, records, offset }: Hold, now: N
             );
             wait("lock-limit", records, offset, why)
         }
+        HoldCause::Suspect => {
+            let why = format!(
+                "offset {offset} has failed often, so its Kafka client gets no other job; it {state}"
+            );
+            wait("suspect", records, offset, why)
+        }
         HoldCause::Clock => {
             let why = format!(
                 "offset {offset} is due by a clock that may be ahead; delays and backoffs pause for a minute after a \

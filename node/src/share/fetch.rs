@@ -86,7 +86,8 @@ impl Shares {
             }
             let mut results: Vec<_> = errors.into_iter().map(|(tp, error)| (tp, Err(error))).collect();
             let (waiter, memory) = (FetchWaiter::new(), context.responses.reservation(&request.recipient));
-            let (began, mut move_on) = (Instant::now(), std::pin::pin!(self.work_is_elsewhere(request)));
+            let began = Instant::now();
+            let mut move_on = std::pin::pin!(self.work_is_elsewhere(request));
             loop {
                 fetch.visit_queues(&waiter, &memory, &mut results).await;
                 if fetch.has_suspect && request.member.is_some() && self.common.is_lasting() {

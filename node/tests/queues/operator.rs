@@ -110,7 +110,7 @@ fn a_backlog_without_workers_does_not_expire_even_before_the_upgrade() {
     for version in [MetadataVersion::V12, MetadataVersion::LATEST] {
         let mut nodes = cluster(1, 62);
         nodes[0].metadata_version_max = version;
-        nodes[0].config.offsets_retention = 60 * SECOND;
+        nodes[0].config.offsets_retention_minutes = std::num::NonZeroU32::new(1);
         nodes[0].config.offsets_retention_check_interval = SECOND;
         let bed = Bed::on(nodes, 1, &[], &[]);
         block_on(async {

@@ -118,8 +118,13 @@ impl SharePartition {
 
     /// Whether a member holds a [suspect](super::Rules::is_suspect).
     pub fn holds_suspect(&self, member: &str) -> bool {
-        self.leases()
-            .any(|(_, it)| self.rules.is_suspect(it.delivery) && it.lock.member.as_deref() == Some(member))
+        self.held_suspects().any(|(_, holder)| holder == member)
+    }
+
+    /// The suspects that members hold and can still acknowledge.
+    pub(super) fn held_suspects(&self) -> impl Iterator<Item = (Offset, &str)> {
+        let held = self.leases().filter(|(_, it)| self.rules.is_suspect(it.delivery) && !it.has_lost_session);
+        held.filter_map(|(offset, it)| Some((offset, it.lock.member.as_deref()?)))
     }
 
     /// Whether any member holds a record.

@@ -48,6 +48,8 @@ pub enum HoldCause {
     OpenLimit,
     /// Workers hold as many locks as the group allows.
     LockLimit,
+    /// A member gets none of them while it holds a [suspect](super::Rules::is_suspect).
+    Suspect,
     /// Their time has come by a clock that is not confirmed.
     Clock,
     /// They are locked by members that have lost their session, and may have dropped the acknowledgement.
@@ -171,6 +173,11 @@ impl SharePartition {
         }
         let outside = self.unread_count(self.end) + overdue;
         add(HoldCause::OpenLimit, outside, self.blocking_offset());
+        add(
+            HoldCause::Suspect,
+            self.ready.len() as u64 + outside,
+            self.held_suspects().next().map(|it| it.0),
+        );
         if self.locked.len() >= self.rules.locks_max {
             add(HoldCause::LockLimit, self.ready.len() as u64 + outside, self.locked.first().copied());
         }
