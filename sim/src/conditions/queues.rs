@@ -1,5 +1,6 @@
 //! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 judge. After the faults
-//! its groups must finish all jobs, and a single waiting worker must get new ones promptly.
+//! its groups must finish all jobs, and a single waiting worker must get new ones promptly. In some runs,
+//! jobs first wait without any worker for longer than committed offsets are kept.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};
@@ -18,7 +19,9 @@ use crate::workload::http::{GATEWAY, HttpUser};
 use crate::workload::queues::worker::Workers;
 use crate::workload::queues::{Journal, QueuePlan, configs_of, partitions, producer};
 use crate::world::Failure;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 const WORKERS: [(&str, Protocol); 4] = [
@@ -37,6 +40,11 @@ const LAST_DELAY: Duration = Duration::from_millis(500);
 /// Time in which the groups finish their jobs after the faults, besides the error of the clocks. It is well
 /// below the minute for which a node may doubt its clock.
 const DRAIN: Duration = Duration::from_secs(30);
+/// The share of runs with an idle time.
+const IDLE_SHARE: f64 = 0.33;
+/// Longer than the session of a member and the shortest retention of offsets together.
+const IDLE: Duration = Duration::from_secs(75);
+const IDLE_SESSION_MS: &str = "6000";
 
 pub const QUEUES: Condition = Condition {
     name: "queues",
@@ -50,6 +58,17 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
     plan.use_applications(QueuePlan::draw(seed).topics());
     plan.has_queues = true;
     plan.overrides.node = |config| config.log_retention_check_interval = Duration::from_secs(1);
+    if has_idle_time(seed) {
+        plan.overrides.node = |config| {
+            config.log_retention_check_interval = Duration::from_secs(1);
+            config.offsets_retention_check_interval = Duration::from_secs(2);
+            config.offsets_retention_minutes = NonZeroU32::new(1);
+        };
+    }
+}
+
+fn has_idle_time(seed: Seed) -> bool {
+    seed.fork("idle").rng().random_bool(IDLE_SHARE)
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
@@ -114,16 +133,36 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     WORKERS.iter().for_each(|(name, _)| harness.world.crash_client(name));
     harness.world.crash_client(GATEWAY);
     harness.world.restart_client(GATEWAY);
+    let shell = Shell::open(harness, "queue-judge");
+    if has_idle_time(seed) {
+        idle(harness, &shell, &workers.plan)?;
+    }
     let (_, protocol) = WORKERS.choose(&mut seed.fork("last").rng()).expect("there are workers");
     harness.world.add_client(LAST_WORKER, Workers { wait: LAST_WAIT, ..workers.clone() }.program(*protocol));
     harness.run_for(Duration::from_secs(1))?;
-    let shell = Shell::open(harness, "queue-judge");
     deliver_promptly(harness, &shell, &oracle, workers.plan.has_delays && oracle.clock_error().is_zero())?;
     drain(harness, &workers.plan, &oracle)?;
 
     harness.world.crash_client(LAST_WORKER);
     oracle.check_logs(&read_logs(harness, &shell)?).map_err(Failure::Safety)?;
     settle(harness)
+}
+
+/// Leaves a job in each partition, and lets [`IDLE`] pass.
+fn idle(harness: &mut Harness<'_>, shell: &Shell, plan: &QueuePlan) -> Result<(), Failure> {
+    harness.world.trace().note("run", format_args!("the queues are idle for {IDLE:?}"));
+    for &group in &plan.groups {
+        calmly(harness, "a share group cannot be altered", |harness| {
+            run_calm(harness, shell, async move |client| {
+                let session = ("share.session.timeout.ms".to_owned(), IDLE_SESSION_MS.to_owned());
+                client.admin().alter_group_configs(group.name, [session].into(), Vec::new()).await
+            })
+        })?;
+    }
+    // The last requests of the crashed workers would lock the jobs.
+    harness.run_for(2 * WAIT)?;
+    send_jobs(harness, shell, None)?;
+    harness.run_for(IDLE)
 }
 
 /// Waits until the metadata shows that each group has finished all records.
@@ -154,23 +193,9 @@ fn deliver_promptly(
     oracle: &QueueOracle,
     delays: bool,
 ) -> Result<(), Failure> {
-    let (recorder, delay) = (harness.world.recorder().clone(), delays.then_some(LAST_DELAY));
+    let delay = delays.then_some(LAST_DELAY);
     for _ in 0..PROMPT_TRIES {
-        let jobs = calmly(harness, "jobs cannot be sent", |harness| {
-            let now_ms = WallClock::default().read_ms(recorder.now_us());
-            let mut due_ms = delay.map(|delay| now_ms + delay.as_millis() as i64);
-            let jobs = Vec::from_iter(partitions().map(|tp| Job {
-                attempt: recorder.new_attempt(),
-                tp,
-                key: Some(0),
-                deliver_at_ms: due_ms.take(),
-                transaction: None,
-            }));
-            let journal = Journal::new(&recorder, "queue-judge");
-            run_calm(harness, shell, async move |client| {
-                producer::send(client, journal, jobs.clone()).await.map(|()| jobs)
-            })
-        })?;
+        let jobs = send_jobs(harness, shell, delay)?;
         let within = PROMPT + delay.unwrap_or_default();
         if harness.wait(within, |_| jobs.iter().all(|job| oracle.is_delivered(job.attempt)))? {
             return Ok(());
@@ -179,6 +204,26 @@ fn deliver_promptly(
     Err(late(format!(
         "a waiting worker did not get new jobs within {PROMPT:?}, {PROMPT_TRIES} times in a row"
     )))
+}
+
+/// Sends a job to each partition, the first one with a `delay`.
+fn send_jobs(harness: &mut Harness<'_>, shell: &Shell, delay: Option<Duration>) -> Result<Vec<Job>, Failure> {
+    let recorder = harness.world.recorder().clone();
+    calmly(harness, "jobs cannot be sent", |harness| {
+        let now_ms = WallClock::default().read_ms(recorder.now_us());
+        let mut due_ms = delay.map(|delay| now_ms + delay.as_millis() as i64);
+        let jobs = Vec::from_iter(partitions().map(|tp| Job {
+            attempt: recorder.new_attempt(),
+            tp,
+            key: Some(0),
+            deliver_at_ms: due_ms.take(),
+            transaction: None,
+        }));
+        let journal = Journal::new(&recorder, "queue-judge");
+        run_calm(harness, shell, async move |client| {
+            producer::send(client, journal, jobs.clone()).await.map(|()| jobs)
+        })
+    })
 }
 
 fn late(what: String) -> Failure {
