@@ -41,8 +41,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     (
         "cli",
         &[
-            "backup", "bucket", "client", "demo", "gateway", "ingest", "kafka", "metrics", "node", "record",
-            "schema",
+            "backup", "bucket", "client", "demo", "gateway", "ingest", "kafka", "metadata", "metrics",
+            "node", "record", "schema",
         ],
     ),
     ("bench", &["client", "ingest", "metadata", "raft", "record"]),
