@@ -125,8 +125,10 @@ pub(super) fn identify(
     delivery: Option<String>,
     name: impl FnOnce() -> String,
 ) -> (Tenant, Found) {
-    let (tenant, found) =
-        rules.with_owner(text, sender, rules.identify_delivered(text, arrival_ms, delivery));
+    let found = rules
+        .identify_delivered(text, arrival_ms, delivery)
+        .and_then(|found| rules.unless_batch(text, found));
+    let (tenant, found) = rules.with_owner(text, sender, found);
     let found = match found {
         Ok(found) => {
             let found = found.or_named(name);

@@ -10,6 +10,7 @@
 //! Numbers are read digit by digit, never through a float. A value with a single possible meaning is
 //! accepted, an ambiguous one is refused with the reason, and no value is changed silently.
 
+mod batch;
 mod columns;
 mod event;
 mod event_time;

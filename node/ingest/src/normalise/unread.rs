@@ -65,8 +65,14 @@ impl Rules {
         self.default_amount == Some(Amount::zero())
     }
 
-    /// Names a field that looks like the amount or the time for which the event has got a default.
+    /// Names a field that looks like the amount or the time for which the event has got a default, or a list
+    /// of events.
     pub(crate) fn unread(&self, text: &str, found: &Normalised) -> Option<String> {
+        if let Some(list) = self.batch(text, found) {
+            return Some(format!(
+                "counts as one event although {list}; if those are events, send the list alone"
+            ));
+        }
         let lacks_amount = !found.has_amount && !found.is_log_line && self.defaults_to_zero();
         let amount = |name: &str, text: &str| is_amount(text) && has_word(name, &self.config.amount_fields);
         if lacks_amount && let Some(path) = search(text, &amount, MAX_DEPTH) {
