@@ -2,20 +2,44 @@
 //! clients choose (murmur2, [`strandline_record::partition_for_key`]). Records without a key stay with one
 //! partition until it was given a batch's worth of bytes, so that batches fill up (KIP-480, KIP-794). The
 //! next partition is the one with the shorter queue of two drawn at random, so that a slow leader gets less.
+//! A producer that is too slow to fill batches takes the partitions in turn.
 //! Pure: random numbers come from the caller.
 
 use rand::RngExt;
 use rand::rngs::StdRng;
 
+/// Batches that a partition gets in a row, however small they are.
+const MAX_BATCHES: usize = 8;
+
 #[derive(Debug)]
 pub(crate) struct Sticky {
     current: Option<i32>,
     bytes: usize,
+    /// Batches of the current partition that were sent.
+    batches: usize,
 }
 
 impl Sticky {
     pub(crate) fn new() -> Self {
-        Sticky { current: None, bytes: 0 }
+        Sticky { current: None, bytes: 0, batches: 0 }
+    }
+
+    /// Moves on to the next partition if that splits no batch: at once if the producer `is_idle`, and otherwise after
+    /// some batches, because records that wait for one leader share their requests.
+    pub(crate) fn take_turns(&mut self, is_idle: bool, available: &[i32], queued: impl Fn(i32) -> usize) {
+        let Some(at) = self.current.and_then(|current| available.binary_search(&current).ok()) else {
+            return;
+        };
+        if queued(available[at]) > 0 {
+            return;
+        }
+        self.batches += 1;
+        if is_idle || self.batches >= MAX_BATCHES {
+            let mut others = available[at + 1..].iter().chain(&available[..at]).copied();
+            if let Some(next) = others.find(|partition| queued(*partition) == 0) {
+                *self = Sticky { current: Some(next), ..Sticky::new() };
+            }
+        }
     }
 
     /// Returns the partition for a record of `bytes` bytes, which is another one after `switch_after` bytes.
@@ -36,8 +60,7 @@ impl Sticky {
             }
             previous => {
                 let next = Self::draw(previous, available, queued, rng);
-                self.current = Some(next);
-                self.bytes = 0;
+                *self = Sticky { current: Some(next), ..Sticky::new() };
                 next
             }
         };

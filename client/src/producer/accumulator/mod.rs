@@ -208,6 +208,7 @@ impl Accumulator {
             (None, None) => {
                 let (slots, partitions) = (&topic.slots, &self.partitions);
                 let queued = |p: i32| partitions[slots[p as usize]].queued_bytes;
+                topic.sticky.take_turns(self.unsettled_bytes == 0, &topic.available, queued);
                 topic.sticky.pick(weight, due_bytes, &topic.available, queued, &mut self.rng)
             }
         };
