@@ -1,26 +1,39 @@
 //! Schemas in the bodies of requests and answers.
 
 use super::error::{RegistryError, Result};
+use super::parameters::Parameters;
+use super::routes::Operation;
 use axum::http::HeaderMap;
+use axum::http::header::USER_AGENT;
 use serde_json::{Map, Value, json};
 use strandline_client::schemas::code::{INVALID_RULE_SET, INVALID_SCHEMA};
 use strandline_client::schemas::{RegisteredSchema, SchemaContent, SchemaReference, SchemaType, Version};
 
+/// Parameters that no Java client before 6.2 sends. From 7.1 on, each registration and lookup has `normalize`.
+const LATER_PARAMETERS: [&str; 3] = ["normalize", "subject", "format"];
+
 /// The members that a client can read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
-    /// It has said that it refuses unknown members, as Java clients before 6.2 do.
+    /// It may refuse unknown members, as Java clients before 6.2 do.
     Strict,
     /// Any other client. Serializers take the guid and the rules from the answer to their registration.
     Tolerant,
 }
 
 impl Audience {
-    pub fn of(headers: &HeaderMap) -> Audience {
-        match headers.get("confluent-accept-unknown-properties") {
-            Some(value) if value.as_bytes().eq_ignore_ascii_case(b"false") => Audience::Strict,
-            _ => Audience::Tolerant,
-        }
+    /// The only decision by a client's name. Confluent's Java clients have the `User-Agent` of the JDK, and only the
+    /// newest ones say that they accept unknown members. The others show their age by their requests.
+    pub fn of(headers: &HeaderMap, operation: Operation, parameters: &Parameters) -> Audience {
+        let is_strict = match headers.get("confluent-accept-unknown-properties") {
+            Some(value) => value.as_bytes().eq_ignore_ascii_case(b"false"),
+            None => {
+                headers.get(USER_AGENT).is_some_and(|name| name.as_bytes().starts_with(b"Java/"))
+                    && !matches!(operation, Operation::ByGuid | Operation::WithMetadata)
+                    && LATER_PARAMETERS.iter().all(|name| parameters.all(name).is_empty())
+            }
+        };
+        if is_strict { Audience::Strict } else { Audience::Tolerant }
     }
 }
 

@@ -149,7 +149,8 @@ async fn admit_and_run(app: &AppState, operation: Operation, mut request: Reques
     let path = path.iter().map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let (mut parts, body) = request.into_parts();
     let QueryParams(query) = QueryParams::from_request_parts(&mut parts, app).await?;
-    let (parameters, audience) = (Parameters::new(path, query)?, Audience::of(&parts.headers));
+    let parameters = Parameters::new(path, query)?;
+    let audience = Audience::of(&parts.headers, operation, &parameters);
     let repeatable = if operation == Operation::ById { repeatable(app, &parts.uri, audience) } else { None };
     let (body, _permit) = if parts.method.is_safe() {
         (Map::new(), ReadRequest::from_request_parts(&mut parts, app).await?.0)
