@@ -51,6 +51,7 @@ pub use admin::nodes::{
     CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, ListenerReport, NodeReport, NodeStatus,
 };
 pub use admin::observe::NodeView;
+pub use admin::preview::TopicChange;
 pub use admin::replicas::{MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
 pub use admin::stop::StopCheck;
 pub use admin::tiers::TierDescription;

@@ -1,6 +1,6 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
 //! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`],
-//! [`queues`], [`tiers`], [`damage`] and [`backup`].
+//! [`queues`], [`tiers`], [`damage`], [`preview`] and [`backup`].
 
 pub mod access;
 pub mod backup;
@@ -11,6 +11,7 @@ pub mod node_settings;
 pub mod nodes;
 pub mod observe;
 mod operate;
+pub mod preview;
 pub mod queues;
 pub mod replicas;
 pub mod stop;

@@ -14,6 +14,7 @@ answers!(
     MovesResponse,
     DescribeReplicationResponse,
     ListMovesResponse,
+    PreviewResponse,
     CancelMovesResponse,
     DescribeElectionResponse,
     AcceptLossResponse,

@@ -96,6 +96,13 @@ pub struct TopicConfig {
     pub value_type: String,
 }
 
+impl TopicConfig {
+    pub(super) fn parse(wire: v1::ConfigEntry) -> Self {
+        let v1::ConfigEntry { name, value, is_default, documentation, r#type: value_type } = wire;
+        TopicConfig { name, value, is_default, documentation, value_type }
+    }
+}
+
 impl Admin {
     /// Creates a topic. Returns once the cluster has agreed on it.
     ///
@@ -202,14 +209,7 @@ impl Admin {
                 wire.describe_topic_configs(v1::DescribeTopicConfigsRequest { name: name.to_owned() })
             })
             .await?;
-        let config = |c: v1::ConfigEntry| TopicConfig {
-            name: c.name,
-            value: c.value,
-            is_default: c.is_default,
-            documentation: c.documentation,
-            value_type: c.r#type,
-        };
-        Ok(answer.configs.into_iter().map(config).collect())
+        Ok(answer.configs.into_iter().map(TopicConfig::parse).collect())
     }
 
     /// Sets the configuration keys in `set`, and resets those in `unset` to their defaults. Either all

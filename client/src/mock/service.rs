@@ -232,6 +232,8 @@ impl Operations for Service {
         drain: DrainRequest -> MovesResponse;
         drain_progress: DrainProgressRequest -> DrainProgressResponse;
         replace_node: ReplaceNodeRequest -> MovesResponse;
+        preview_topic_configs: AlterTopicRequest -> PreviewResponse;
+        preview_settings: AlterSettingsRequest -> PreviewResponse;
         list_settings: ListSettingsRequest -> ListSettingsResponse;
         alter_settings: AlterSettingsRequest -> AdminResponse;
     }

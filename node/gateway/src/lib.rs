@@ -33,4 +33,5 @@ mod throttled_connection;
 
 pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
+pub use http::preview;
 pub use server::serve;

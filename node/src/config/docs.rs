@@ -3,7 +3,7 @@
 use super::aliases::{ALIASES, UNLIMITED};
 use super::keys::{KEYS, NodeConfig};
 use super::row::Key;
-use super::value::{BYTE_SUFFIXES, TIME_SUFFIXES};
+use super::units::{BYTE_SUFFIXES, TIME_SUFFIXES};
 use std::fmt::Write;
 
 /// Content of `ops/docs/reference/configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.

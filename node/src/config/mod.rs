@@ -33,6 +33,7 @@ mod source;
 mod tls;
 mod topic_docs;
 mod topics;
+pub mod units;
 mod validate;
 mod value;
 
@@ -57,4 +58,4 @@ pub use tls::{DEFAULT_NODE_NAME, NodeNames, TlsClientAuth, TlsListener};
 pub use topic_docs::topic_markdown;
 pub use topics::{STORED_ONLY, TopicValue, ValueSource, topic_value, topic_values};
 pub use validate::Violation;
-pub use value::{FlushMode, LogFormat, TimestampType};
+pub use value::{FlushMode, LogFormat, TimestampType, plain_number};

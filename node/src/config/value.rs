@@ -3,6 +3,7 @@
 //! Invariant, tested for every key: `parse(render(v)) == v`.
 
 use super::address::{FormCluster, HostPort, list};
+use super::units;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -58,32 +59,13 @@ pub(super) trait ConfigValue: Sized {
     }
 }
 
-/// Parses a number with an optional suffix into the base unit. `_` may group digits.
-fn scaled(text: &str, suffixes: &[(&str, u64)], bare: u64) -> Result<u64, String> {
-    let text = text.trim();
-    if text.parse::<i64>().is_ok_and(i64::is_negative) {
-        return Err(format!("{text} is negative"));
+/// Writes a time or a size as a plain number in the unit of its key. `None` if the text is no such value.
+pub fn plain_number(key: &str, text: &str) -> Option<String> {
+    match Unit::of(key) {
+        unit @ (Unit::Milliseconds | Unit::Seconds) => Some(Duration::parse(text, unit).ok()?.render(unit)),
+        unit => Some(u64::parse(text, unit).ok()?.render(unit)),
     }
-    let digits = text.bytes().take_while(|b| b.is_ascii_digit() || *b == b'_').count();
-    let (number, suffix) = text.split_at(digits);
-    let number = number.replace('_', "");
-    let suffix = suffix.trim();
-    let factor = if suffix.is_empty() {
-        bare
-    } else {
-        let known = suffixes.iter().find(|(name, _)| name.eq_ignore_ascii_case(suffix));
-        let what = if digits > 0 && !suffixes.is_empty() { "has an unknown unit" } else { "is not a number" };
-        let what = if suffix.starts_with(['.', ',']) { "is not a whole number" } else { what };
-        known.ok_or_else(|| format!("`{text}` {what}"))?.1
-    };
-    let number: u64 = number.parse().map_err(|_| format!("`{text}` is not a number"))?;
-    number.checked_mul(factor).ok_or_else(|| format!("`{text}` is too large"))
 }
-
-pub(super) const BYTE_SUFFIXES: &[(&str, u64)] =
-    &[("B", 1), ("KiB", 1 << 10), ("MiB", 1 << 20), ("GiB", 1 << 30), ("TiB", 1 << 40)];
-pub(super) const TIME_SUFFIXES: &[(&str, u64)] =
-    &[("ms", 1), ("s", 1000), ("min", 60_000), ("h", 3_600_000), ("d", 86_400_000)];
 
 impl ConfigValue for u64 {
     fn kind(unit: Unit) -> &'static str {
@@ -96,7 +78,10 @@ impl ConfigValue for u64 {
         }
     }
     fn parse(text: &str, unit: Unit) -> Result<Self, String> {
-        scaled(text, if unit == Unit::Bytes { BYTE_SUFFIXES } else { &[] }, 1)
+        if !units::unit_of_setting(text)?.is_empty() && unit != Unit::Bytes {
+            return Err(format!("`{}` is not a number", text.trim()));
+        }
+        units::parse_size(text)
     }
     fn render(&self, _unit: Unit) -> String {
         self.to_string()
@@ -143,14 +128,19 @@ impl ConfigValue for Duration {
     }
     fn parse(text: &str, unit: Unit) -> Result<Self, String> {
         let bare = if unit == Unit::Seconds { 1000 } else { 1 };
-        let ms = scaled(text, TIME_SUFFIXES, bare)?;
+        units::unit_of_setting(text)?;
+        let time = units::parse_time(text, Duration::from_millis(bare))?;
+        if !time.subsec_nanos().is_multiple_of(1_000_000) {
+            return Err(format!("`{text}` is not a whole number of milliseconds"));
+        }
+        let ms = time.as_millis();
         if i64::try_from(ms).is_err() {
             return Err(format!("`{text}` is too large"));
         }
         if unit == Unit::Seconds && !ms.is_multiple_of(1000) {
             return Err(format!("`{text}` is not a whole number of seconds"));
         }
-        Ok(Duration::from_millis(ms))
+        Ok(time)
     }
     fn render(&self, unit: Unit) -> String {
         self.number(unit).unwrap_or(u64::MAX).to_string()

@@ -203,6 +203,8 @@ const METHODS: &[&str] = &[
     "ReplaceNode",
     "ListSettings",
     "AlterSettings",
+    "PreviewSettings",
+    "PreviewTopicConfigs",
     "WhoAmI",
     "ListUsers",
     "ExportUsers",

@@ -225,6 +225,36 @@ impl Controller {
         unset: Vec<String>,
         validate_only: bool,
     ) -> Result<(), ServeError> {
+        match self.alteration(name, set, unset, validate_only).await? {
+            _ if validate_only => Ok(()),
+            (_, alter, Some(mark)) => self.propose_all(vec![alter, mark]).await,
+            (_, alter, None) => self.propose_and_wait(alter).await,
+        }
+    }
+
+    /// Returns the image, and a copy in which the settings of a topic are changed.
+    pub async fn preview_topic(
+        &self,
+        name: &str,
+        set: BTreeMap<String, String>,
+        unset: Vec<String>,
+    ) -> Result<(Arc<Image>, Image), ServeError> {
+        let (image, alter, mark) = self.alteration(name, set, unset, true).await?;
+        let mut after = operations::try_out(&image, &alter)?;
+        if let Some(mark) = mark {
+            after = operations::try_out(&after, &mark)?;
+        }
+        Ok((image, after))
+    }
+
+    /// Checks a change of a topic's settings. Returns the image, the command, and one that marks inherited values.
+    async fn alteration(
+        &self,
+        name: &str,
+        set: BTreeMap<String, String>,
+        unset: Vec<String>,
+        validate_only: bool,
+    ) -> Result<(Arc<Image>, Command, Option<Command>), ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let known = self.topic(&image, name)?;
@@ -249,16 +279,11 @@ impl Controller {
             let alter = Command::AlterTopicConfigs { topic, set: set.clone(), unset: unset.clone() };
             bucket::check_change(&self.context, &image, &alter, validate_only).await?;
         }
-        if validate_only {
-            return Ok(());
-        }
         self.drop_unsupported(&image, &mut set);
         unset.retain(|key| known.configs.contains_key(key) || !configs::is_optional(key, ""));
         let alter = Command::AlterTopicConfigs { topic, set, unset };
-        match mark_inherited(&image, topic, &inherited) {
-            Some(mark) => self.propose_all(vec![alter, mark]).await,
-            None => self.propose_and_wait(alter).await,
-        }
+        let mark = mark_inherited(&image, topic, &inherited);
+        Ok((image, alter, mark))
     }
 
     /// Removes optional settings while nodes of an earlier version may be in the cluster. Those nodes

@@ -147,7 +147,9 @@ fn set(config: &mut NodeConfig, name: &str, value: &str) -> Result<String, Strin
 fn stored(node: Option<BrokerId>, name: &str, value: &str) -> Result<String, String> {
     check(name, value)?;
     if !is_topic_default(name) {
-        return Ok(value.to_owned());
+        // A node of an earlier release ignores a value that it cannot read.
+        let plain = config::plain_number(name, value).filter(|_| config::units::is_new_notation(value));
+        return Ok(plain.unwrap_or_else(|| value.to_owned()));
     }
     if node.is_some() {
         let why = "a default of topics is the same on all nodes; leave out --node, or use --entity-default with kafka-configs";
@@ -224,7 +226,34 @@ pub async fn alter(
     change: SettingsChange,
     audit: impl FnOnce(&Command),
 ) -> Result<(), ServeError> {
-    let SettingsChange { node, mut set, unset, validate_only } = change;
+    let validate_only = change.validate_only;
+    let Some(command) = command_for(context, change).await?.filter(|_| !validate_only) else { return Ok(()) };
+    let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
+    if !matches!(done, Err(ServeError::Rejected(_))) {
+        audit(&command);
+    }
+    done?;
+    // So that this node shows the change to the same client. The change is made even if this fails.
+    if let Err(error) = context.metadata.linearize().await {
+        tracing::debug!(%error, "this node may not show a changed setting yet");
+    }
+    Ok(())
+}
+
+/// Returns the image, and a copy with the change.
+pub async fn preview(context: &Context, change: SettingsChange) -> Result<(Arc<Image>, Image), ServeError> {
+    let command = command_for(context, change).await?;
+    let image = context.image();
+    let after = match command {
+        Some(command) => super::operations::try_out(&image, &command)?,
+        None => Image::clone(&image),
+    };
+    Ok((image, after))
+}
+
+/// Checks a change. Returns `None` if there is nothing to do.
+async fn command_for(context: &Context, change: SettingsChange) -> Result<Option<Command>, ServeError> {
+    let SettingsChange { node, mut set, unset, .. } = change;
     for (key, value) in &mut set {
         let checked = if unset.contains(key) {
             Err("the key is both set and unset".to_owned())
@@ -240,7 +269,7 @@ pub async fn alter(
     let is_changed = |key: &Arc<str>| image.node_configs.get(&node).is_some_and(|all| all.contains_key(key));
     let unset: BTreeSet<Arc<str>> = unset.into_iter().map(Arc::<str>::from).filter(is_changed).collect();
     if set.is_empty() && unset.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     if let Some(id) = node.filter(|id| image.broker(*id).is_none()) {
         return Err(ServeError::Rejected(Rejection::UnknownBroker(id)));
@@ -257,21 +286,8 @@ pub async fn alter(
             image.metadata_version
         )));
     }
-    if validate_only {
-        return Ok(());
-    }
     let set = set.into_iter().map(|(key, value)| (Arc::from(key), Arc::from(value))).collect();
-    let command = Command::AlterNodeConfigs { node, set, unset };
-    let done = context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
-    if !matches!(done, Err(ServeError::Rejected(_))) {
-        audit(&command);
-    }
-    done?;
-    // So that this node shows the change to the same client. The change is made even if this fails.
-    if let Err(error) = context.metadata.linearize().await {
-        tracing::debug!(%error, "this node may not show a changed setting yet");
-    }
-    Ok(())
+    Ok(Some(Command::AlterNodeConfigs { node, set, unset }))
 }
 
 /// Applies the changes to this node until it stops.

@@ -18,6 +18,7 @@ mod caller;
 pub mod cluster;
 mod groups;
 mod links;
+mod preview;
 mod records;
 pub mod share_admin;
 mod shares;

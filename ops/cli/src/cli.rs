@@ -8,6 +8,9 @@ use crate::commands::{
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
 use std::time::Duration;
+use strandline_node::config::units;
+
+pub use units::parse_size;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -114,44 +117,10 @@ pub enum Command {
 
 /// Parses a duration above zero: `500ms`, `15s`, `2m`, `1h`, `7d`, or seconds without a unit.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let seconds = match unit.trim() {
-        "ms" => 0.001,
-        "" | "s" => 1.0,
-        "m" | "min" => 60.0,
-        "h" => 3600.0,
-        "d" => 86_400.0,
-        _ => return Err(format!("unknown unit of time `{unit}`; use ms, s, m, h or d")),
-    };
-    let number: f64 =
-        number.parse().map_err(|_| format!("`{text}` is not a duration such as 500ms, 15s or 2m"))?;
-    match Duration::try_from_secs_f64(number * seconds) {
-        Ok(time) if time.is_zero() => Err("the duration must be above zero".to_owned()),
-        Ok(time) => Ok(time),
-        Err(_) => Err(format!("`{text}` is too long")),
+    match units::parse_time(text, Duration::from_secs(1))? {
+        time if time.is_zero() => Err("the duration must be above zero".to_owned()),
+        time => Ok(time),
     }
-}
-
-/// Parses a size in bytes with an optional unit: `KiB`, `MiB` and `GiB` (or `k`, `m` and `g`) are powers of
-/// 1024, `kB`, `MB` and `GB` powers of 1000.
-pub fn parse_size(text: &str) -> Result<u64, String> {
-    let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
-    let (number, unit) = text.split_at(digits);
-    let factor = match unit.trim().to_ascii_lowercase().as_str() {
-        "" | "b" => 1.0,
-        "k" | "kib" => 1024.0,
-        "kb" => 1e3,
-        "m" | "mib" => 1_048_576.0,
-        "mb" => 1e6,
-        "g" | "gib" => 1_073_741_824.0,
-        "gb" => 1e9,
-        _ => return Err(format!("unknown unit of size `{unit}`; use KiB, MiB, GiB, kB, MB or GB")),
-    };
-    let number: f64 =
-        number.parse().map_err(|_| format!("`{text}` is not a size such as 1024, 16KiB or 1GB"))?;
-    let bytes = number * factor;
-    if bytes < u64::MAX as f64 { Ok(bytes as u64) } else { Err(format!("`{text}` is too large")) }
 }
 
 /// Parses `KEY=VALUE` and removes spaces around both.
@@ -347,7 +316,7 @@ mod tests {
         assert_eq!(parse_time("1.5"), Ok(Duration::from_millis(1500)));
         assert_eq!(parse_time("2m"), Ok(Duration::from_secs(120)));
         assert!(["", "0", "x", "5y", "-1s"].iter().all(|text| parse_time(text).is_err()));
-        assert!(parse_time(&format!("{}h", u64::MAX)).unwrap_err().contains("too long"));
+        assert!(parse_time(&format!("{}h", u64::MAX)).unwrap_err().contains("too large"));
         assert_eq!(
             (parse_size("1024"), parse_size("16KiB"), parse_size("1.5GB")),
             (Ok(1024), Ok(16_384), Ok(1_500_000_000))

@@ -1746,6 +1746,23 @@ pub struct NodeSetting {
     #[prost(string, tag = "3")]
     pub value: ::prost::alloc::string::String,
 }
+/// The values in force of a topic's settings, before and after a change.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TopicChange {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "2")]
+    pub before: ::prost::alloc::vec::Vec<ConfigEntry>,
+    #[prost(message, repeated, tag = "3")]
+    pub after: ::prost::alloc::vec::Vec<ConfigEntry>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct PreviewResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    #[prost(message, repeated, tag = "2")]
+    pub topics: ::prost::alloc::vec::Vec<TopicChange>,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListSettingsRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1831,9 +1848,10 @@ crate::rpc::stubs::message!(DrainRequest);
 crate::rpc::stubs::message!(DrainProgressRequest);
 crate::rpc::stubs::message!(DrainProgressResponse);
 crate::rpc::stubs::message!(ReplaceNodeRequest);
+crate::rpc::stubs::message!(PreviewResponse);
+crate::rpc::stubs::message!(AlterSettingsRequest);
 crate::rpc::stubs::message!(ListSettingsRequest);
 crate::rpc::stubs::message!(ListSettingsResponse);
-crate::rpc::stubs::message!(AlterSettingsRequest);
 crate::rpc::stubs::service! {
     Operations, operations_client::OperationsClient, operations_server::OperationsServer,
     "strandline.v1.Operations"; #[doc = "Asks every registered node for its report."]
@@ -1865,7 +1883,13 @@ crate::rpc::stubs::service! {
     "/strandline.v1.Operations/Drain"; unary drain_progress(DrainProgressRequest) ->
     DrainProgressResponse, DrainProgressStream,
     "/strandline.v1.Operations/DrainProgress"; unary replace_node(ReplaceNodeRequest) ->
-    MovesResponse, ReplaceNodeStream, "/strandline.v1.Operations/ReplaceNode"; unary
+    MovesResponse, ReplaceNodeStream, "/strandline.v1.Operations/ReplaceNode"; #[doc =
+    "Checks a change of AlterTopic without making it, and returns all settings of the topic."]
+    unary preview_topic_configs(AlterTopicRequest) -> PreviewResponse,
+    PreviewTopicConfigsStream, "/strandline.v1.Operations/PreviewTopicConfigs"; #[doc =
+    "Checks a change of AlterSettings without making it, and returns the topics whose retention it changes."]
+    unary preview_settings(AlterSettingsRequest) -> PreviewResponse,
+    PreviewSettingsStream, "/strandline.v1.Operations/PreviewSettings"; unary
     list_settings(ListSettingsRequest) -> ListSettingsResponse, ListSettingsStream,
     "/strandline.v1.Operations/ListSettings"; #[doc =
     "Changes settings of running nodes: either all of the request or none."] unary

@@ -71,18 +71,18 @@ struct Api;
 
 /// The documentation of one gateway, each form made with the first request for it.
 #[derive(Debug)]
-struct Documentation {
+pub(super) struct Documentation {
     extensions: Vec<Arc<dyn GatewayExtension>>,
     json: OnceLock<Bytes>,
     page: OnceLock<Bytes>,
 }
 
 impl Documentation {
-    fn new(extensions: Vec<Arc<dyn GatewayExtension>>) -> Documentation {
+    pub(super) fn new(extensions: Vec<Arc<dyn GatewayExtension>>) -> Documentation {
         Documentation { extensions, json: OnceLock::new(), page: OnceLock::new() }
     }
 
-    fn json(&self) -> &Bytes {
+    pub(super) fn json(&self) -> &Bytes {
         self.json.get_or_init(|| {
             let mut api = Api::openapi();
             super::admin::document(&mut api);

@@ -3,8 +3,10 @@
 
 use super::access;
 use super::consume::{IsolationLevel, Records, json, max_records, records_response, wait};
+use super::declared::{DryRunParams, no_body};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::instances::Instance;
+use super::preview::{self, Preview};
 use super::problem::Problem;
 use super::typed::{DecodedRecord, Decoder};
 use crate::app::{AppState, check_topic_name};
@@ -234,17 +236,25 @@ pub(crate) async fn describe(
     delete,
     path = "/v1/groups/{group}",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group")),
-    responses((status = 204, description = "Deleted"))
+    params(("group" = String, Path, description = "Name of the group"), DryRunParams),
+    responses(
+        (status = 204, description = "Deleted"),
+        (status = 200, description = "The result of a dry run", body = Preview)
+    )
 )]
 pub(crate) async fn delete(
     State(app): State<AppState>,
     PathParams(group): PathParams<String>,
-    _request: WriteRequest,
-) -> Result<StatusCode, Problem> {
+    QueryParams(params): QueryParams<DryRunParams>,
+    request: WriteRequest,
+) -> Result<Response, Problem> {
     check_group(&group)?;
+    no_body(&request)?;
+    if params.dry_run {
+        return Ok(Json(preview::delete_group(&app.client.admin(), &group).await?).into_response());
+    }
     app.client.admin().delete_group(&group).await?;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Show the committed offsets of a group
@@ -271,25 +281,31 @@ pub(crate) async fn offsets(
     put,
     path = "/v1/groups/{group}/offsets",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group")),
+    params(("group" = String, Path, description = "Name of the group"), DryRunParams),
     request_body(content = Offsets),
-    responses((status = 200, description = "The new committed offsets", body = Offsets))
+    responses((status = 200, description = "The new committed offsets. A dry run has the response of a reset", body = Offsets))
 )]
 pub(crate) async fn set_offsets(
     State(app): State<AppState>,
     PathParams(group): PathParams<String>,
+    QueryParams(params): QueryParams<DryRunParams>,
     request: WriteRequest,
-) -> Result<Json<Offsets>, Problem> {
+) -> Result<Response, Problem> {
     check_group(&group)?;
     let offsets = request.json::<Offsets>()?.checked()?;
     for tp in offsets.keys() {
         app.check_partition(&tp.topic, tp.partition).await?;
     }
+    if params.dry_run {
+        let targets: preview::Offsets =
+            offsets.into_iter().map(|(tp, position)| (tp, position.offset)).collect();
+        return Ok(Json(preview::move_group(&app.client.admin(), &group, &targets).await?).into_response());
+    }
     let answer = Offsets::of(offsets.iter().map(|(tp, position)| (tp, position.offset)));
     if !offsets.is_empty() {
         app.client.admin().set_group_offsets(&group, offsets).await?;
     }
-    Ok(Json(answer))
+    Ok(Json(answer).into_response())
 }
 
 /// Join a group. The gateway runs a consumer for the client

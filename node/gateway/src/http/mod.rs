@@ -7,6 +7,7 @@ mod atomic;
 pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;
+mod declared;
 mod docs;
 mod document;
 mod event;
@@ -19,6 +20,7 @@ mod live;
 pub mod logs;
 mod metrics;
 pub(crate) mod nesting;
+pub mod preview;
 pub mod problem;
 mod produce;
 mod queues;
@@ -81,6 +83,10 @@ pub fn routes(app: AppState) -> Router {
         .merge(access::routes())
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
+        .layer(axum::middleware::from_fn_with_state(
+            declared::Declared::new(app.host.extensions.clone()),
+            declared::checked,
+        ))
         .layer(axum::middleware::from_fn_with_state(quota::Quotas::new(app.clone()), quota::throttled))
         .layer(axum::middleware::from_fn_with_state(app.clone(), access::checked))
         .layer(axum::middleware::from_fn_with_state(app.clone(), metrics::counted))

@@ -1,12 +1,15 @@
 //! Topics and cluster status over HTTP.
 
 use super::access;
+use super::declared::{DryRunParams, no_body};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
+use super::preview::{self, Preview};
 use super::problem::Problem;
 use crate::app::{AppState, check_topic_name};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_client::{
@@ -180,18 +183,26 @@ pub(crate) async fn describe(
     delete,
     path = "/v1/topics/{topic}",
     tag = "topics",
-    params(("topic" = String, Path, description = "Name of the topic")),
-    responses((status = 204, description = "Deleted"))
+    params(("topic" = String, Path, description = "Name of the topic"), DryRunParams),
+    responses(
+        (status = 204, description = "Deleted"),
+        (status = 200, description = "The result of a dry run", body = Preview)
+    )
 )]
 pub(crate) async fn delete(
     State(app): State<AppState>,
     PathParams(name): PathParams<String>,
-    _request: WriteRequest,
-) -> Result<StatusCode, Problem> {
+    QueryParams(params): QueryParams<DryRunParams>,
+    request: WriteRequest,
+) -> Result<Response, Problem> {
     check_topic_name(&name)?;
+    no_body(&request)?;
+    if params.dry_run {
+        return Ok(Json(preview::delete_topic(&app.client.admin(), &name).await?).into_response());
+    }
     app.client.admin().delete_topic(&name).await?;
     app.topic_is_gone(&name);
-    Ok(StatusCode::NO_CONTENT)
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Show the log start offset and high watermark of each partition

@@ -31,6 +31,7 @@ replies! {
     InitProducerIdResponse { producer_id: -1, producer_epoch: -1 },
     DeleteRecordsResponse { log_start_offset: -1 },
     RestoreRecordsResponse, TopicInfo, CreateTopicResponse, DescribeTopicConfigsResponse, AdminResponse,
+    PreviewResponse,
     // Groups.
     JoinGroupResponse { generation: -1 },
     FindCoordinatorResponse, SyncGroupResponse, HeartbeatResponse, LeaveGroupResponse, OffsetCommitResponse,

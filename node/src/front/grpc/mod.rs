@@ -3,6 +3,7 @@
 mod access;
 mod answer;
 mod body;
+mod configs;
 mod convert;
 mod fetch;
 mod fetch_body;
@@ -28,7 +29,6 @@ pub use registry::RegistryFront;
 pub use transactions::TransactionsFront;
 
 use crate::access::Resource;
-use crate::config::ValueSource;
 use crate::context::Context;
 use crate::controller::NewTopic;
 use crate::error::ServeError;
@@ -42,7 +42,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::group::GroupError;
-use strandline_metadata::{AclOperation, Command, Election, Rejection, configs};
+use strandline_metadata::{AclOperation, Command, Election, Rejection};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::v1::strandline_server::Strandline;
 use strandline_wire::v1::{self, *};
@@ -236,20 +236,12 @@ impl Strandline for GrpcFront {
         request: Request<DescribeTopicConfigsRequest>,
     ) -> Answer<DescribeTopicConfigsResponse> {
         let (caller, request) = split(request);
-        self.answer(caller.topic_configs(&request.name).map(|values| {
-            // Keys without effect are listed only if the topic sets them.
-            let listed = values.into_iter().filter(|value| {
-                value.source == ValueSource::Topic || configs::has_effect(value.key.name, &value.value)
-            });
-            let configs = listed.map(|value| ConfigEntry {
-                name: value.key.name.to_owned(),
-                value: value.value.to_string(),
-                is_default: value.source != ValueSource::Topic,
-                documentation: value.documentation().into_owned(),
-                r#type: value.key.kind.to_string(),
-            });
-            DescribeTopicConfigsResponse { error: None, configs: configs.collect() }
-        }))
+        self.answer(
+            caller.topic_configs(&request.name).map(|values| DescribeTopicConfigsResponse {
+                error: None,
+                configs: configs::entries(values),
+            }),
+        )
     }
 
     async fn elect_leader(&self, request: Request<ElectLeaderRequest>) -> Answer<AdminResponse> {

@@ -2,7 +2,7 @@
 
 use super::answer::Answers;
 use super::login::split;
-use super::{Answer, Out, convert, metadata};
+use super::{Answer, Out, configs, convert, metadata};
 use crate::access::Resource;
 use crate::context::Context;
 use crate::controller::settings::{Settings, SettingsChange};
@@ -285,6 +285,19 @@ impl Operations for OperationsFront {
         let (caller, AlterSettingsRequest { node_id, set, unset }) = split(request);
         let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: false };
         self.done(caller.alter_settings(change).await)
+    }
+
+    async fn preview_settings(&self, request: Request<AlterSettingsRequest>) -> Answer<PreviewResponse> {
+        let (caller, AlterSettingsRequest { node_id, set, unset }) = split(request);
+        let change = SettingsChange { node: node_id.map(BrokerId), set, unset, validate_only: true };
+        let images = caller.preview_settings(change).await;
+        self.answer(images.map(|(before, after)| configs::of_cluster(&caller, [&*before, &after])))
+    }
+
+    async fn preview_topic_configs(&self, request: Request<AlterTopicRequest>) -> Answer<PreviewResponse> {
+        let (caller, AlterTopicRequest { name, set, unset }) = split(request);
+        let images = caller.preview_topic(&name, set, unset).await;
+        self.answer(images.map(|(before, after)| configs::of_topic(&caller, &name, [&*before, &after])))
     }
 
     async fn replace_node(&self, request: Request<ReplaceNodeRequest>) -> Answer<MovesResponse> {

@@ -78,6 +78,8 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
             ("ReplaceNode", Cluster(Alter)),
             ("ListSettings", Cluster(READ_SETTINGS)),
             ("AlterSettings", Cluster(ALTER_SETTINGS)),
+            ("PreviewSettings", Cluster(ALTER_SETTINGS)),
+            ("PreviewTopicConfigs", Login),
         ],
     ),
     (

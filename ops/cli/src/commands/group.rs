@@ -1,6 +1,7 @@
 //! `strandline group`.
 
-use super::connect;
+use super::watch::count;
+use super::{connect, preview};
 use crate::cli::Global;
 use crate::exit::Failure;
 use crate::output::{Output, grouped, time_of_ms};
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use strandline_client::{
     Admin, CommittedOffset, Error, ErrorCode, GroupDescription, Isolation, OffsetSpec, TopicPartition, shell,
 };
+use strandline_gateway::preview::{Reset, delete_group, reset_group};
 
 /// Number of partitions whose end is looked up at the same time.
 const CONCURRENCY: usize = 32;
@@ -35,6 +37,7 @@ Examples:
     #[command(after_help = "\
 Examples:
     strandline group reset billing --topic orders --to earliest
+    strandline group reset billing --topic orders --to latest --dry-run
     strandline group reset billing --topic orders --partition 3 --to 1042
     strandline group reset billing --topic orders --to 2026-01-31T12:00:00Z
     strandline group reset billing --topic orders --to latest --create
@@ -55,12 +58,18 @@ the group has members: stop them first. Exits with 3 if the group does not exist
         /// Create the group if it does not exist
         #[arg(long)]
         create: bool,
+        /// Only show the new offsets, and the records that would be skipped or read again
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Delete a group and its committed offsets; it must have no members
     #[command(after_help = "Example:\n    strandline group delete billing")]
     Delete {
         /// Name of the group
         group: String,
+        /// Only show the records that a later consumer would skip or read again
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -86,19 +95,68 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             document["pending_offsets"] = pending.iter().map(Pending::document).collect();
             out.show(&document, || page(&description, &progress) + pending_table(&pending).as_str())
         }
-        GroupCommand::Reset { group, topic, partitions, to, create } => {
+        GroupCommand::Reset { group, topic, partitions, to, create, dry_run } => {
             if !create {
                 must_exist(&admin, &group).await?;
             }
             let partitions = chosen_partitions(&admin, &topic, partitions).await?;
-            let offsets = admin.reset_group_partitions(&group, partitions, to.0).await?;
-            show_reset(&group, &topic, to.0, &offsets, out)
+            let mut reset = reset_group(&admin, &group, &partitions, to.0).await?;
+            if !dry_run {
+                reset.commit(&admin).await?;
+            }
+            show_moves(&reset, to.0, out)
         }
-        GroupCommand::Delete { group } => {
+        GroupCommand::Delete { group, dry_run: true } => {
+            let names = json!({ "group": group, "deleted": false });
+            preview::show(&delete_group(&admin, &group).await?, &format!("delete group {group}"), names, out)
+        }
+        GroupCommand::Delete { group, dry_run: false } => {
             admin.delete_group(&group).await?;
             out.show(&json!({ "group": group, "deleted": true }), || format!("deleted group {group}"))
         }
     }
+}
+
+/// Prints the new offsets of a group with the previous ones, which undo the reset.
+fn show_moves(reset: &Reset, to: OffsetSpec, out: Output) -> Result<(), Failure> {
+    let Reset { group, topic, dry_run, skipped, read_again, notes, partitions } = reset;
+    let verb = if *dry_run { "would commit" } else { "committed" };
+    for p in partitions.iter().filter(|p| moved(to, p.offset)) {
+        out.remark(&format!(
+            "the offset is outside {topic}-{}; {verb} the nearest end, {}",
+            p.partition, p.offset
+        ));
+    }
+    notes.iter().for_each(|note| out.remark(&format!("note: {note}")));
+    let documents = partitions.iter().map(|p| {
+        json!({
+            "partition": p.partition, "offset": p.offset, "moved_into_range": moved(to, p.offset),
+            "previous_offset": p.committed, "skipped": p.skipped, "read_again": p.read_again, "lag": p.lag,
+        })
+    });
+    let document = json!({
+        "group": group, "topic": topic, "dry_run": dry_run, "skipped": skipped, "read_again": read_again,
+        "notes": notes, "partitions": documents.collect::<Value>(),
+    });
+    let rows = partitions.iter().map(|p| {
+        let [skipped, read_again] =
+            [p.skipped, p.read_again].map(|count| or_dash(p.committed.and(Some(count))));
+        [
+            topic.clone(),
+            p.partition.to_string(),
+            p.offset.to_string(),
+            or_dash(p.committed),
+            skipped,
+            read_again,
+        ]
+    });
+    out.show(&document, || {
+        table(["topic", "partition", "offset", "previous", "skipped", "read again"], rows)
+    })?;
+    let (will, skipped) =
+        (if *dry_run { "would" } else { "will" }, count(*skipped as usize, "unread record"));
+    out.remark(&format!("group {group} {will} skip {skipped}, and read {read_again} again"));
+    Ok(())
 }
 
 /// An offset of a group in an open transaction.

@@ -18,6 +18,7 @@ pub mod group;
 #[cfg(feature = "ingest")]
 pub mod ingest;
 pub mod link;
+pub mod preview;
 pub mod produce;
 pub mod queue;
 mod reference;

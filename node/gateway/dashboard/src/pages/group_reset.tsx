@@ -13,6 +13,7 @@ import { Counting, useSettled } from "./topic_usage";
 interface Preview {
   skipped: number;
   readAgain: number;
+  notes?: string[];
   partitions: { partition: number; committed: number | null; offset: number; skipped: number; readAgain: number; lag: number }[];
 }
 
@@ -83,6 +84,7 @@ function ResetDialog({ group, topics, close }: { group: string; topics: string[]
       </div>
       {problem !== undefined && <ProblemMessage problem={problem} />}
       {isComplete && preview === undefined && problem === undefined && <Counting />}
+      {preview?.notes?.map((note) => <p className="muted" role="note" key={note}>Note: {note}</p>)}
       {preview !== undefined && <PreviewTable partitions={rows} />}
       {preview !== undefined && <p className="muted" role="status">Afterwards the group has {plural(rows.reduce((sum, row) => sum + row.lag, 0), "record")} to read here.</p>}
     </Dialog>

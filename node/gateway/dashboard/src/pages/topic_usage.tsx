@@ -1,7 +1,7 @@
 // The contents and readers of a topic, as sentences about what a change loses.
 
 import { useEffect, useState, type ReactNode } from "react";
-import { query, useLoad } from "../api";
+import { useLoad } from "../api";
 import { bytes, count, plural } from "../format";
 
 export interface Usage {
@@ -31,11 +31,10 @@ export function useSettled<T>(value: T): T {
   return settled;
 }
 
-/// Counts a topic, and its records before the time `before`. A failure leaves `usage` undefined and blocks no change.
-export function useUsage(topic: string, before?: number): { usage: Usage | undefined; counting: boolean } {
-  const path = `${topicPath(topic)}/usage${query({ before })}`;
-  const settled = useSettled(path) === path;
-  const { data, problem } = useLoad<Usage>(settled ? path : null);
+/// Counts a topic. A failure leaves `usage` undefined and blocks no change. This is no DELETE with `dryRun`, which a
+/// gateway of an earlier release behind the same address would carry out.
+export function useUsage(topic: string): { usage: Usage | undefined; counting: boolean } {
+  const { data, problem } = useLoad<Usage>(`${topicPath(topic)}/usage`);
   return { usage: data, counting: data === undefined && problem === undefined };
 }
 
@@ -55,7 +54,7 @@ export function contents(usage: Usage | undefined): string {
 }
 
 /// Names the groups that read the topic, followed by the `consequence` for them.
-export function readers(usage: Usage | undefined, consequence: string): ReactNode {
+export function readers(usage: Pick<Usage, "groups" | "groupsComplete"> | undefined, consequence: string): ReactNode {
   const others = usage?.groupsComplete === true ? "" : "Groups that are not shown here may read it.";
   const groups = usage?.groups ?? [];
   if (groups.length === 0) return others;

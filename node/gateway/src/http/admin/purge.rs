@@ -1,26 +1,28 @@
 //! `DELETE /v1/topics/{topic}/records`: deletes the records of a topic, and keeps its settings and offsets.
 
-use super::usage::partitions;
 use crate::app::{AppState, check_topic_name};
+use crate::http::declared::no_body;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
+use crate::http::preview::Purge;
+use crate::http::preview::usage::partitions;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
-use futures::future::join_all;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
-use strandline_client::{Isolation, OffsetSpec, TopicPartition};
+use strandline_client::{OffsetSpec, TopicPartition};
 use utoipa::{IntoParams, ToSchema};
-
-/// Partitions that are purged at once.
-const CONCURRENCY: usize = 32;
 
 #[derive(Deserialize, IntoParams)]
 #[into_params(parameter_in = Query)]
-#[serde(deny_unknown_fields)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct PurgeParams {
     /// Only this partition.
     #[param(minimum = 0)]
     partition: Option<i32>,
+    /// Only show the consequences, and change nothing.
+    #[serde(default)]
+    dry_run: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -38,16 +40,17 @@ pub(super) struct PurgedTopic {
     operation_id = "purge_topic",
     tag = "topics",
     params(("topic" = String, Path, description = "Name of the topic"), PurgeParams),
-    responses((status = 200, description = "The number of deleted records", body = PurgedTopic))
+    responses((status = 200, description = "The number of deleted records. A dry run adds the other members of a Preview", body = PurgedTopic))
 )]
 pub(super) async fn purge(
     State(app): State<AppState>,
     PathParams(name): PathParams<String>,
     QueryParams(params): QueryParams<PurgeParams>,
-    _request: WriteRequest,
-) -> Result<Json<PurgedTopic>, Problem> {
+    request: WriteRequest,
+) -> Result<Response, Problem> {
+    no_body(&request)?;
     check_topic_name(&name)?;
-    let admin = app.client.admin().with_isolation(Isolation::Uncommitted);
+    let admin = app.client.admin();
     let chosen = match params.partition {
         None => partitions(&admin.describe_topic(&name).await?),
         Some(partition) => {
@@ -55,26 +58,16 @@ pub(super) async fn purge(
             vec![TopicPartition::new(name.as_str(), partition)]
         }
     };
-    let starts = admin.reset_targets(&chosen, OffsetSpec::Earliest).await?;
-    let ends = admin.reset_targets(&chosen, OffsetSpec::Latest).await?;
-    let mut deleted = 0;
-    for some in chosen.chunks(CONCURRENCY) {
-        let requests: Vec<_> = some.iter().map(|tp| admin.delete_records(tp, Some(ends[tp]))).collect();
-        let mut failure = None;
-        for (tp, answer) in some.iter().zip(join_all(requests).await) {
-            match answer {
-                Ok(start) => deleted += start - starts[tp],
-                Err(error) => failure = failure.or(Some(Problem::from(error))),
-            }
-        }
-        match failure {
-            Some(problem) if deleted > 0 => {
-                let hint = format!("{deleted} records of other partitions were deleted; repeat the request");
-                return Err(problem.may_have_happened(true).hint(hint));
-            }
-            Some(problem) => return Err(problem),
-            None => {}
+    let purge = Purge::plan(&admin, &chosen, OffsetSpec::Latest).await?;
+    if params.dry_run {
+        return Ok(Json(purge.preview(&name).await?).into_response());
+    }
+    match purge.run().await {
+        (deleted, None) => Ok(Json(PurgedTopic { deleted }).into_response()),
+        (0, Some(error)) => Err(error.into()),
+        (deleted, Some(error)) => {
+            let hint = format!("{deleted} records of other partitions were deleted; repeat the request");
+            Err(Problem::from(error).may_have_happened(true).hint(hint))
         }
     }
-    Ok(Json(PurgedTopic { deleted }))
 }

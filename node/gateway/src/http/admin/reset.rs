@@ -1,16 +1,18 @@
 //! Resets of a group's offsets, as by `strandline group reset`, with the records that are skipped or read again.
 
-use super::usage::partitions;
 use crate::app::{AppState, check_topic_name};
 use crate::http::access;
-use crate::http::extract::{PathParams, WriteRequest};
+use crate::http::declared::DryRunParams;
+use crate::http::extract::{PathParams, QueryParams, WriteRequest};
 use crate::http::groups::check_group;
+use crate::http::preview::usage::partitions;
+use crate::http::preview::{Reset, reset_group};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use serde::{Deserialize, Serialize};
-use strandline_client::{Isolation, OffsetAndMetadata, OffsetSpec};
+use serde::Deserialize;
+use strandline_client::OffsetSpec;
 use utoipa::ToSchema;
 
 /// Request body for resetting the offsets of a group in one topic.
@@ -38,56 +40,20 @@ enum ResetTarget {
     Offset(i64),
 }
 
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Reset {
-    group: String,
-    topic: String,
-    dry_run: bool,
-    /// Sums of the partitions.
-    skipped: i64,
-    read_again: i64,
-    partitions: Vec<PartitionReset>,
-}
-
-#[derive(Debug, Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct PartitionReset {
-    partition: i32,
-    /// The committed offset before the reset. Without one, nothing counts as skipped or read again.
-    committed: Option<i64>,
-    /// The new offset.
-    offset: i64,
-    /// Records that the group has not read and will not read.
-    skipped: i64,
-    /// Records that the group reads a second time.
-    read_again: i64,
-    /// Records between the new offset and the end.
-    lag: i64,
-}
-
-impl PartitionReset {
-    fn new(partition: i32, committed: Option<i64>, offset: i64, (start, end): (i64, i64)) -> Self {
-        // Records outside of the log are neither skipped nor read.
-        let next = committed.map_or(offset, |committed| committed.min(end).max(start));
-        let (skipped, read_again) = ((offset - next).max(0), (next - offset).max(0));
-        PartitionReset { partition, committed, offset, skipped, read_again, lag: (end - offset).max(0) }
-    }
-}
-
 /// Reset the offsets of a group that has no members
 #[utoipa::path(
     post,
     path = "/v1/groups/{group}/reset",
     operation_id = "reset_group",
     tag = "groups",
-    params(("group" = String, Path, description = "Name of the group")),
+    params(("group" = String, Path, description = "Name of the group"), DryRunParams),
     request_body(content = ResetRequest),
     responses((status = 200, description = "The new offsets, and what they skip or repeat", body = Reset))
 )]
 pub(super) async fn reset(
     State(app): State<AppState>,
     PathParams(group): PathParams<String>,
+    QueryParams(params): QueryParams<DryRunParams>,
     request: WriteRequest,
 ) -> Result<Json<Reset>, Problem> {
     check_group(&group)?;
@@ -114,46 +80,9 @@ pub(super) async fn reset(
         wanted.sort_unstable();
         chosen.retain(|tp| wanted.binary_search(&tp.partition).is_ok());
     }
-    let committed = admin.group_offsets(&group).await?;
-    // In this order, so that a log that grows has each target between its start and its end.
-    let starts = admin.reset_targets(&chosen, OffsetSpec::Earliest).await?;
-    let targets = admin.reset_targets(&chosen, to).await?;
-    let ends =
-        admin.with_isolation(Isolation::Uncommitted).reset_targets(&chosen, OffsetSpec::Latest).await?;
-    if !dry_run {
-        let commits = targets.iter().map(|(tp, offset)| (tp.clone(), OffsetAndMetadata::new(*offset)));
-        admin.set_group_offsets(&group, commits.collect()).await?;
+    let mut reset = reset_group(&admin, &group, &chosen, to).await?;
+    if !(dry_run || params.dry_run) {
+        reset.commit(&admin).await?;
     }
-    // The three maps have the same keys.
-    let logs = starts.into_values().zip(ends.into_values());
-    let rows = targets.iter().zip(logs).map(|((tp, offset), log)| {
-        PartitionReset::new(tp.partition, committed.get(tp).map(|at| at.position.offset), *offset, log)
-    });
-    let partitions: Vec<PartitionReset> = rows.collect();
-    Ok(Json(Reset {
-        group,
-        topic,
-        dry_run,
-        skipped: partitions.iter().map(|p| p.skipped).sum(),
-        read_again: partitions.iter().map(|p| p.read_again).sum(),
-        partitions,
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_records_in_the_log_count_as_skipped_or_read_again() {
-        let counts = |committed, offset| {
-            let reset = PartitionReset::new(0, committed, offset, (10, 50));
-            (reset.skipped, reset.read_again, reset.lag)
-        };
-        assert_eq!(counts(Some(20), 50), (30, 0, 0));
-        assert_eq!(counts(Some(20), 10), (0, 10, 40));
-        assert_eq!(counts(Some(3), 15), (5, 0, 35), "retention has removed offsets 3 to 9");
-        assert_eq!(counts(Some(i64::MAX), 45), (0, 5, 5));
-        assert_eq!(counts(None, 30), (0, 0, 20));
-    }
+    Ok(Json(reset))
 }

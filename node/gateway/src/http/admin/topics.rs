@@ -1,11 +1,14 @@
 //! Settings and partitions of a topic.
 
 use crate::app::{AppState, check_topic_name};
-use crate::http::extract::{PathParams, ReadRequest, WriteRequest};
+use crate::http::declared::DryRunParams;
+use crate::http::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
+use crate::http::preview::{Preview, change_settings};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_client::Admin;
@@ -36,6 +39,9 @@ struct AlterTopic {
     /// Keys that return to the cluster's default.
     #[serde(default)]
     unset: Vec<String>,
+    /// Only shows the consequences, as the parameter does.
+    #[serde(default, rename = "dryRun")]
+    dry_run: bool,
 }
 
 /// Request body for adding partitions.
@@ -78,17 +84,21 @@ pub(super) async fn configs(
     path = "/v1/topics/{topic}/configs",
     operation_id = "alter_topic_configs",
     tag = "topics",
-    params(("topic" = String, Path, description = "Name of the topic")),
+    params(("topic" = String, Path, description = "Name of the topic"), DryRunParams),
     request_body(content = AlterTopic),
-    responses((status = 204, description = "Changed"))
+    responses(
+        (status = 204, description = "Changed"),
+        (status = 200, description = "The result of a dry run", body = Preview)
+    )
 )]
 pub(super) async fn alter(
     State(app): State<AppState>,
     PathParams(name): PathParams<String>,
+    QueryParams(params): QueryParams<DryRunParams>,
     request: WriteRequest,
-) -> Result<StatusCode, Problem> {
+) -> Result<Response, Problem> {
     check_topic_name(&name)?;
-    let AlterTopic { set, unset } = request.json()?;
+    let AlterTopic { set, unset, dry_run } = request.json()?;
     if set.is_empty() && unset.is_empty() {
         return Err(Problem::invalid("the body changes nothing").hint("name settings in set or unset"));
     }
@@ -96,9 +106,14 @@ pub(super) async fn alter(
         return Err(Problem::invalid(format!("{key} is in both set and unset")));
     }
     let admin = app.client.admin();
+    if dry_run || params.dry_run {
+        let named: Vec<String> = set.keys().cloned().collect();
+        let change = admin.preview_alter_topic(&name, set, unset).await?;
+        return Ok(Json(change_settings(&app.client, &change, &named).await).into_response());
+    }
     admin.alter_topic(&name, set, unset).await?;
     refresh(&admin, &name).await;
-    Ok(StatusCode::NO_CONTENT)
+    Ok(StatusCode::NO_CONTENT.into_response())
 }
 
 /// Add partitions to a topic

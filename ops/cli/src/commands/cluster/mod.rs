@@ -135,7 +135,7 @@ async fn execute(
         ClusterCommand::Uncordon(args) => drain::uncordon(&args, &admin, out).await,
         ClusterCommand::SuspendReplacement(args) => settings::suspend(&args, &admin, out).await,
         ClusterCommand::ResumeReplacement(args) => settings::resume(&args, &admin, out).await,
-        ClusterCommand::Settings(command) => settings::run(command, &admin, out).await,
+        ClusterCommand::Settings(command) => settings::run(command, &client, out).await,
         ClusterCommand::RemoveNode(args) => remove::run(&args, &admin, out, watch).await,
         ClusterCommand::Upgrade { dry_run } => upgrade(&admin, dry_run, out).await,
         ClusterCommand::TransferLeadership(args) => leadership::run(&args, &admin, global, out).await,

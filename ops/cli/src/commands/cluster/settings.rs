@@ -1,12 +1,18 @@
 //! `strandline cluster settings`, `suspend-replacement` and `resume-replacement`.
 
 use crate::cli::parse_pair;
+use crate::commands::preview;
 use crate::commands::watch::parse_node;
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::table::table;
+use futures::StreamExt;
 use serde_json::{Value, json};
-use strandline_client::{Admin, NodeSetting};
+use strandline_client::{Admin, Client, NodeSetting, TopicChange};
+use strandline_gateway::preview::change_settings;
+
+/// Topics that a dry run counts at the same time.
+const CONCURRENCY: usize = 8;
 
 /// Change defaults of topics, the speed of copies or the log level without a restart
 ///
@@ -41,6 +47,9 @@ Defaults of new topics, only for all nodes:
         /// Only for this node
         #[arg(long, value_parser = parse_node)]
         node: Option<u64>,
+        /// Only check the change, and show the records that it would delete in each topic
+        #[arg(long)]
+        dry_run: bool,
     },
     /// Undo `set`
     #[command(after_help = "\
@@ -54,6 +63,9 @@ Examples:
         /// The node for which they were set, if not for all
         #[arg(long, value_parser = parse_node)]
         node: Option<u64>,
+        /// Only check the change, and show the records that it would delete in each topic
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -88,11 +100,20 @@ pub struct ResumeArgs {
 }
 
 /// Carries a command out, and shows all settings afterwards: a value for one node may still hide the changed one.
-pub async fn run(command: SettingsCommand, admin: &Admin, out: Output) -> Result<(), Failure> {
+pub async fn run(command: SettingsCommand, client: &Client, out: Output) -> Result<(), Failure> {
+    let admin = client.admin();
     match command {
+        SettingsCommand::Set { settings, node, dry_run: true } => {
+            return show_losses(&admin.preview_node_settings(node, settings, []).await?, client, out).await;
+        }
+        SettingsCommand::Unset { keys, node, dry_run: true } => {
+            return show_losses(&admin.preview_node_settings(node, [], keys).await?, client, out).await;
+        }
         SettingsCommand::List => {}
-        SettingsCommand::Set { settings, node } => admin.alter_node_settings(node, settings, []).await?,
-        SettingsCommand::Unset { keys, node } => {
+        SettingsCommand::Set { settings, node, dry_run: false } => {
+            admin.alter_node_settings(node, settings, []).await?
+        }
+        SettingsCommand::Unset { keys, node, dry_run: false } => {
             let before = admin.node_settings().await?;
             for key in &keys {
                 if !before.iter().any(|setting| setting.node == node && setting.key == *key) {
@@ -119,6 +140,24 @@ pub async fn run(command: SettingsCommand, admin: &Admin, out: Output) -> Result
             [setting.key.clone(), node, setting.value.clone()]
         });
         table(["key", "node", "value"], rows)
+    })
+}
+
+/// Prints the preview of each topic that follows a changed default of retention.
+async fn show_losses(changes: &[TopicChange], client: &Client, out: Output) -> Result<(), Failure> {
+    let asked: Vec<_> = changes.iter().map(|change| change_settings(client, change, &[])).collect();
+    let previews: Vec<_> = futures::stream::iter(asked).buffered(CONCURRENCY).collect().await;
+    let deleted: Option<i64> = previews.iter().map(|found| found.deleted).sum();
+    let (mut topics, mut text) = (Vec::new(), String::new());
+    for (change, found) in changes.iter().zip(&previews) {
+        topics.push(preview::document(found, json!({ "name": change.topic })));
+        text += &format!("topic {}\n{}\n\n", change.topic, preview::page(found));
+    }
+    let count = deleted.map_or_else(|| "an unknown number of".to_owned(), |count| count.to_string());
+    out.show(&json!({ "dry_run": true, "deleted_records": deleted, "topics": topics }), || {
+        format!(
+            "{text}would change the settings, and delete {count} records of the topics that you may describe"
+        )
     })
 }
 

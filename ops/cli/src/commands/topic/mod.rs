@@ -3,17 +3,19 @@
 mod accept_loss;
 mod describe;
 mod elect;
+mod purge;
 mod reassign;
 mod tiers;
 
-use super::connect;
 use super::watch::{Watch, count, until_signal};
+use super::{connect, preview};
 use crate::cli::{Global, parse_pair};
 use crate::exit::Failure;
 use crate::output::Output;
 use serde_json::json;
 use std::collections::BTreeSet;
-use strandline_client::{Admin, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
+use strandline_client::{Admin, Client, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
+use strandline_gateway::preview::{change_settings, delete_topic, notes};
 
 /// Create, show, change and delete topics
 #[derive(Debug, clap::Subcommand)]
@@ -42,7 +44,7 @@ Exits with 6 if the topic exists, unless --if-not-exists is given.")]
         #[arg(long)]
         if_not_exists: bool,
         /// Check the request without creating the topic
-        #[arg(long)]
+        #[arg(long, visible_alias = "dry-run")]
         validate_only: bool,
     },
     /// List all topics
@@ -72,6 +74,7 @@ Examples:
             .args(["configs", "unset", "replication"]).required(true).multiple(true),
         after_help = "\
 Examples:
+    strandline topic alter orders --config retention.ms=1d --dry-run
     strandline topic alter orders --config retention.ms=86400000
     strandline topic alter orders --unset retention.ms --config flush=ack
     strandline topic alter orders --replication 3
@@ -90,11 +93,11 @@ Examples:
         #[arg(long, value_name = "R", conflicts_with_all = ["configs", "unset"],
             value_parser = clap::value_parser!(u32).range(1..))]
         replication: Option<u32>,
-        /// Only show the replicas that would be created and removed
-        #[arg(long, requires = "replication")]
+        /// Only show the new values and the records that they delete, or the replicas that would change
+        #[arg(long)]
         dry_run: bool,
-        /// Return as soon as the change of replicas is ordered
-        #[arg(long, requires = "replication")]
+        /// Return as soon as the change of replicas is ordered; a change of keys never waits
+        #[arg(long)]
         no_wait: bool,
     },
     Reassign(reassign::ReassignArgs),
@@ -109,14 +112,20 @@ Examples:
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..))]
         partitions: i32,
     },
+    Purge(purge::PurgeArgs),
     /// Delete a topic with all its records
-    #[command(after_help = "Example:\n    strandline topic delete orders")]
+    #[command(
+        after_help = "Examples:\n    strandline topic delete orders --dry-run\n    strandline topic delete orders"
+    )]
     Delete {
         /// Name of the topic
         name: String,
         /// Succeed if the topic does not exist
         #[arg(long)]
         if_exists: bool,
+        /// Only show how many records would be deleted, and who has not read them
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -173,8 +182,15 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
         _ => {}
     }
     watch.changes_nothing();
-    let admin = connect(global).await?.admin();
-    if !matches!(command, TopicCommand::List | TopicCommand::Describe { .. }) {
+    let client = connect(global).await?;
+    let admin = client.admin();
+    if !matches!(
+        command,
+        TopicCommand::List
+            | TopicCommand::Describe { .. }
+            | TopicCommand::Alter { dry_run: true, .. }
+            | TopicCommand::Delete { dry_run: true, .. }
+    ) {
         watch.may_change();
     }
     match command {
@@ -186,13 +202,14 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             if let Some(replication) = replication {
                 topic = topic.replication_factor(replication);
             }
+            let named: Vec<String> = configs.iter().map(|(key, _)| key.clone()).collect();
             for (key, value) in configs {
                 topic = topic.config(key, value);
             }
             if validate_only {
                 topic = topic.validate_only();
             }
-            create(&admin, &name, topic, if_not_exists, validate_only, out).await
+            create(&admin, &name, topic, &named, if_not_exists, validate_only, out).await
         }
         TopicCommand::List => describe::show_all(&admin, out).await,
         TopicCommand::Describe { name, no_offsets } => describe::show(&name, no_offsets, &admin, out).await,
@@ -202,9 +219,10 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
         TopicCommand::Alter { name, replication: Some(replicas), dry_run, no_wait, .. } => {
             reassign::set_replication(&name, replicas, [dry_run, no_wait], &admin, out, watch).await
         }
-        TopicCommand::Alter { name, configs, unset, .. } => {
-            tiers::alter(&name, configs.into_iter().collect(), unset, &admin, out).await
+        TopicCommand::Alter { name, configs, unset, dry_run, replication: None, no_wait: _ } => {
+            alter(&name, configs, unset, dry_run, &client, out).await
         }
+        TopicCommand::Purge(args) => purge::run(args, &client, out).await,
         TopicCommand::AddPartitions { name, partitions } => {
             if let Err(error) = admin.add_partitions(&name, partitions).await {
                 let refused = error.code() == Some(ErrorCode::InvalidPartitions);
@@ -224,7 +242,17 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
                 format!("topic {name} now has {partitions} partitions")
             })
         }
-        TopicCommand::Delete { name, if_exists } => {
+        TopicCommand::Delete { name, if_exists, dry_run: true } => {
+            let document = json!({ "name": name, "deleted": false, "dry_run": true });
+            match delete_topic(&admin, &name).await {
+                Ok(found) => preview::show(&found, &format!("delete topic {name}"), document, out),
+                Err(error) if if_exists && error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {
+                    out.show(&document, || format!("topic {name} does not exist"))
+                }
+                Err(error) => Err(error.into()),
+            }
+        }
+        TopicCommand::Delete { name, if_exists, dry_run: false } => {
             let deleted = match admin.delete_topic(&name).await {
                 Ok(()) => true,
                 Err(error) if if_exists && error.code() == Some(ErrorCode::UnknownTopicOrPartition) => false,
@@ -238,10 +266,52 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
     }
 }
 
+/// Changes settings, or previews that. The real change tells its consequences too.
+async fn alter(
+    name: &str,
+    set: Vec<(String, String)>,
+    unset: Vec<String>,
+    dry_run: bool,
+    client: &Client,
+    out: Output,
+) -> Result<(), Failure> {
+    let admin = client.admin();
+    let named: Vec<String> = set.iter().map(|(key, _)| key.clone()).collect();
+    let mut consequences = Vec::new();
+    if dry_run || !out.json {
+        match admin.preview_alter_topic(name, set.clone(), unset.clone()).await {
+            Ok(change) => {
+                let found = change_settings(client, &change, &named).await;
+                if dry_run {
+                    return preview::show(
+                        &found,
+                        &format!("alter topic {name}"),
+                        json!({ "name": name }),
+                        out,
+                    );
+                }
+                consequences.extend(preview::sentences(&found));
+            }
+            // Older nodes have no preview, and the change itself explains a refusal.
+            Err(error)
+                if !dry_run
+                    && matches!(
+                        error.code(),
+                        Some(ErrorCode::Rejected | ErrorCode::InvalidConfig | ErrorCode::InvalidRequest)
+                    ) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    tiers::alter(name, set.into_iter().collect(), unset, &admin, out).await?;
+    consequences.iter().for_each(|sentence| out.remark(sentence));
+    Ok(())
+}
+
 async fn create(
     admin: &Admin,
     name: &str,
     topic: NewTopic,
+    named: &[String],
     if_not_exists: bool,
     validate_only: bool,
     out: Output,
@@ -254,6 +324,13 @@ async fn create(
                 "name": name, "id": id, "partitions": made.partitions,
                 "replication_factor": made.replication_factor, "created": !validate_only,
             });
+            if !validate_only && !named.is_empty() && !out.json {
+                // The topic exists, whether or not this user may read its settings.
+                let configs = admin.topic_configs(name).await.unwrap_or_default();
+                for note in notes(&configs, named, made.replication_factor.try_into().ok()) {
+                    out.remark(&format!("note: {note}"));
+                }
+            }
             let verb = if validate_only { "would create" } else { "created" };
             out.show(&document, || {
                 let partitions = count(made.partitions.unsigned_abs() as usize, "partition");

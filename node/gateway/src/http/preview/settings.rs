@@ -1,0 +1,250 @@
+//! The records that a change of a topic's settings deletes. A node has parsed the values and filled in the defaults.
+
+use super::usage::{self, Log, Offsets, distance};
+use super::{Preview, compaction, duration, notes, part, size};
+use futures::future::BoxFuture;
+use serde::Serialize;
+use strandline_client::{
+    AclOperation, Admin, Client, OffsetSpec, TopicChange, TopicConfig, TopicDescription,
+};
+use utoipa::ToSchema;
+
+/// A timestamp that is further ahead is not explained by the difference between two clocks.
+const FUTURE_MS: i64 = 60_000;
+
+/// A setting with its values in force. Times and sizes are plain numbers.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct SettingChange {
+    /// The key.
+    pub name: String,
+    /// Null for a key without effect that is not set.
+    pub before: Option<String>,
+    /// Null for a key without effect that is removed.
+    pub after: Option<String>,
+    /// The new time or size with a unit, such as `7 days`.
+    pub meaning: Option<String>,
+}
+
+/// The values in force of a topic.
+#[derive(Clone, Copy)]
+pub(super) struct Values<'a>(pub &'a [TopicConfig]);
+
+impl<'a> Values<'a> {
+    pub fn get(self, key: &str) -> Option<&'a str> {
+        self.0.iter().find(|config| config.name == key).map(|config| config.value.as_str())
+    }
+
+    pub fn is(self, key: &str, value: &str) -> bool {
+        self.get(key) == Some(value)
+    }
+
+    /// A number; `None` for a negative one, which means no limit.
+    pub fn limit(self, key: &str) -> Option<i64> {
+        self.get(key)?.parse::<i64>().ok().filter(|limit| *limit >= 0)
+    }
+
+    pub fn has_policy(self, policy: &str) -> bool {
+        self.get("cleanup.policy").is_some_and(|policies| policies.contains(policy))
+    }
+
+    pub fn is_tiered(self) -> bool {
+        self.is("remote.storage.enable", "true")
+    }
+
+    pub fn max_age_ms(self) -> Option<i64> {
+        let retention = self.limit("retention.ms").filter(|_| self.has_policy("delete"))?;
+        Some(retention.saturating_add(self.limit("delivery.delay.max.ms").unwrap_or(0)))
+    }
+
+    pub fn max_bytes(self) -> Option<i64> {
+        self.limit("retention.bytes").filter(|_| self.has_policy("delete"))
+    }
+
+    fn of_compaction(self, key: &str) -> Option<i64> {
+        self.limit(key).filter(|_| self.has_policy("compact"))
+    }
+}
+
+/// Returns the new limit if it keeps less than the old one.
+fn lowered(before: Option<i64>, after: Option<i64>) -> Option<i64> {
+    after.filter(|after| before.is_none_or(|before| *after < before))
+}
+
+/// A rule that deletes the beginning of each partition.
+#[derive(Clone, Copy)]
+enum Cut {
+    Age(i64),
+    Size(i64),
+    EndOfTiering,
+}
+
+impl Cut {
+    /// The log start offsets to which the rule leads.
+    async fn offsets(
+        self,
+        admin: &Admin,
+        topic: &TopicDescription,
+        log: &Log,
+        now_ms: i64,
+    ) -> Option<Offsets> {
+        if let Cut::Age(ms) = self {
+            return usage::offsets(admin, topic, OffsetSpec::Timestamp(now_ms.saturating_sub(ms).max(0)))
+                .await;
+        }
+        let sizes = usage::sizes(admin, topic).await?;
+        let cuts = sizes.into_iter().map(|(tp, tier)| {
+            let Cut::Size(limit) = self else { return Some((tp, tier.local_start)) };
+            let (start, end) = (*log.starts.get(&tp)?, *log.ends.get(&tp)?);
+            let bytes =
+                if topic.is_tiered() { tier.remote_bytes + tier.backlog_bytes } else { tier.local_bytes };
+            let share = bytes.saturating_sub(limit.unsigned_abs()) as f64 / bytes.max(1) as f64;
+            Some((tp, start + ((end - start) as f64 * share).ceil() as i64))
+        });
+        cuts.collect()
+    }
+
+    fn sentence(self, count: Option<i64>, all: Option<i64>) -> String {
+        let part = part(count, all);
+        match self {
+            Cut::Age(ms) => format!("Records older than {} will be deleted: now {part}.", duration(ms)),
+            Cut::Size(bytes) => {
+                let about = if count.is_some_and(|count| count > 0) { "about " } else { "" };
+                format!("Each partition loses its oldest records beyond {}: now {about}{part}.", size(bytes))
+            }
+            Cut::EndOfTiering => format!("Records that only the bucket has will be deleted: now {part}."),
+        }
+    }
+}
+
+/// Previews a change of settings. `named` has the keys that the request sets.
+pub fn change_settings<'a>(
+    client: &'a Client,
+    change: &'a TopicChange,
+    named: &'a [String],
+) -> BoxFuture<'a, Preview> {
+    Box::pin(async move {
+        let (admin, before, after) = (client.admin(), Values(&change.before), Values(&change.after));
+        let topic = match usage::may(AclOperation::Describe, &change.topic).await {
+            true => admin.describe_topic(&change.topic).await.ok(),
+            false => None,
+        };
+        let replicas = topic.as_ref().and_then(|topic| Some(topic.partitions.first()?.replicas.len()));
+        let mut preview = Preview {
+            changes: changes(before, after),
+            risks: risks(before, after),
+            notes: notes(&change.after, named, replicas),
+            ..Preview::harmless()
+        };
+        let mut rules = Vec::new();
+        rules.extend(lowered(before.max_age_ms(), after.max_age_ms()).map(Cut::Age));
+        rules.extend(lowered(before.max_bytes(), after.max_bytes()).map(Cut::Size));
+        rules.extend((before.is_tiered() && !after.is_tiered()).then_some(Cut::EndOfTiering));
+        let lag = "min.compaction.lag.ms";
+        let compacts = lowered(before.of_compaction(lag), after.of_compaction(lag)).is_some();
+        if compacts || !rules.is_empty() {
+            add_losses(&mut preview, client, topic.as_ref(), &rules, compacts).await;
+        }
+        preview
+    })
+}
+
+async fn add_losses(
+    preview: &mut Preview,
+    client: &Client,
+    topic: Option<&TopicDescription>,
+    rules: &[Cut],
+    compacts: bool,
+) {
+    let (admin, now_ms) = (client.admin(), client.now_ms());
+    let log = match topic {
+        Some(topic) => Log::of(&admin, topic).await,
+        None => None,
+    };
+    let (Some(topic), Some(log)) = (topic, log) else {
+        preview.losses.extend(rules.iter().map(|rule| rule.sentence(None, None)));
+        preview.losses.extend(compacts.then(|| compaction_sentence(&part(None, None))));
+        (preview.deleted, preview.groups_complete) = (None, false);
+        return;
+    };
+    let (all, mut cuts, mut is_known) = (Some(log.records()), log.starts.clone(), true);
+    for rule in rules {
+        let mut own = rule.offsets(&admin, topic, &log, now_ms).await;
+        for (tp, cut) in own.iter_mut().flatten() {
+            *cut = log.ends.get(tp).map_or(*cut, |end| (*end).min(*cut));
+            cuts.entry(tp.clone()).and_modify(|highest| *highest = (*cut).max(*highest));
+        }
+        is_known &= own.is_some();
+        preview.losses.push(rule.sentence(own.map(|own| distance(&log.starts, &own)), all));
+    }
+    // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
+    preview.count(&admin, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
+    if compacts {
+        let (count, is_complete) = match usage::may(AclOperation::Read, &topic.name).await {
+            true => compaction::superseded(client, &cuts, &log.ends).await,
+            false => (0, false),
+        };
+        preview.losses.push(compaction_sentence(&match (is_complete, count) {
+            (true, _) => part(Some(count), all),
+            (false, 0) => part(None, all),
+            (false, _) => format!("at least {}", part(Some(count), all)),
+        }));
+        preview.deleted = (is_known && is_complete).then(|| distance(&log.starts, &cuts) + count);
+    }
+    if matches!(rules.first(), Some(Cut::Age(_)))
+        && let Some(future) = usage::offsets(&admin, topic, OffsetSpec::Timestamp(now_ms + FUTURE_MS)).await
+        && distance(&future, &log.ends) > 0
+    {
+        let why = "Some records have timestamps in the future. Their age counts from their arrival, so more records \
+                   may be deleted.";
+        preview.losses.push(why.to_owned());
+        preview.deleted = None;
+    }
+}
+
+fn compaction_sentence(part: &str) -> String {
+    format!(
+        "Compaction keeps only the newest record of each key, and will delete {part}. New records without a key are \
+         refused."
+    )
+}
+
+fn changes(before: Values<'_>, after: Values<'_>) -> Vec<SettingChange> {
+    let removed = before.0.iter().filter(|config| after.get(&config.name).is_none());
+    let names = after.0.iter().chain(removed).map(|config| config.name.as_str());
+    let changes = names.filter(|name| before.get(name) != after.get(name)).map(|name| SettingChange {
+        name: name.to_owned(),
+        before: before.get(name).map(str::to_owned),
+        after: after.get(name).map(str::to_owned),
+        meaning: match name.rsplit('.').next() {
+            Some("ms") => after.limit(name).map(duration),
+            Some("bytes") => after.limit(name).map(size),
+            _ => None,
+        },
+    });
+    changes.collect()
+}
+
+fn risks(before: Values<'_>, after: Values<'_>) -> Vec<String> {
+    let begins = |key: &str, value: &str| after.is(key, value) && !before.is(key, value);
+    let falls = |key: &str| after.limit(key) < before.limit(key);
+    let risks = [
+        (
+            begins("unclean.leader.election.enable", "true"),
+            "A replica that is behind may become the leader, which loses acknowledged records.",
+        ),
+        (
+            begins("flush", "interval") || begins("flush", "os"),
+            "A power loss on all replicas at once can lose acknowledged records.",
+        ),
+        (falls("min.insync.replicas"), "Records are acknowledged with fewer copies than before."),
+        (
+            falls("delete.retention.ms") && after.has_policy("compact"),
+            "Tombstones are removed sooner, so a slow consumer may miss the deletion of a key.",
+        ),
+        (
+            begins("dedup.key", "key"),
+            "A new record is dropped if a recent one has the same key, whatever its value.",
+        ),
+    ];
+    risks.into_iter().filter(|(applies, _)| *applies).map(|(_, risk)| risk.to_owned()).collect()
+}

@@ -1,0 +1,217 @@
+//! Measures a topic: its offsets, its size and its readers.
+
+use crate::http::access;
+use futures::future::BoxFuture;
+use futures::stream::{self, StreamExt};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_client::{
+    AccessQuestion, AclOperation, AclResource, Admin, Error, GroupListing, Isolation, OffsetSpec,
+    TierDescription, TopicDescription, TopicPartition,
+};
+use tokio::time::{Instant, timeout, timeout_at};
+use utoipa::ToSchema;
+
+/// Time for each figure.
+pub(super) const WITHIN: Duration = Duration::from_secs(4);
+/// Groups whose offsets are looked at.
+const MAX_GROUPS: usize = 2_000;
+/// Groups that are asked about at the same time.
+const CONCURRENCY: usize = 16;
+
+/// An offset for each partition.
+pub type Offsets = BTreeMap<TopicPartition, i64>;
+
+/// A group that reads a topic.
+#[derive(Debug, Serialize, ToSchema)]
+pub struct TopicReader {
+    /// Name of the group.
+    pub group: String,
+    /// `Queue` for a share group.
+    pub state: String,
+    /// Records behind its committed offsets, or the unfinished ones of a queue; null if unknown.
+    pub lag: Option<i64>,
+    /// In a preview, the part of `lag` that would be deleted; for a queue, an upper limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost: Option<i64>,
+}
+
+/// The log start offsets and high watermarks of the same partitions.
+#[derive(Debug)]
+pub(crate) struct Log {
+    pub starts: Offsets,
+    pub ends: Offsets,
+}
+
+impl Log {
+    pub async fn of(admin: &Admin, topic: &TopicDescription) -> Option<Log> {
+        let (starts, ends) = tokio::join!(
+            offsets(admin, topic, OffsetSpec::Earliest),
+            offsets(admin, topic, OffsetSpec::Latest)
+        );
+        Some(Log { starts: starts?, ends: ends? })
+    }
+
+    /// Looks up `to` between the starts and the ends, so that it lies between them in a log that grows.
+    pub fn around<'a>(
+        admin: &'a Admin,
+        partitions: &'a [TopicPartition],
+        to: OffsetSpec,
+    ) -> BoxFuture<'a, Result<(Log, Offsets), Error>> {
+        Box::pin(async move {
+            let starts = admin.reset_targets(partitions, OffsetSpec::Earliest).await?;
+            let targets = admin.reset_targets(partitions, to).await?;
+            let ends = admin
+                .with_isolation(Isolation::Uncommitted)
+                .reset_targets(partitions, OffsetSpec::Latest)
+                .await?;
+            Ok((Log { starts, ends }, targets))
+        })
+    }
+
+    pub fn records(&self) -> i64 {
+        distance(&self.starts, &self.ends)
+    }
+
+    /// Counts the records of a partition from `next` up to its offset in `to`.
+    fn unread(&self, tp: &TopicPartition, next: i64, to: &Offsets) -> i64 {
+        self.starts
+            .get(tp)
+            .zip(to.get(tp))
+            .map_or(0, |(start, to)| to.saturating_sub(next.max(*start)).max(0))
+    }
+}
+
+pub(crate) async fn offsets(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Option<Offsets> {
+    let admin = admin.with_isolation(Isolation::Uncommitted);
+    timeout(WITHIN, admin.reset_targets(&partitions(topic), spec)).await.ok()?.ok()
+}
+
+/// All partitions of a topic.
+pub(crate) fn partitions(topic: &TopicDescription) -> Vec<TopicPartition> {
+    topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.partition)).collect()
+}
+
+pub(crate) fn distance(from: &Offsets, to: &Offsets) -> i64 {
+    from.iter().filter_map(|(tp, from)| Some(to.get(tp)?.saturating_sub(*from).max(0))).sum()
+}
+
+/// Whether the caller of the HTTP request, if there is one, has this right on a topic.
+pub(super) async fn may(operation: AclOperation, topic: &str) -> bool {
+    let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
+    access::allowed(vec![question]).await.is_ok_and(|allowed| !allowed.is_empty())
+}
+
+async fn sees_cluster() -> bool {
+    access::sees_cluster(AclOperation::Describe).await.unwrap_or(false)
+}
+
+/// The size of each partition. Without tiering, only `local_bytes` is set.
+pub(crate) async fn sizes(
+    admin: &Admin,
+    topic: &TopicDescription,
+) -> Option<BTreeMap<TopicPartition, TierDescription>> {
+    if !sees_cluster().await {
+        return None;
+    }
+    let brokers = timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers;
+    let (topics, mut sizes) = (std::slice::from_ref(topic), BTreeMap::<_, TierDescription>::new());
+    if topic.is_tiered() {
+        sizes = admin.describe_tiers(&brokers, topics, WITHIN).await;
+    } else {
+        for (tp, bytes) in admin.log_sizes(&brokers, topics, WITHIN).await {
+            sizes.entry(tp).or_default().local_bytes = bytes;
+        }
+    }
+    (sizes.len() == topic.partitions.len()).then_some(sizes)
+}
+
+/// The groups that read a topic, and whether these are all. The records below `cuts` are to be deleted.
+pub(crate) fn readers<'a>(
+    admin: &'a Admin,
+    topic: &'a str,
+    log: Option<&'a Log>,
+    cuts: Option<&'a Offsets>,
+) -> BoxFuture<'a, (Vec<TopicReader>, bool)> {
+    Box::pin(async move {
+        let (groups, queues) = tokio::join!(
+            consumers(admin, topic, log, cuts),
+            timeout(WITHIN, queues(admin, topic, log.zip(cuts)))
+        );
+        let ((mut groups, has_all), queues) = (groups.unwrap_or_default(), queues.ok().flatten());
+        // Whether groups were hidden from the caller is not for it to know.
+        let is_complete = has_all && queues.is_some() && sees_cluster().await;
+        groups.extend(queues.unwrap_or_default());
+        groups.sort_by(|a, b| a.group.cmp(&b.group));
+        (groups, is_complete)
+    })
+}
+
+async fn queues(admin: &Admin, topic: &str, cuts: Option<(&Log, &Offsets)>) -> Option<Vec<TopicReader>> {
+    let mut listed = admin.list_queues().await.ok()?;
+    listed.retain(|queue| queue.topics.iter().any(|name| name == topic));
+    let names: Vec<String> = listed.into_iter().map(|queue| queue.group).collect();
+    let names = access::visible(AclResource::Group, names, String::clone).await.ok()?;
+    let described = admin.describe_queues(&names).await.ok()?;
+    let readers = names.into_iter().zip(described).map(|(group, described)| {
+        let sums = described.ok().and_then(|queue| {
+            let mut own = queue.partitions.iter().filter(|one| *one.partition.topic == *topic);
+            own.try_fold((0_i64, 0_i64), |(lag, lost), one| {
+                let open = i64::try_from(one.status.as_ref()?.lag).ok()?;
+                let below = cuts.map_or(0, |(log, cuts)| log.unread(&one.partition, one.start_offset, cuts));
+                Some((lag.saturating_add(open), lost.saturating_add(below.min(open))))
+            })
+        });
+        let (lag, lost) = sums.unzip();
+        TopicReader { group, state: "Queue".to_owned(), lag, lost: cuts.and(lost) }
+    });
+    Some(readers.collect())
+}
+
+/// The consumer groups that read a topic, and whether all groups have answered.
+async fn consumers(
+    admin: &Admin,
+    topic: &str,
+    log: Option<&Log>,
+    cuts: Option<&Offsets>,
+) -> Option<(Vec<TopicReader>, bool)> {
+    let deadline = Instant::now() + WITHIN;
+    let groups = timeout_at(deadline, admin.list_groups()).await.ok()?.ok()?;
+    let mut groups = access::visible(AclResource::Group, groups, |group| group.group.clone()).await.ok()?;
+    let mut unanswered = groups.len();
+    groups.truncate(MAX_GROUPS);
+    let asked: Vec<_> = groups.into_iter().map(|group| consumer(admin, group, topic, log, cuts)).collect();
+    let mut answers = stream::iter(asked).buffer_unordered(CONCURRENCY);
+    let mut found = Vec::new();
+    while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
+        if let Ok(reader) = answer {
+            unanswered -= 1;
+            found.extend(reader);
+        }
+    }
+    Some((found, unanswered == 0))
+}
+
+async fn consumer(
+    admin: &Admin,
+    listed: GroupListing,
+    topic: &str,
+    log: Option<&Log>,
+    cuts: Option<&Offsets>,
+) -> Result<Option<TopicReader>, Error> {
+    let mut committed = admin.group_offsets(&listed.group).await?;
+    committed.retain(|tp, _| *tp.topic == *topic);
+    let mut reads = !committed.is_empty();
+    if !reads && listed.state != "Empty" {
+        let members = admin.describe_group(&listed.group).await?.members;
+        reads = members.iter().flat_map(|member| &member.partitions).any(|tp| *tp.topic == *topic);
+    }
+    let log = log.filter(|_| !committed.is_empty());
+    let unread = |log: &Log, to: &Offsets| -> i64 {
+        committed.iter().map(|(tp, at)| log.unread(tp, at.position.offset, to)).sum()
+    };
+    let (lag, lost) =
+        (log.map(|log| unread(log, &log.ends)), log.zip(cuts).map(|(log, cuts)| unread(log, cuts)));
+    Ok(reads.then_some(TopicReader { group: listed.group, state: listed.state, lag, lost }))
+}

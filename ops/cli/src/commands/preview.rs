@@ -1,0 +1,58 @@
+//! Prints the previews of [`strandline_gateway::preview`].
+
+use crate::exit::Failure;
+use crate::output::Output;
+use crate::table::{or_dash, table};
+use serde_json::{Value, json};
+use strandline_gateway::preview::Preview;
+
+/// Prints a dry run. `action` follows the word "would", and `names` has the members that name its object in JSON.
+pub fn show(preview: &Preview, action: &str, names: Value, out: Output) -> Result<(), Failure> {
+    out.show(&document(preview, names), || format!("would {action}\n{}", page(preview)))
+}
+
+/// Adds the members of a preview to a document.
+pub fn document(preview: &Preview, mut document: Value) -> Value {
+    for (name, value) in [
+        ("dry_run", json!(true)),
+        ("deleted_records", json!(preview.deleted)),
+        ("records", json!(preview.records)),
+        ("changes", json!(preview.changes)),
+        ("losses", json!(preview.losses)),
+        ("risks", json!(preview.risks)),
+        ("notes", json!(preview.notes)),
+        ("groups", json!(preview.groups)),
+        ("groups_complete", json!(preview.groups_complete)),
+    ] {
+        document[name] = value;
+    }
+    document
+}
+
+pub fn page(preview: &Preview) -> String {
+    let mut lines = Vec::new();
+    for change in &preview.changes {
+        let meaning = change.meaning.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
+        let (before, after) = (or_dash(change.before.as_ref()), or_dash(change.after.as_ref()));
+        lines.push(format!("{}: {before} → {after}{meaning}", change.name));
+    }
+    lines.extend(preview.losses.is_empty().then(|| "No record is deleted.".to_owned()));
+    lines.extend(sentences(preview));
+    if !preview.groups.is_empty() {
+        let rows = preview
+            .groups
+            .iter()
+            .map(|it| [it.group.clone(), it.state.clone(), or_dash(it.lag), or_dash(it.lost)]);
+        lines.push(format!("\n{}", table(["group", "state", "unread", "deleted unread"], rows)));
+    }
+    lines.extend(
+        (!preview.groups_complete).then(|| "Groups that are not shown may read the topic.".to_owned()),
+    );
+    lines.join("\n")
+}
+
+/// The losses, risks and notes.
+pub fn sentences(preview: &Preview) -> impl Iterator<Item = String> {
+    let notes = preview.notes.iter().map(|note| format!("note: {note}"));
+    preview.losses.iter().chain(&preview.risks).cloned().chain(notes)
+}
