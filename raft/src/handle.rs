@@ -38,7 +38,7 @@ pub struct RaftConfig {
     pub cluster: Option<Uuid>,
     pub heartbeat_ms: u64,
     /// A follower campaigns when it has heard nothing for `election_max_ms` plus a random time between these
-    /// two values.
+    /// two values. Slow syncs and failed elections lengthen the wait.
     pub election_min_ms: u64,
     pub election_max_ms: u64,
     /// Whether the node starts with [`RaftHandle::hold_elections`] in effect. A later call is too late for a

@@ -4,12 +4,15 @@
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 use strandline_storage::disk::Disk;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
 
 /// A byte stream to a peer.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -21,8 +24,45 @@ pub type BoxedIo = Box<dyn Io>;
 pub type Connect = Arc<dyn Fn(String) -> BoxFuture<'static, io::Result<BoxedIo>> + Send + Sync>;
 
 /// Time that one connection attempt gets before the next one starts: RFC 8305 recommends 250 ms and allows
-/// 100 ms. A vote request has a deadline of 250 ms, within which the second address should be reached.
+/// 100 ms. An election may wait for the second address.
 const HEAD_START: Duration = Duration::from_millis(100);
+/// Time after which a connection attempt is dropped. With TLS it takes up to three round trips.
+const ATTEMPT_LIFETIME: Duration = Duration::from_secs(8);
+
+type Attempt = BoxFuture<'static, io::Result<BoxedIo>>;
+
+/// The unfinished connection attempts of one channel. Callers learn soon that a peer is not reached, and each call
+/// makes a new attempt, which finds a repaired network at once. Earlier attempts continue during later calls, so a
+/// slow network connects too.
+#[derive(Clone, Default)]
+pub struct ConnectAttempts(Arc<Mutex<Vec<(Instant, Attempt)>>>);
+
+impl ConnectAttempts {
+    /// Returns the connection of `attempt` or of an earlier one.
+    ///
+    /// # Errors
+    /// `attempt` has failed, or `TimedOut` after `patience`.
+    pub async fn connect(self, mut attempt: Attempt, patience: Duration) -> io::Result<BoxedIo> {
+        let began = Instant::now();
+        let mut earlier = std::mem::take(&mut *self.0.lock());
+        earlier.retain(|(since, _)| began < *since + ATTEMPT_LIFETIME);
+        let any = std::future::poll_fn(|context| {
+            let mut connected = None;
+            earlier.retain_mut(|(_, earlier)| {
+                let Poll::Ready(ended) = earlier.as_mut().poll(context) else { return true };
+                connected = ended.ok().or(connected.take());
+                false
+            });
+            connected.map_or_else(|| attempt.as_mut().poll(context), |io| Poll::Ready(Ok(io)))
+        });
+        if let Ok(ended) = tokio::time::timeout(patience, any).await {
+            return ended;
+        }
+        earlier.push((began, attempt));
+        *self.0.lock() = earlier;
+        Err(io::Error::new(io::ErrorKind::TimedOut, "no response to the connection attempt"))
+    }
+}
 
 /// Returns the first connection that one of several attempts to reach a peer yields (RFC 8305, "Happy
 /// Eyeballs"). The next attempt starts as soon as one has failed, or has not ended within [`HEAD_START`]. So
@@ -75,7 +115,6 @@ mod tests {
     use super::*;
     use futures::FutureExt;
     use std::io::ErrorKind::{ConnectionRefused, HostUnreachable};
-    use tokio::time::Instant;
 
     fn refused<'a>() -> BoxFuture<'a, io::Result<u8>> {
         std::future::ready(Err(ConnectionRefused.into())).boxed()

@@ -9,7 +9,7 @@ use crate::handle::{Inner, Leadership, RaftHandle};
 use crate::state_machine::StateMachine;
 use crate::types::{TypeConfig, Vote, scope};
 use openraft::async_runtime::watch::WatchReceiver;
-use openraft::raft::TransferLeaderRequest;
+use openraft::raft::{TransferLeaderRequest, VoteRequest};
 use openraft::{Raft, ServerState};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -101,7 +101,7 @@ impl Inner {
     /// Replaces a leader that is known to be gone, without waiting for its lease. The remaining voters use
     /// the same order without communicating: the first one campaigns at once, and the others only drop the
     /// lease. They campaign in turn if that has no result, because the first one may lack entries or be gone
-    /// too.
+    /// too. They begin with a pre-vote, because it may also just be slow.
     async fn replace_leader(&self, lost: u64) {
         let (vote, voters): (_, BTreeSet<u64>) = {
             let metrics = self.raft.server_metrics();
@@ -114,21 +114,31 @@ impl Inner {
         let candidates: Vec<u64> = voters.into_iter().filter(|id| *id != lost).collect();
         let Some(rank) = candidates.iter().position(|id| *id == self.id) else { return };
         tracing::info!(lost, rank, "the leader's process is gone; starting an election");
-        let pause = Duration::from_millis(self.config.heartbeat_ms);
-        for (turn, candidate) in candidates.into_iter().enumerate().take(rank + 1) {
-            if turn > 0 {
-                tokio::time::sleep(pause).await;
-            }
-            if self.raft.server_metrics().borrow_watched().vote != vote {
-                return;
-            }
-            if candidate == self.id && self.comparison.check_candidate(self.log.last()).is_err() {
-                return;
-            }
-            let request = TransferLeaderRequest::new(vote, candidate, None);
-            // A refusal means that another vote has been granted meanwhile; that election continues without
-            // help.
-            let _ = self.raft.handle_transfer_leader(request).await;
+        self.peers.elections.release(vote);
+        if rank > 0 {
+            tokio::time::sleep(Duration::from_millis(self.config.heartbeat_ms * rank as u64)).await;
+        }
+        if self.log.vote() != Some(vote) || self.comparison.check_candidate(self.log.last()).is_err() {
+            return;
+        }
+        if rank > 0 {
+            return self.campaign().await;
+        }
+        // A refusal means that another vote has been granted meanwhile; that election continues without help.
+        let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, self.id, None)).await;
+    }
+
+    /// Ends this node's leadership under `vote` by voting for `successor`, which may still be saving its own vote.
+    /// During a transfer, a leader neither writes nor supports another candidate.
+    pub async fn resign(&self, vote: Vote, successor: u64) {
+        if self.is_leader() && self.log.vote() == Some(vote) {
+            let request = VoteRequest {
+                vote: Vote::new(vote.leader_id.term + 1, successor),
+                last_log_id: self.log.last(),
+                leadership_transfer_from: Some(vote),
+            };
+            // If it is refused, openraft ends the transfer after its own timeout.
+            let _ = self.raft.vote(request).await;
         }
     }
 }

@@ -4,9 +4,10 @@
 //! * `handle`, `leadership`, `membership`: the interface for the node, to propose commands, follow the image,
 //!   and know the leader and the members;
 //! * `start`, `tasks`: open log and state, and start and watch the tasks;
+//! * `elections`: when a node campaigns, and whom it supports;
 //! * `proposals`, `proposal_queue`: combine many commands into few log entries;
 //! * `reads`: linearizable reads;
-//! * `progress`: how far the members have copied the log;
+//! * `progress`: how far the members have copied the log, and how fast they respond;
 //! * `log`: durable entries and votes;
 //! * `state_machine`: applies entries to images;
 //! * `feed`, `change_kind`: hand images to the tasks that a change concerns;
@@ -26,6 +27,7 @@
 mod change_kind;
 mod commit_notices;
 mod comparison;
+mod elections;
 mod feed;
 mod handle;
 mod heartbeats;

@@ -218,8 +218,15 @@ impl RaftHandle {
             }
             let mut leadership = inner.leadership.clone();
             let stopped = |e: openraft::errors::Fatal<_>| MembershipError::Unknown(e.to_string());
+            let vote = inner.raft.server_metrics().borrow_watched().vote;
             inner.raft.trigger().transfer_leader(to).await.map_err(stopped)?;
             let patience = Duration::from_millis(inner.config.election_max_ms * 2);
+            let leader = inner.clone();
+            inner.tasks.spawn("transfer", async move {
+                // Later than the wait below, which would take the resignation for a success.
+                tokio::time::sleep(patience + Duration::from_millis(leader.config.heartbeat_ms)).await;
+                leader.resign(vote, to).await;
+            });
             let handed_over = leadership.wait_for(|now| !now.is_leader);
             match tokio::time::timeout(patience, handed_over).await {
                 Ok(_) => Ok(()),
@@ -233,6 +240,9 @@ impl RaftHandle {
         change: ChangeMembers<u64, BasicNode>,
         retain: bool,
     ) -> Result<(), MembershipError> {
+        if self.inner().misses_majority() {
+            return Err(MembershipError::NotLeader(None));
+        }
         match self.inner().raft.change_membership(change, retain).await {
             Ok(_) => Ok(()),
             Err(RaftError::Fatal(fatal)) => Err(MembershipError::Unknown(fatal.to_string())),

@@ -6,9 +6,12 @@
 //! abandoned.
 
 use crate::commit_notices::{CommitNotices, Delivery, Proposers};
+use crate::elections::Elections;
 use crate::heartbeats::Heartbeats;
-use crate::io::{BoxedIo, Connect, first_connected};
+use crate::io::{BoxedIo, Connect, ConnectAttempts, first_connected};
+use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
+use crate::progress::Contacts;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{Message, SnapshotChunk};
 use crate::types::{AppendResult, Snapshot, StreamAppendResult, TypeConfig, Vote};
@@ -34,6 +37,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 
 /// Largest message; proposals are limited to much less.
@@ -41,11 +45,9 @@ pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT_DEADLINE: Duration = Duration::from_millis(1000);
-/// Shortest deadline of a call. openraft's own deadlines are as short as a heartbeat, but a loaded peer may
-/// answer a little later.
-const MIN_DEADLINE: Duration = Duration::from_millis(250);
-/// Time within which a request on a stream must be answered, including the peer's fsync.
-const STREAM_STALL: Duration = Duration::from_secs(2);
+/// Time within which a request must be answered. It covers a round trip and two syncs of 2 s each. No failover waits
+/// for it.
+pub const RESPONSE_DEADLINE: Duration = Duration::from_secs(8);
 /// A connection is pinged at this interval, and abandoned if no answer comes within the timeout.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -67,6 +69,8 @@ pub enum TrafficClass {
 pub struct Peers {
     pub id: u64,
     pub proposers: Proposers,
+    pub elections: Elections,
+    pub contacts: Contacts,
     /// This node's address in the membership.
     pub own_address: Mutex<String>,
     connect: Connect,
@@ -82,6 +86,8 @@ impl Peers {
         Peers {
             id,
             proposers: Proposers::default(),
+            elections: Elections::new(),
+            contacts: Contacts::default(),
             own_address: Mutex::default(),
             connect,
             channels: Mutex::default(),
@@ -138,9 +144,8 @@ impl Peers {
 
     fn channel(&self, target: u64, address: &str) -> Channel {
         let (connect, address) = (self.connect.clone(), address.to_owned());
-        let fallbacks = self.fallback_addresses.clone();
+        let (fallbacks, attempts) = (self.fallback_addresses.clone(), ConnectAttempts::default());
         Endpoint::from_static("http://raft.strandline")
-            .connect_timeout(CONNECT_DEADLINE)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
             // A connection whose packets are lost for good (for example because a firewall forgot it) looks
@@ -152,7 +157,9 @@ impl Peers {
             .connect_with_connector_lazy(tower::service_fn(move |_: tonic::codegen::http::Uri| {
                 let (connect, address) = (connect.clone(), address.clone());
                 let fallback = fallbacks.lock().get(&target).cloned();
-                async move { dial(&connect, address, fallback).await.map(hyper_util::rt::TokioIo::new) }
+                let attempt = Box::pin(async move { dial(&connect, address, fallback).await });
+                let connecting = attempts.clone().connect(attempt, CONNECT_DEADLINE);
+                async move { connecting.await.map(hyper_util::rt::TokioIo::new) }
             }))
     }
 }
@@ -187,6 +194,9 @@ pub fn was_not_sent(status: &tonic::Status) -> bool {
 
 pub struct Network {
     pub peers: Arc<Peers>,
+    pub log: LogStore,
+    /// Interval at which a heartbeat without a response is repeated.
+    pub repeat_after: Duration,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -195,6 +205,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     async fn new_client(&mut self, target: u64, node: &BasicNode) -> Peer {
         Peer {
             peers: self.peers.clone(),
+            log: self.log.clone(),
+            repeat_after: self.repeat_after,
             target,
             address: node.addr.clone(),
             class: TrafficClass::Bulk,
@@ -210,6 +222,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
 /// Client for one other node.
 pub struct Peer {
     peers: Arc<Peers>,
+    log: LogStore,
+    repeat_after: Duration,
     target: u64,
     address: String,
     /// Connection for entries; votes and leadership transfers always use the urgent one.
@@ -246,12 +260,15 @@ impl Peer {
         A: DeserializeOwned,
         F: Future<Output = Result<tonic::Response<Message>, tonic::Status>>,
     {
-        let deadline = option.soft_ttl().max(MIN_DEADLINE);
+        let deadline = option.soft_ttl().max(RESPONSE_DEADLINE);
         let call = call(self.peers.message(self.target, encode(request)));
         match tokio::time::timeout(deadline, call).await {
             Err(_) => Err(self.timed_out(action, deadline)),
             Ok(Err(status)) => Err(self.failure(&status)),
-            Ok(Ok(answer)) => decode(&answer.into_inner().body),
+            Ok(Ok(answer)) => {
+                self.peers.contacts.note();
+                decode(&answer.into_inner().body)
+            }
         }
     }
 }
@@ -269,9 +286,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         // It is put back only after a response.
         let mut heartbeats = std::mem::take(&mut self.heartbeats);
         let route = &mut heartbeats;
-        let call = move |message| Heartbeats::send(route, client, message);
+        let (log, vote, interval) = (self.log.clone(), request.vote, self.repeat_after);
+        let leads = move || log.vote() == Some(vote);
+        let call = move |message| Heartbeats::send(route, client, message, interval, leads);
+        let began = Instant::now();
         let reply: AppendReply = self.call(RPCTypes::AppendEntries, &request, &option, call).await?;
         self.heartbeats = heartbeats;
+        self.peers.contacts.note_round_trip(began.elapsed());
         reply.into_result(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -316,8 +337,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                 }))
             });
             let mut client = self.client(TrafficClass::Bulk);
-            let answers = match tokio::time::timeout(STREAM_STALL, client.stream_append(requests)).await {
-                Err(_) => return Err(self.timed_out(RPCTypes::AppendEntries, STREAM_STALL)),
+            let answers = match tokio::time::timeout(RESPONSE_DEADLINE, client.stream_append(requests)).await
+            {
+                Err(_) => return Err(self.timed_out(RPCTypes::AppendEntries, RESPONSE_DEADLINE)),
                 Ok(Err(status)) => return Err(self.failure(&status)),
                 Ok(Ok(answers)) => answers.into_inner(),
             };
@@ -337,13 +359,14 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                             }
                             Ok(None) => return None,
                             Ok(Some(message)) => {
+                                this.peers.contacts.note();
                                 sent_requests.takes_notices.store(message.takes_notices, Ordering::Relaxed);
                                 decode::<StreamAppendResult>(&message.body).map(|result| result.map_err(Into::into))
                             }
                             Err(status) => Err(this.failure(&status)),
                         },
                         () = sent_requests.overdue(received) => {
-                            Err(this.timed_out(RPCTypes::AppendEntries, STREAM_STALL))
+                            Err(this.timed_out(RPCTypes::AppendEntries, RESPONSE_DEADLINE))
                         }
                     };
                     let next = matches!(item, Ok(Ok(_))).then(|| (answers, received + 1));
@@ -371,7 +394,13 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let mut client = self.client(TrafficClass::Urgent);
         let call = async |message| client.pre_vote(message).await;
-        self.call(RPCTypes::PreVote, &VoteCall::from(request), &option, call).await
+        let (term, began) = (request.vote.leader_id.term, Instant::now());
+        let response: VoteResponse<TypeConfig> =
+            self.call(RPCTypes::PreVote, &VoteCall::from(request), &option, call).await?;
+        if response.vote_granted {
+            self.peers.elections.yield_to_rival(term, began.elapsed() + self.log.vote_sync().took).await;
+        }
+        Ok(response)
     }
 
     async fn transfer_leader(
@@ -431,7 +460,7 @@ impl SentRequests {
         while self.sent.load(Ordering::Acquire) <= received {
             self.more.notified().await;
         }
-        tokio::time::sleep(STREAM_STALL).await;
+        tokio::time::sleep(RESPONSE_DEADLINE).await;
     }
 }
 

@@ -1,10 +1,14 @@
-//! How far the members have copied the leader's log.
+//! How far the members have copied the leader's log, and how fast they respond.
 
-use crate::handle::RaftHandle;
+use crate::handle::{Inner, RaftHandle};
 use openraft::Instant;
 use openraft::async_runtime::WatchReceiver;
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
+
+/// Time for which a slow heartbeat is remembered.
+const ROUND_TRIP_MEMORY: Duration = Duration::from_secs(10);
 
 /// Progress of a member, as the leader knows it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -15,7 +19,56 @@ pub struct MemberProgress {
     pub silent_for: Option<Duration>,
 }
 
+/// This node's recent exchanges with other members.
+#[derive(Default)]
+pub struct Contacts {
+    last: Mutex<Option<tokio::time::Instant>>,
+    /// The end and the duration of the slowest recent heartbeat.
+    slowest: Mutex<Option<(tokio::time::Instant, Duration)>>,
+}
+
+impl Contacts {
+    pub fn note(&self) {
+        *self.last.lock() = Some(tokio::time::Instant::now());
+    }
+
+    pub fn note_round_trip(&self, took: Duration) {
+        if took >= self.round_trip() {
+            *self.slowest.lock() = Some((tokio::time::Instant::now(), took));
+        }
+    }
+
+    fn round_trip(&self) -> Duration {
+        let recent = self.slowest.lock().filter(|(at, _)| at.elapsed() < ROUND_TRIP_MEMORY);
+        recent.map_or(Duration::ZERO, |(_, took)| took)
+    }
+}
+
+impl Inner {
+    /// Whether this leader's majority has been silent for longer than its speed explains. An entry would then have an
+    /// unknown outcome, whereas a refused proposal can wait for the next leader.
+    pub fn misses_majority(&self) -> bool {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        // The time is that of the request, so it is up to two round trips old.
+        let patience =
+            Duration::from_millis(self.config.election_max_ms) + self.peers.contacts.round_trip() * 2;
+        metrics.last_quorum_acked.is_some_and(|sent| sent.elapsed() > patience)
+            && metrics.membership_config.voter_ids().any(|id| id != self.id)
+    }
+}
+
 impl RaftHandle {
+    /// Time since the last request or response of another member; `None` if there was none.
+    pub fn last_contact(&self) -> Option<Duration> {
+        self.inner().peers.contacts.last.lock().map(|at| at.elapsed())
+    }
+
+    /// The longest time that a member has recently taken to answer this leader's heartbeat, including its sync.
+    pub fn round_trip(&self) -> Duration {
+        self.inner().peers.contacts.round_trip()
+    }
+
     /// Index of the last entry in this node's log, flushed or not; 0 if there is none.
     pub fn last_log_index(&self) -> u64 {
         self.inner().log.end().saturating_sub(1)

@@ -27,8 +27,10 @@ use tokio::time::Instant;
 
 const BATCH_COMMANDS: u32 = 1024;
 const BATCH_BYTES: usize = 512 << 10;
-/// An attempt is abandoned, with an unknown outcome, after this time. Commits take milliseconds.
-const ATTEMPT_DEADLINE: Duration = Duration::from_secs(5);
+/// An attempt is abandoned, with an unknown outcome, after this time. It may wait behind another slow commit.
+const ATTEMPT_DEADLINE: Duration = Duration::from_secs(10);
+/// Time for the response of a leader that was replaced. A connection attempt fails within it, with a known outcome.
+const LAST_RESPONSE: Duration = Duration::from_secs(1);
 /// Pause before the next attempt, unless leadership changes earlier.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
@@ -177,7 +179,13 @@ async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
                 Some(address) => {
                     let commands =
                         Bytes::from(parts.iter().flat_map(|p| p.iter().copied()).collect::<Vec<u8>>());
-                    forward(inner, leader, &address, count, commands).await
+                    tokio::select! {
+                        biased;
+                        outcome = forward(inner, leader, &address, count, commands) => outcome,
+                        () = replaced(inner, leader) => {
+                            Outcome::Unknown(format!("leader {leader} was replaced before it responded"))
+                        }
+                    }
                 }
             },
         }
@@ -187,9 +195,20 @@ async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
         .unwrap_or_else(|_| Outcome::Unknown("no response within the deadline".to_owned()))
 }
 
+/// Completes once another node than `leader` leads, and `leader` has had time to respond. If it is frozen or cut off, it
+/// would otherwise hold up all proposals of this node, including those that fence it.
+async fn replaced(inner: &Inner, leader: u64) {
+    let mut leadership = inner.leadership.clone();
+    drop(leadership.wait_for(|now| now.leader.is_some_and(|id| id != leader)).await);
+    tokio::time::sleep(LAST_RESPONSE).await;
+}
+
 async fn write(inner: &Arc<Inner>, count: u32, proposal: Proposal) -> Outcome {
     if hand_over_if_delayed(inner).await || !inner.is_leader() {
         return Outcome::NotProposed("this node has handed its leadership over".to_owned());
+    }
+    if inner.misses_majority() {
+        return Outcome::NotProposed("the leader gets no response from a majority of the voters".to_owned());
     }
     if let Err(why) = inner.log.check_queue() {
         return Outcome::NotProposed(why);

@@ -5,7 +5,7 @@
 
 use crate::feed::ImageFeed;
 use crate::handle::{Inner, Leadership, ProposeError, RaftHandle};
-use crate::network::TrafficClass;
+use crate::network::{RESPONSE_DEADLINE, TrafficClass};
 use crate::proto::ReadIndexRequest;
 use futures::future::BoxFuture;
 use openraft::ReadPolicy;
@@ -19,7 +19,6 @@ use tokio::sync::watch;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time within which a confirmed index should be applied here; then another one is requested.
 const APPLY_PATIENCE: Duration = Duration::from_millis(500);
-const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
 
 impl RaftHandle {
     /// Waits until this node has applied everything that was committed anywhere when the call was made, and
@@ -145,13 +144,13 @@ impl Inner {
         }
         let mut client = self.peers.client(leader, &self.address(leader)?, TrafficClass::Urgent);
         let asking = client.read_index(ReadIndexRequest { to: leader });
-        let reply = tokio::time::timeout(ANSWER_DEADLINE, asking).await.ok()?.ok()?.into_inner();
+        let reply = tokio::time::timeout(RESPONSE_DEADLINE, asking).await.ok()?.ok()?.into_inner();
         reply.leader.then_some(reply.index)
     }
 
     pub async fn read_index_as_leader(&self) -> Option<u64> {
         let confirming = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
-        let confirmed = tokio::time::timeout(ANSWER_DEADLINE, confirming).await;
+        let confirmed = tokio::time::timeout(RESPONSE_DEADLINE, confirming).await;
         let (read, _) = confirmed.ok()?.ok()?;
         Some(read.index())
     }

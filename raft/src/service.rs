@@ -1,6 +1,7 @@
 //! Receiving side of `network`: a tonic service for the node's peer listener.
 
 use crate::handle::OpaqueInner;
+use crate::heartbeats::UNANSWERED_MAX;
 use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
 use crate::network::{MAX_MESSAGE_BYTES, WRONG_NODE, encode};
@@ -82,6 +83,7 @@ impl Service {
 
     fn open<T: DeserializeOwned>(&self, message: &Message) -> Result<T, Status> {
         self.check(message.to)?;
+        self.inner.peers.contacts.note();
         if !message.from_address.is_empty() && self.inner.comparison.has_loss() {
             self.inner.peers.learn_address(message.from, &message.from_address);
         }
@@ -103,6 +105,9 @@ impl Service {
             return Err(Status::failed_precondition(
                 self.inner.join_barrier.contradict(&request.vote, committed),
             ));
+        }
+        if Some(request.vote) >= self.inner.log.vote() {
+            self.inner.peers.elections.note_leader();
         }
         if !request.entries.is_empty() {
             self.inner.log.check_queue().map_err(Status::resource_exhausted)?;
@@ -165,11 +170,18 @@ impl Raft for Service {
         request: Request<Streaming<Message>>,
     ) -> Result<Response<Self::HeartbeatsStream>, Status> {
         let inner = self.inner.clone();
-        let responses = request.into_inner().then(move |message| {
+        let responses = request.into_inner().map(move |message| {
             let service = Service { inner: inner.clone() };
-            async move { service.append(Request::new(message?)).await.map(Response::into_inner) }
+            async move {
+                let message = message?;
+                if message.is_notice {
+                    // A repetition only shows that the leader lives.
+                    return service.open_append(&message).map(|_| Message::default());
+                }
+                service.append(Request::new(message)).await.map(Response::into_inner)
+            }
         });
-        Ok(Response::new(responses.boxed()))
+        Ok(Response::new(responses.buffered(UNANSWERED_MAX).boxed()))
     }
 
     type StreamAppendStream = Pin<Box<dyn Stream<Item = Result<Message, Status>> + Send>>;
@@ -220,13 +232,25 @@ impl Raft for Service {
 
     async fn vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
-        let answer = self.inner.raft.vote(self.open_vote_request(&message)?).await;
+        let request = self.open_vote_request(&message)?;
+        let answer = match self.inner.defend_leader(&request).await {
+            Some(refusal) => Ok(refusal),
+            None => self.inner.raft.vote(request).await,
+        };
         self.answer(message.from, answer)
     }
 
     async fn pre_vote(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
         let message = request.into_inner();
-        let answer = self.inner.raft.pre_vote(self.open_vote_request(&message)?).await;
+        let request = self.open_vote_request(&message)?;
+        let term = request.vote.leader_id.term;
+        let answer = match self.inner.defend_leader(&request).await {
+            Some(refusal) => Ok(refusal),
+            None => self.inner.raft.pre_vote(request).await,
+        };
+        if message.from < self.inner.id && answer.as_ref().is_ok_and(|answer| answer.vote_granted) {
+            self.inner.peers.elections.note_rival(term);
+        }
         self.answer(message.from, answer)
     }
 
@@ -240,6 +264,7 @@ impl Raft for Service {
                 .check_candidate(self.inner.log.last())
                 .map_err(Status::failed_precondition)?;
         }
+        self.inner.peers.elections.release(*request.from_leader());
         let answer = self.inner.raft.handle_transfer_leader(request).await;
         self.answer(message.from, answer)
     }

@@ -16,7 +16,7 @@ use crate::state_machine::StateMachine;
 use crate::state_store::StateStore;
 use crate::tasks::Tasks;
 use crate::types::{Vote, scope};
-use crate::{proposal_queue, proposals, recover, version};
+use crate::{elections, proposal_queue, proposals, recover, version};
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::storage::RaftLogStorage;
@@ -28,6 +28,9 @@ use std::time::Duration;
 use strandline_storage::disk::Disk;
 use strandline_storage::worker::WorkerHost;
 use tokio::sync::{mpsc, watch};
+
+/// openraft's lease, which must outlast two slow heartbeats. [`elections`] applies the configured timeouts.
+const LEASE_MS: u64 = 10_000;
 
 /// Reason why Raft cannot start. A retry does not help until somebody removes the cause.
 #[derive(Debug, thiserror::Error)]
@@ -87,7 +90,8 @@ impl RaftHandle {
             let state_worker = machine.worker();
             let peers = Arc::new(Peers::new(config.id, connect, config.fallback_addresses.clone()));
             let options = Arc::new(openraft_config(&config)?);
-            let network = Network { peers: peers.clone() };
+            let repeat_after = Duration::from_millis(config.election_min_ms);
+            let network = Network { peers: peers.clone(), log: log.clone(), repeat_after };
             let starting = Raft::new(config.id, options, network, log.clone(), machine);
             let raft = scope(config.seed, starting).await.map_err(|e| StartError::Raft(e.to_string()))?;
 
@@ -120,6 +124,7 @@ impl RaftHandle {
             inner.tasks.spawn("reads", reads::run(inner.clone()));
             inner.tasks.spawn("leadership", watch_leadership(inner.clone(), publish));
             inner.tasks.spawn("comparison", scope(inner.next_seed(), comparison::run(inner.clone())));
+            inner.tasks.spawn("elections", scope(inner.next_seed(), elections::run(inner.clone())));
             inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
             if inner.config.upgrade_automatic {
                 inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
@@ -162,8 +167,8 @@ fn openraft_config(config: &RaftConfig) -> Result<Config, StartError> {
         cluster_name: "strandline".to_owned(),
         heartbeat_interval: config.heartbeat_ms,
         heartbeat_min_interval: Some(room_ms.min(config.heartbeat_ms * 3 / 2)),
-        election_timeout_min: config.election_min_ms,
-        election_timeout_max: config.election_max_ms,
+        election_timeout_min: config.election_min_ms.max(LEASE_MS / 2),
+        election_timeout_max: config.election_max_ms.max(LEASE_MS),
         // `comparison` enables them.
         enable_elect: false,
         install_snapshot_timeout: 60_000,

@@ -19,7 +19,7 @@ use tokio::time::Instant;
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before the members are asked again, since an operator must first upgrade or start one of them.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
-const ANSWER_DEADLINE: Duration = Duration::from_secs(1);
+const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
 /// Time for the members of a new cluster to start their Raft. A majority can elect a leader before the others answer.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -5,6 +5,7 @@ mod cluster;
 mod common;
 mod damage;
 mod disks;
+mod elections;
 mod messages;
 mod recover;
 mod restarts;

@@ -16,7 +16,7 @@ pub use accept::{Acceptor, Connections, Limits, MAX_PEER_CONNECTIONS, Remote, Se
 
 use std::io;
 use std::time::Duration;
-use strandline_raft::io::{BoxedIo, Connect};
+use strandline_raft::io::{BoxedIo, Connect, ConnectAttempts};
 use tonic::codegen::http::{HeaderValue, Response, Uri, header};
 use tonic::transport::{Channel, Endpoint};
 
@@ -70,9 +70,8 @@ pub fn client_server(idle: Duration, queued_bytes: u64) -> Server {
 /// Returns a channel to `host:port` that connects on first use and reconnects after a failure.
 pub fn channel(to: &Connect, addr: &str) -> Result<Channel, tonic::transport::Error> {
     let to = to.clone();
-    let target = addr.to_owned();
+    let (target, attempts) = (addr.to_owned(), ConnectAttempts::default());
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
-        .connect_timeout(CONNECT_TIMEOUT)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
         .max_frame_size(MAX_FRAME)
@@ -80,8 +79,8 @@ pub fn channel(to: &Connect, addr: &str) -> Result<Channel, tonic::transport::Er
         .keep_alive_timeout(KEEPALIVE_TIMEOUT)
         .keep_alive_while_idle(true);
     Ok(endpoint.connect_with_connector_lazy(tower::service_fn(move |_: Uri| {
-        let (to, target) = (to.clone(), target.clone());
-        async move { connect(&to, &target).await.map(hyper_util::rt::TokioIo::new) }
+        let connecting = attempts.clone().connect(to(target.clone()), CONNECT_TIMEOUT);
+        async move { connecting.await.map(hyper_util::rt::TokioIo::new) }
     })))
 }
 

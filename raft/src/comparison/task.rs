@@ -4,7 +4,7 @@ use super::rule::Reports;
 use super::{LossStatus, Restart, merge};
 use crate::handle::Inner;
 use crate::loss::{Certainty, FormerEnd, Loss, NOBODY};
-use crate::network::{TrafficClass, encode};
+use crate::network::{RESPONSE_DEADLINE, TrafficClass, encode};
 use crate::types::Vote;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -17,7 +17,8 @@ use tokio::time::Instant;
 /// Time for which a restarted node without signs of a loss waits for a silent voter, and then for the election of the
 /// most complete one.
 const RESTART_WAIT: Duration = Duration::from_secs(5);
-pub const CALL_DEADLINE: Duration = Duration::from_secs(1);
+/// Longer than a slow round trip. A silent voter delays the next round by as much.
+pub const CALL_DEADLINE: Duration = Duration::from_millis(2_500);
 /// Pause between two rounds of requests.
 const ASK_AGAIN: Duration = Duration::from_millis(50);
 /// The same once the node has waited for [`RESTART_WAIT`].
@@ -121,8 +122,8 @@ impl Task {
         }
         let last = inner.log.last();
         let has_all = former.is_some() && inner.comparison.state.lock().loss_allows(last);
-        let is_durable =
-            has_all && matches!(tokio::time::timeout(CALL_DEADLINE, inner.log.flushed()).await, Ok(Ok(())));
+        let is_durable = has_all
+            && matches!(tokio::time::timeout(RESPONSE_DEADLINE, inner.log.flushed()).await, Ok(Ok(())));
         inner.restrict(|state| {
             if is_durable && state.loss_allows(last) {
                 tracing::info!("this node has all committed metadata again");

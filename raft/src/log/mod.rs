@@ -43,6 +43,7 @@ use std::time::Duration;
 use strandline_storage::disk::Disk;
 use strandline_storage::worker::{Waker, WorkerHost};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use worker::{Completion, Limits, LogWorker, Op, Shared};
 
 /// Most bytes of entries that one read returns for replication or applying (but always at least one entry).
@@ -83,6 +84,15 @@ pub struct LogStore {
     waker: Waker,
     queue_bytes_max: usize,
     delayed_vote: watch::Sender<Option<Vote>>,
+    vote_sync: Arc<Mutex<VoteSync>>,
+}
+
+/// The timing of the last sync of a vote.
+#[derive(Clone, Copy, Debug)]
+pub struct VoteSync {
+    /// `None` while another vote is being saved.
+    pub ended: Option<Instant>,
+    pub took: Duration,
 }
 
 impl Debug for LogStore {
@@ -127,6 +137,7 @@ impl LogStore {
             waker: host.spawn(Box::new(worker)),
             queue_bytes_max: config.queue_bytes,
             delayed_vote: watch::Sender::default(),
+            vote_sync: Arc::new(Mutex::new(VoteSync { ended: Some(Instant::now()), took: Duration::ZERO })),
         })
     }
 
@@ -216,6 +227,10 @@ impl LogStore {
     /// else on this node.
     pub fn delayed_vote(&self) -> watch::Receiver<Option<Vote>> {
         self.delayed_vote.subscribe()
+    }
+
+    pub(crate) fn vote_sync(&self) -> VoteSync {
+        *self.vote_sync.lock()
     }
 
     /// From now on, a write that finds no space fails, with everything after it. Otherwise it is repeated until
@@ -399,12 +414,18 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let vote = *vote;
         let saving = self.write_durably(Record::Vote(vote), None, |shared| shared.state.vote = Some(vote));
         let mut saving = std::pin::pin!(saving);
-        if let Ok(saved) = tokio::time::timeout(VOTE_PATIENCE, &mut saving).await {
-            return saved;
-        }
-        self.delayed_vote.send_replace(Some(vote));
-        let saved = saving.await;
-        self.delayed_vote.send_replace(None);
+        let began = Instant::now();
+        self.vote_sync.lock().ended = None;
+        let saved = match tokio::time::timeout(VOTE_PATIENCE, &mut saving).await {
+            Ok(saved) => saved,
+            Err(_) => {
+                self.delayed_vote.send_replace(Some(vote));
+                let saved = saving.await;
+                self.delayed_vote.send_replace(None);
+                saved
+            }
+        };
+        *self.vote_sync.lock() = VoteSync { ended: Some(Instant::now()), took: began.elapsed() };
         saved
     }
 

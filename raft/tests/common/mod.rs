@@ -1,6 +1,8 @@
 //! Nodes on simulated time and a simulated network. Those on real directories use them too, because their
 //! workers run on the test's thread.
 
+use futures::StreamExt;
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,6 +14,8 @@ use strandline_raft::{
 use strandline_record::BrokerId;
 use strandline_storage::disk::{Disk, RealDisk, SimDisk};
 use strandline_testbed::{Process, block_on, net, run_for};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
+use tokio::time::{Instant, sleep, sleep_until};
 use uuid::Uuid;
 
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -79,6 +83,10 @@ impl TestNode {
         &self.running.as_ref().expect("the node runs").1
     }
 
+    pub fn process(&self) -> &Process {
+        &self.running.as_ref().expect("the node runs").0
+    }
+
     pub fn is_running(&self) -> bool {
         self.running.is_some()
     }
@@ -123,8 +131,39 @@ pub fn serve(service: RaftService, address: &str) -> impl Future<Output = ()> + 
     async { tonic::transport::Server::builder().serve_with_incoming(service, incoming).await.unwrap() }
 }
 
+thread_local! {
+    /// The present round trip of all connections that were opened while it was set.
+    pub static ROUND_TRIP: Cell<Option<Duration>> = const { Cell::new(None) };
+}
+
 pub fn connect() -> Connect {
-    Arc::new(|address: String| Box::pin(async move { Ok(Box::new(net::connect(&address)?) as BoxedIo) }))
+    Arc::new(|address: String| Box::pin(async move { Ok(Box::new(open(&address).await?) as BoxedIo) }))
+}
+
+async fn open(address: &str) -> std::io::Result<DuplexStream> {
+    let Some(round_trip) = ROUND_TRIP.get() else { return net::connect(address) };
+    sleep(round_trip).await;
+    let (near, relay) = duplex(1 << 16);
+    let (relay, far) = (split(relay), split(net::connect(address)?));
+    tokio::spawn(futures::future::join(delay(relay.0, far.1), delay(far.0, relay.1)));
+    Ok(near)
+}
+
+/// Passes bytes on after half of [`ROUND_TRIP`].
+async fn delay(mut from: ReadHalf<DuplexStream>, mut to: WriteHalf<DuplexStream>) {
+    let (sent, mut in_flight) = futures::channel::mpsc::unbounded::<(Instant, Vec<u8>)>();
+    tokio::spawn(async move {
+        while let Some((due, bytes)) = in_flight.next().await {
+            sleep_until(due).await;
+            let _ = to.write_all(&bytes).await;
+        }
+        let _ = to.shutdown().await;
+    });
+    let mut buffer = vec![0; 1 << 16];
+    while let Ok(count @ 1..) = from.read(&mut buffer).await {
+        let due = Instant::now() + ROUND_TRIP.get().unwrap_or_default() / 2;
+        let _ = sent.unbounded_send((due, buffer[..count].to_vec()));
+    }
 }
 
 pub struct Cluster {

@@ -1,0 +1,77 @@
+//! Elections with slow disks and slow networks, and followers that must not cause one.
+
+use crate::common::{Cluster, ROUND_TRIP, brokers};
+use std::time::Duration;
+use strandline_raft::RaftConfig;
+use strandline_testbed::{block_on, run_for};
+
+const SLOW: Duration = Duration::from_secs(2);
+
+fn node_defaults(config: &mut RaftConfig) {
+    (config.heartbeat_ms, config.election_min_ms, config.election_max_ms) = (50, 200, 400);
+}
+
+/// Kills the leader, and checks that the others elect another one in few terms, which then works and stays.
+fn fails_over(mut cluster: Cluster, is_noticed: bool) {
+    run_for(SLOW * 3);
+    let lost = cluster.leader();
+    let term = cluster.handle(lost).metrics().term;
+    cluster.node(lost).kill();
+    if is_noticed {
+        cluster.running().into_iter().for_each(|id| cluster.handle(id).peer_lost(lost));
+    }
+    let next = cluster.handle(cluster.leader());
+    let elected = next.leader();
+    assert!(next.metrics().term <= term + 2, "from term {term} to {elected:?}");
+    cluster.up_to_date(cluster.follower());
+    assert!(cluster.register(cluster.follower(), 1));
+    assert_eq!(brokers(&cluster.up_to_date(cluster.follower())), [1]);
+    assert_eq!(next.leader(), elected);
+}
+
+#[test]
+fn a_leader_is_replaced_while_all_syncs_are_slow() {
+    for (voters, sync, is_noticed) in [(3, SLOW / 5, true), (3, SLOW, false), (5, SLOW, true)] {
+        let cluster = Cluster::simulated(voters, node_defaults);
+        cluster.nodes.values().for_each(|node| node.process().pace().set(sync, sync));
+        fails_over(cluster, is_noticed);
+    }
+}
+
+#[test]
+fn a_leader_is_replaced_while_all_round_trips_are_slow() {
+    for (voters, round_trip, is_noticed) in [(3, SLOW / 5, true), (3, SLOW, false), (5, SLOW, false)] {
+        ROUND_TRIP.set(Some(Duration::ZERO));
+        let cluster = Cluster::simulated(voters, node_defaults);
+        ROUND_TRIP.set(Some(round_trip));
+        fails_over(cluster, is_noticed);
+    }
+    ROUND_TRIP.set(None);
+}
+
+#[test]
+fn a_slow_or_paused_follower_leaves_the_leader_alone_even_if_the_majority_needs_it() {
+    let mut cluster = Cluster::simulated(3, node_defaults);
+    let (leader, dead) = (cluster.handle(cluster.leader()), cluster.follower());
+    let elected = leader.leader();
+    cluster.node(dead).kill();
+    let follower = cluster.nodes[&cluster.follower()].process();
+    for number in 1..=4 {
+        match number {
+            1 | 2 => follower.hang(SLOW),
+            _ => follower.pace().set(SLOW, SLOW),
+        }
+        assert!(cluster.register(leader.id(), number));
+        run_for(SLOW);
+        assert_eq!(leader.leader(), elected);
+    }
+}
+
+#[test]
+fn a_transfer_to_a_dead_voter_fails_and_ends_in_an_election() {
+    let mut cluster = Cluster::simulated(3, node_defaults);
+    let (leader, dead) = (cluster.handle(cluster.leader()), cluster.follower());
+    cluster.node(dead).kill();
+    assert!(block_on(leader.transfer_leader(dead)).is_err());
+    block_on(leader.propose(crate::common::registration(1), Duration::from_secs(1))).unwrap();
+}
