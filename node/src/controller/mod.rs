@@ -217,6 +217,7 @@ impl Controller {
                     if let Some(newer) = images.image_if_unchanged() {
                         image = newer;
                     }
+                    core.set_round_trip(self.context.raft.round_trip().as_millis() as u64);
                     let membership = self.membership();
                     let effects = core.tick(&image, &membership, self.context.now_ms());
                     self.context.set_metadata_successor(core.successor(&image, &membership));

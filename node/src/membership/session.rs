@@ -3,6 +3,7 @@
 
 use crate::context::Context;
 use crate::env::clock::every;
+use crate::net::peers::ProbeError;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,7 +13,10 @@ use strandline_record::BrokerId;
 use strandline_wire::peer::SessionBeat;
 use tokio::sync::{Notify, mpsc, watch};
 
-const OPEN_DEADLINE: Duration = Duration::from_secs(1);
+/// Time for a connection and a round trip on a slow network.
+const OPEN_DEADLINE: Duration = Duration::from_secs(8);
+/// Time after which a new connection is tried beside one that does not respond, and its deadline.
+const SILENCE: Duration = Duration::from_millis(800);
 /// Interval between checks during shutdown. After `ALONE_LOOKS` checks without a controller, the node stops
 /// waiting.
 const LOOK: Duration = Duration::from_millis(100);
@@ -105,10 +109,14 @@ impl Session {
         let open = async {
             context.peers.client(addr)?.session(tokio_stream::wrappers::ReceiverStream::new(rx)).await
         };
-        let mut replies = tokio::time::timeout(OPEN_DEADLINE, open)
-            .await
-            .map_err(|_| tonic::Status::deadline_exceeded("the controller did not open the session"))??
-            .into_inner();
+        let mut replies = tokio::select! {
+            biased;
+            opened = open => opened?.into_inner(),
+            _ = tokio::time::timeout(OPEN_DEADLINE, overtake(context, addr)) => {
+                context.peers.reconnect(addr);
+                return Err(tonic::Status::deadline_exceeded("the controller did not open the session"));
+            }
+        };
         tracing::debug!(controller, "session open");
         let mut interval = every(context.config.broker_heartbeat_interval);
         let mut images = context.raft.images();
@@ -161,6 +169,18 @@ impl Session {
         };
         context.disk.describe(&mut beat);
         beat
+    }
+}
+
+/// Completes when a new connection to `addr` gets a prompt answer or refusal. A request that still waits then is on a
+/// dead connection, and not on a slow network.
+async fn overtake(context: &Context, addr: &str) {
+    tokio::time::sleep(SILENCE).await;
+    while !matches!(
+        context.peers.probe(addr, context.id.0, SILENCE).await,
+        Ok(_) | Err(ProbeError::NoProcess)
+    ) {
+        tokio::time::sleep(LOOK).await;
     }
 }
 

@@ -205,6 +205,11 @@ impl Controller {
         self.replace_after_ms = times_ms;
     }
 
+    /// Sets the time that Raft's heartbeats take at present. Brokers get longer for the steps that need round trips.
+    pub fn set_round_trip(&mut self, round_trip_ms: u64) {
+        self.sessions.grace_ms = 2 * round_trip_ms.min(self.config.session_timeout_ms);
+    }
+
     /// A broker opened a session stream. Its earlier one, if any, no longer matters.
     pub fn stream_opened(&mut self, id: BrokerId, stream: StreamId) {
         self.sessions.stream_opened(id, stream);

@@ -130,6 +130,8 @@ pub(super) struct Sessions {
     streams: BTreeMap<BrokerId, StreamId>,
     /// Since when half of the brokers have sent no heartbeat although Raft reaches them (`succession`).
     pub half_missed_since_ms: Option<u64>,
+    /// Extra time for finding a new controller and for applying metadata, while the network or the disks are slow.
+    pub grace_ms: u64,
 }
 
 impl Sessions {
@@ -140,6 +142,7 @@ impl Sessions {
             sessions: BTreeMap::new(),
             streams: BTreeMap::new(),
             half_missed_since_ms: None,
+            grace_ms: 0,
         };
         sessions.image(image, now_ms);
         sessions
@@ -295,8 +298,10 @@ impl Sessions {
             };
             let timeout_ms = self.config.session_timeout_ms;
             // Only heartbeats tell: the metadata may have moved since the last one.
-            let stands =
-                session.stands_since_ms.is_some_and(|since| session.last_heard_ms >= since + timeout_ms);
+            let stands = session
+                .stands_since_ms
+                .is_some_and(|since| session.last_heard_ms >= since + timeout_ms + self.grace_ms);
+            let timeout_ms = timeout_ms + if session.never_heard { self.grace_ms } else { 0 };
             if stands || now_ms.saturating_sub(session.last_heard_ms) >= timeout_ms {
                 if !is_deaf {
                     effects.extend(fence(broker, proposals, now_ms));

@@ -11,6 +11,7 @@ use strandline_wire::peer::ProbeReply;
 
 /// Time after which the log names the nodes that are still missing.
 const SILENT_FOR: Duration = Duration::from_secs(2);
+const PROBE_DEADLINE_MAX: Duration = Duration::from_secs(8);
 /// Key of the problem while nodes are missing.
 const PROBLEM: &str = "majority:forming";
 
@@ -37,9 +38,11 @@ pub async fn wait_for_answers(
     let mut pause = ASK_AGAIN;
     let started = tokio::time::Instant::now();
     while !missing.is_empty() {
+        // The network may be slow.
+        let deadline = (started.elapsed() / 2).clamp(PROBE_DEADLINE, PROBE_DEADLINE_MAX);
         let asked = missing.iter().map(|id| {
             let addr = &members[id];
-            async move { (*id, addr, context.peers.probe(addr, context.id.0, PROBE_DEADLINE).await) }
+            async move { (*id, addr, context.peers.probe(addr, context.id.0, deadline).await) }
         });
         let mut silent = Vec::new();
         for (id, addr, reply) in futures::future::join_all(asked).await {

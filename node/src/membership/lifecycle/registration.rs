@@ -16,7 +16,7 @@ use strandline_record::BrokerEpoch;
 use tokio::time::Instant;
 use uuid::Uuid;
 
-const REGISTER_DEADLINE: Duration = Duration::from_secs(5);
+const REGISTER_DEADLINE: Duration = Duration::from_secs(10);
 /// Time for this node to see its own registration.
 const APPLIED_DEADLINE: Duration = Duration::from_secs(60);
 /// A process that has registered but never served within this time has ended.
