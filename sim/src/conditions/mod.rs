@@ -7,6 +7,7 @@
 
 mod applications;
 mod backup;
+mod bounded;
 mod command_effects;
 mod commanding;
 pub(crate) mod common;
@@ -21,6 +22,8 @@ mod recovering_connections;
 mod restart_alone;
 mod restored_application;
 pub(crate) mod shell;
+mod sick_minority;
+mod slow_cluster;
 mod slow_disks;
 mod small_disks;
 pub(crate) mod tiering;
@@ -91,6 +94,8 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, topics_while_away::TOPICS_WHILE_AWAY),
     (2, unreadable::UNREADABLE),
     (2, missing_volume::MISSING_VOLUME),
+    (5, sick_minority::SICK_MINORITY),
+    (2, slow_cluster::SLOW_CLUSTER),
     (2, slow_disks::SLOW_DISKS),
     (2, wrong_clock::WRONG_CLOCK_AT_START),
     (2, deaf_node::DEAF_NODE),

@@ -89,7 +89,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     Ok(())
 }
 
-fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Failure> {
+pub(super) fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Failure> {
     harness.world.trace().note("run", format_args!("{plan:?}"));
     let shell = Shell::open(harness, "queue-creator");
     for &group in &plan.groups {

@@ -42,7 +42,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     for id in harness.world.node_ids() {
         harness.world.node(id).machine().device.time_syncs();
     }
-    // A vote that takes much longer than the election timeout may prevent every election.
+    // The limits below assume short elections. `slow_cluster` checks longer ones.
     let longest_ms = if is_checked { 350 } else { 1_200 };
     for id in slow_nodes(harness, &mut rng) {
         harness.slow_disk(id, Duration::from_millis(rng.random_range(120..longest_ms)));

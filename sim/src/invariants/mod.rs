@@ -60,6 +60,7 @@ mod i51_remote_answers;
 mod i52_restorable;
 pub(crate) mod i53_tier_bounds;
 pub mod i54_whole_copies;
+pub(crate) mod i55_latency;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
