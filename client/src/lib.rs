@@ -10,6 +10,7 @@ mod commits;
 mod connection;
 mod consumer;
 mod deadline;
+mod decoding;
 mod doctor;
 mod error;
 mod files;
@@ -66,6 +67,8 @@ pub use consumer::{
     Assignor, AutoOffsetReset, Consumer, ConsumerBuilder, ConsumerHandle, ConsumerStatistics, Lag,
     PartitionStream, RebalanceListener,
 };
+#[doc(hidden)]
+pub use decoding::ReadLimits;
 pub use doctor::{Diagnosis, FINDING_KINDS, Finding, FindingKind, Urgency};
 pub use error::{Error, ErrorCode, ErrorKind, LeaderHint, Reason, Result};
 #[doc(hidden)]

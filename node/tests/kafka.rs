@@ -489,16 +489,21 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
 
 /// A copy of the name for each partition would take minutes, and block a thread of the node.
 #[test]
-fn a_long_topic_name_with_many_partitions_is_answered_in_time() {
+fn a_long_topic_name_with_many_partitions_is_answered_or_refused_in_time() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
-        let (name, count) = (topic_name(&"x".repeat(16 << 20)), 100_000);
+        let (name, count) = (topic_name(&"x".repeat(249)), 100_000);
         let topic =
             ListOffsetsTopic::default().with_name(name).with_partitions(vec![Default::default(); count]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);
         let began = processor_seconds();
         let listed = &wire.ask(7, &request).await.topics[0].partitions;
         assert_eq!((listed.len(), listed[0].error_code), (count, UnknownTopicOrPartition.code()));
+        for length in [30_000, 16 << 20] {
+            let mut request = request.clone();
+            request.topics[0].name = topic_name(&"x".repeat(length));
+            assert!(Wire::introduced(node).await.try_ask(7, &request).await.is_none(), "{length}");
+        }
         let took = processor_seconds() - began;
         assert!(took < 30, "it took {took} processor seconds");
     });

@@ -4,6 +4,7 @@ mod bootstrap;
 
 use crate::backoff::{Backoff, BackoffPolicy};
 use crate::connection::{Connector, Pool};
+use crate::decoding::Decoding;
 use crate::error::{Error, Result};
 use crate::inner::{Clock, Inner, Options};
 use crate::isolation::Isolation;
@@ -35,6 +36,7 @@ use tokio::time::Instant;
 pub struct Client {
     pub(crate) inner: Arc<Inner>,
     pub(crate) isolation: Isolation,
+    pub(crate) decoding: Decoding,
 }
 
 impl fmt::Debug for Client {
@@ -198,6 +200,7 @@ impl ClientBuilder {
                 self.clock,
             )),
             isolation: Isolation::default(),
+            decoding: Decoding::default(),
         })
     }
 
@@ -217,7 +220,7 @@ impl ClientBuilder {
 impl Client {
     /// Returns a copy for use in another runtime, if that is possible.
     pub(crate) fn for_new_runtime(&self) -> Option<Client> {
-        Some(Client { inner: Arc::new(self.inner.for_new_runtime()?), isolation: self.isolation })
+        Some(Client { inner: Arc::new(self.inner.for_new_runtime()?), ..self.clone() })
     }
 
     /// Fetches the cluster's metadata, with retries. [`ClientBuilder::connect`] does this for a new client.

@@ -2,11 +2,13 @@
 //! out (hazard 36). Control batches, aborted batches and records before the position are skipped.
 
 use super::progress::{Chunk, Progress};
+use crate::decoding::{Decoding, verify};
 use crate::error::{Error, ErrorKind};
 use crate::isolation::Aborted;
-use crate::types::{ConsumerRecord, DECODE_LIMITS, TopicPartition};
+use crate::types::{ConsumerRecord, TopicPartition};
 use std::sync::Arc;
-use strandline_record::{BatchError, RecordIter, SharedBatchIter, decode_batch};
+use strandline_record::{BatchError, RecordIter, SharedBatchIter};
+use tokio::sync::OwnedSemaphorePermit;
 
 pub(crate) struct Cursor {
     pub(crate) partition: TopicPartition,
@@ -16,7 +18,9 @@ pub(crate) struct Cursor {
     progress: Arc<Progress>,
     batches: SharedBatchIter,
     aborted: Aborted,
-    records: Option<RecordIter>,
+    decoding: Decoding,
+    /// The rest of the current batch, and the permit to keep it.
+    records: Option<(RecordIter, Option<OwnedSemaphorePermit>)>,
     leader_epoch: i32,
     /// Offset after the current batch.
     batch_end: i64,
@@ -48,12 +52,17 @@ impl Cursor {
             progress,
             batches: SharedBatchIter::new(chunk.bytes),
             aborted: chunk.aborted,
+            decoding: Decoding::default(),
             records: None,
             leader_epoch: -1,
             batch_end: -1,
             end: chunk.end,
             end_epoch: chunk.epoch,
         }
+    }
+
+    pub(crate) fn decoding(self, decoding: &Decoding) -> Self {
+        Cursor { decoding: decoding.clone(), ..self }
     }
 
     pub(crate) fn progress(&self) -> &Arc<Progress> {
@@ -63,7 +72,7 @@ impl Cursor {
     pub(crate) fn next(&mut self) -> Next {
         loop {
             let position = self.progress.position();
-            if let Some(records) = &mut self.records {
+            if let Some((records, _)) = &mut self.records {
                 match records.next() {
                     Some(Ok(record)) if record.offset.get() < position => continue,
                     Some(Ok(record)) => {
@@ -80,11 +89,18 @@ impl Cursor {
                 Some(Ok((header, _))) if header.next_offset().get() <= position => {}
                 Some(Ok((header, batch))) => {
                     self.batch_end = header.next_offset().get();
-                    match decode_batch(batch, DECODE_LIMITS) {
-                        Ok(_) if self.aborted.hides(&header) => {}
-                        Ok(decoded) => {
+                    let decoded = match self.aborted.hides(&header) {
+                        true => verify(&batch).map(|()| None),
+                        false => self.decoding.decode(batch).map(Some),
+                    };
+                    match decoded {
+                        Ok(None) => {}
+                        Ok(Some(decoded)) => {
                             self.leader_epoch = header.leader_epoch().get();
-                            self.records = Some(decoded.iter());
+                            match self.decoding.keep(&decoded) {
+                                Ok(permit) => self.records = Some((decoded.iter(), permit)),
+                                Err(error) => return Next::Damaged(error),
+                            }
                         }
                         Err(error) => return self.damaged(error),
                     }
@@ -95,9 +111,8 @@ impl Cursor {
 
     fn damaged(&mut self, error: BatchError) -> Next {
         let (tp, position) = (&self.partition, self.progress.position());
-        if matches!(error, BatchError::CodecUnavailable { .. }) {
-            // The batch is intact, so the application must not be advised to skip it.
-            return Next::Damaged(Error::invalid(format!("cannot read {tp} at offset {position}: {error}")));
+        if let Some(refusal) = self.decoding.refusal(tp, position, &error) {
+            return Next::Damaged(refusal);
         }
         let past = self.batch_end.max(position + 1);
         Next::Damaged(Error::new(

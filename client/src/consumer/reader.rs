@@ -87,7 +87,8 @@ impl Reader {
             };
             let Some((partition, incarnation, progress, chunk)) = next else { return false };
             self.bytes_taken += chunk.bytes.len() as u64;
-            self.cursor = Some(Cursor::new(partition, incarnation, progress, chunk));
+            self.cursor =
+                Some(Cursor::new(partition, incarnation, progress, chunk).decoding(&shared.client.decoding));
         }
         self.seen = shared.control.load(Ordering::Acquire);
         true

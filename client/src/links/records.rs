@@ -167,6 +167,6 @@ fn decode(tp: &TopicPartition, offset: Option<i64>, answer: v1::LinkRecordsRespo
     }
     let fetched = v1::FetchPartitionResult { batches: answer.batches, ..Default::default() };
     let options = ReadOptions { max_records: usize::MAX, ..ReadOptions::default() };
-    let records = page(tp, offset.unwrap_or(0), options, fetched)?.records;
+    let records = page(tp, offset.unwrap_or(0), options, fetched, &Default::default())?.records;
     Ok(LinkPage { records, next_offset: answer.next_offset })
 }

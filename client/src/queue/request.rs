@@ -3,15 +3,16 @@
 use super::source::{Source, stub};
 use super::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use crate::connection::Connection;
+use crate::decoding::decompressed_bytes;
 use crate::error::{Error, ErrorKind, Result};
 use crate::read::damaged;
-use crate::types::{ConsumerRecord, DECODE_LIMITS, TopicId, TopicPartition, id_bytes, millis};
+use crate::types::{ConsumerRecord, TopicId, TopicPartition, id_bytes, millis};
 use futures::future::Shared;
 use futures::{FutureExt, StreamExt, stream};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_record::{SharedBatchIter, decode_batch};
+use strandline_record::SharedBatchIter;
 use strandline_wire::v1;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
@@ -90,19 +91,23 @@ async fn run(
                 *average = (*average * 3 + began.elapsed()) / 4;
             }
             let lock = Duration::from_millis(received.lock_ms.into());
+            let mut room = source.decoding.room();
             for part in received.partitions {
                 let receipt = |wire: &v1::Receipt| Receipt::new(&source, topic_id, part.partition, *wire);
                 let receipts: Vec<_> = part.receipts.iter().map(receipt).collect();
-                match decode(&source, &part, &receipts, lock) {
+                match decode(&source, &part, &receipts, lock, &mut room) {
                     Ok(records) => {
+                        let left = receipts.into_iter().skip(records.len());
+                        unused.extend(left.map(|receipt| (receipt, Outcome::Return)));
                         response.has_records = true;
                         response.records.lock().extend(records);
                     }
                     Err(error) => {
-                        // Another worker may have a codec that this one lacks. A damaged record must use up
-                        // its deliveries, or it would stay first in its partition.
-                        let lacks_codec = *error.kind() == ErrorKind::Invalid;
-                        let outcome = if lacks_codec { Outcome::Return } else { Outcome::Release };
+                        // Another worker may have the codec or the memory that this one lacks. A damaged record must
+                        // use up its deliveries, or it would stay first in its partition.
+                        let is_intact =
+                            matches!(error.kind(), ErrorKind::Invalid | ErrorKind::RecordTooLarge);
+                        let outcome = if is_intact { Outcome::Return } else { Outcome::Release };
                         unused.extend(receipts.into_iter().map(|receipt| (receipt, outcome.clone())));
                         response.errors.push((part.partition, error));
                     }
@@ -142,12 +147,13 @@ async fn exchange(
     response.map(tonic::Response::new).ok_or_else(ended)
 }
 
-/// Returns the record of each receipt.
+/// Returns the record of each receipt, until their memory has used up `room`.
 fn decode(
     source: &Source,
     part: &v1::ReceivedPartition,
     receipts: &[Receipt],
     lock: Duration,
+    room: &mut usize,
 ) -> Result<Vec<LockedRecord>> {
     if let Some(error) = Error::from_wire(part.error.as_ref()) {
         return Err(error);
@@ -155,21 +161,28 @@ fn decode(
     let tp = TopicPartition::new(source.topic.clone(), part.partition);
     let mut records = Vec::with_capacity(receipts.len());
     let mut batches = SharedBatchIter::new(part.batches.clone());
-    while let Some(offset) = receipts.get(records.len()).map(Receipt::offset) {
+    while let Some(offset) = receipts.get(records.len()).map(Receipt::offset).filter(|_| *room > 0) {
         let missing =
             || Error::protocol(format!("the leader of {tp} locked offset {offset} without sending it"));
-        let unreadable = |error| damaged(&tp, offset, &error);
+        let unreadable = |error| {
+            source.decoding.refusal(&tp, offset, &error).unwrap_or_else(|| damaged(&tp, offset, &error))
+        };
         let (header, bytes) = batches.next().ok_or_else(missing)?.map_err(unreadable)?;
-        let batch = decode_batch(bytes, DECODE_LIMITS).map_err(unreadable)?;
+        let batch = match source.decoding.decode(bytes).map_err(unreadable) {
+            Err(error) if *error.kind() == ErrorKind::RecordTooLarge && !records.is_empty() => break,
+            batch => batch?,
+        };
         for record in batch.iter() {
-            let Some(receipt) = receipts.get(records.len()) else { break };
+            let Some(receipt) = receipts.get(records.len()).filter(|_| *room > 0) else { break };
             let record = record.map_err(unreadable)?;
             if record.offset.get() == receipt.offset() {
+                *room = room.saturating_sub(size_of_val(&*record.headers));
                 let record = ConsumerRecord::new(&tp, header.leader_epoch().get(), record);
                 let deliveries = receipt.wire.deliveries;
                 records.push(LockedRecord { record, receipt: receipt.clone(), deliveries, lock });
             }
         }
+        *room = room.saturating_sub(decompressed_bytes(&batch));
     }
     Ok(records)
 }

@@ -2,6 +2,7 @@
 
 use crate::client::Client;
 use crate::connection::{Channel, MAX_MESSAGE_BYTES};
+use crate::decoding::Decoding;
 use crate::error::Result;
 use crate::inner::Inner;
 use crate::metadata::TopicDescription;
@@ -23,6 +24,7 @@ pub(super) struct Source {
     pub(super) inner: Arc<Inner>,
     pub(super) topic: Arc<str>,
     pub(super) group: String,
+    pub(super) decoding: Decoding,
     /// Has a receiver for each task that may hold locks.
     tasks: watch::Sender<()>,
 }
@@ -30,7 +32,13 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn new(client: &Client, topic: &str, group: &str) -> Arc<Source> {
         let (inner, tasks) = (client.inner.clone(), watch::Sender::new(()));
-        Arc::new(Source { inner, topic: topic.into(), group: group.to_owned(), tasks })
+        Arc::new(Source {
+            inner,
+            topic: topic.into(),
+            group: group.to_owned(),
+            decoding: client.decoding.clone(),
+            tasks,
+        })
     }
 
     /// Returns the cached topic whatever its age, since [`look_up`](Self::look_up) renews it.

@@ -7,13 +7,14 @@
 use crate::call::{Answer, Effect, Via};
 use crate::client::Client;
 use crate::deadline;
+use crate::decoding::{Decoding, decompressed_bytes, verify};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::isolation::{Aborted, readable_end};
-use crate::types::{ConsumerRecord, DECODE_LIMITS, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
+use crate::types::{ConsumerRecord, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use std::time::Duration;
-use strandline_record::{BatchError, SharedBatchIter, decode_batch};
+use strandline_record::{BatchError, SharedBatchIter};
 use strandline_wire::v1;
 use tokio::time::Instant;
 
@@ -108,7 +109,7 @@ impl Client {
         wait: Duration,
     ) -> Result<Page> {
         let result = self.fetch_batches(tp, offset, options.max_bytes, wait).await?;
-        page(tp, offset, options, result)
+        page(tp, offset, options, result, &self.decoding)
     }
 
     /// Fetches batches of one partition from its leader. An offset outside of the log is an error in the
@@ -199,6 +200,7 @@ pub(crate) fn page(
     offset: i64,
     options: ReadOptions,
     result: v1::FetchPartitionResult,
+    decoding: &Decoding,
 ) -> Result<Page> {
     if let Some(error) = out_of_range(tp, offset, &result) {
         return Err(error);
@@ -210,26 +212,41 @@ pub(crate) fn page(
         log_start_offset: result.log_start_offset,
     };
     let aborted = Aborted::new(result.aborted);
+    let mut room = decoding.room();
     for batch in SharedBatchIter::new(result.batches) {
         let (header, bytes) = batch.map_err(|error| damaged(tp, page.next_offset, &error))?;
-        let decoded =
-            decode_batch(bytes, DECODE_LIMITS).map_err(|error| damaged(tp, page.next_offset, &error))?;
         if aborted.hides(&header) || header.next_offset().get() <= page.next_offset {
+            verify(&bytes).map_err(|error| damaged(tp, page.next_offset, &error))?;
             page.next_offset = page.next_offset.max(header.next_offset().get());
             continue;
         }
+        let decoded = match decoding.decode(bytes) {
+            Ok(decoded) => decoded,
+            Err(error) => match decoding.refusal(tp, page.next_offset, &error) {
+                // The next read begins with this batch.
+                Some(refusal) if *refusal.kind() == ErrorKind::RecordTooLarge && !page.records.is_empty() => {
+                    break;
+                }
+                refusal => return Err(refusal.unwrap_or_else(|| damaged(tp, page.next_offset, &error))),
+            },
+        };
         for record in decoded.iter() {
             let record = record.map_err(|error| damaged(tp, page.next_offset, &error))?;
             if record.offset.get() < page.next_offset {
                 continue;
             }
-            if page.records.len() >= options.max_records {
+            if page.records.len() >= options.max_records || room == 0 {
                 return Ok(page);
             }
+            room = room.saturating_sub(size_of_val(&*record.headers));
             page.next_offset = record.offset.get() + 1;
             page.records.push(ConsumerRecord::new(tp, header.leader_epoch().get(), record));
         }
         page.next_offset = header.next_offset().get();
+        room = room.saturating_sub(decompressed_bytes(&decoded));
+        if room == 0 {
+            break;
+        }
     }
     Ok(page)
 }

@@ -7,7 +7,8 @@ fn answered(batches: bytes::Bytes) -> v1::FetchPartitionResult {
 
 fn read(from: i64, max_records: usize, result: v1::FetchPartitionResult) -> Result<(Vec<i64>, i64)> {
     let tp = TopicPartition::new("t", 0);
-    let page = page(&tp, from, ReadOptions { max_records, ..ReadOptions::default() }, result)?;
+    let page =
+        page(&tp, from, ReadOptions { max_records, ..ReadOptions::default() }, result, &Decoding::default())?;
     assert_eq!((page.high_watermark, page.log_start_offset), (100, 3));
     Ok((page.records.iter().map(|record| record.offset).collect(), page.next_offset))
 }

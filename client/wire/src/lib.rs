@@ -19,6 +19,19 @@ pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 #[doc(hidden)]
 pub mod pem;
 
+/// The .proto files of [`v1`], by which a server counts the lists and texts of a request before it decodes it.
+#[cfg(feature = "server")]
+#[doc(hidden)]
+pub const V1_SOURCES: &[&str] = &[
+    include_str!("../proto/access.proto"),
+    include_str!("../proto/links.proto"),
+    include_str!("../proto/operations.proto"),
+    include_str!("../proto/queues.proto"),
+    include_str!("../proto/registry.proto"),
+    include_str!("../proto/strandline.proto"),
+    include_str!("../proto/transactions.proto"),
+];
+
 /// The protocol between clients and brokers (`strandline.v1`).
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 pub mod v1 {

@@ -4,6 +4,7 @@ use crate::config::{GatewayConfig, ServeError};
 use crate::extension::{GatewayExtension, RoutePolicy};
 use crate::http::access::{self, Access};
 use crate::http::admission::Admission;
+use crate::http::decompression::Decompression;
 use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
 use crate::http::problem::Problem;
@@ -39,6 +40,7 @@ pub struct App {
     pub(crate) idempotency: Arc<IdempotencyCache>,
     pub(crate) instances: Instances,
     pub(crate) readiness: Readiness,
+    pub(crate) decompression: Decompression,
     pub(crate) meters: Arc<Meters>,
     pub(crate) live: Arc<Live>,
     pub(crate) host: Host,
@@ -149,6 +151,7 @@ impl App {
             ),
             instances: Instances::new(config.max_consumers, config.consumer_idle),
             readiness: Readiness::default(),
+            decompression: Decompression::new(&config),
             live: Live::new(client.clone(), meters.clone(), host.extensions.clone()),
             meters,
             host,

@@ -25,6 +25,8 @@ pub struct GatewayConfig {
     pub max_inflight_bytes: usize,
     /// Memory for responses with records, in bytes.
     pub max_response_bytes: usize,
+    /// Maximum size of a compressed batch that is read, in bytes after decompression.
+    pub max_decompressed_bytes: usize,
     /// Time after which a connection is closed that sends no request, or reads nothing of a response. At least 75 s
     /// count.
     pub connections_max_idle: Duration,
@@ -59,6 +61,7 @@ impl Default for GatewayConfig {
             max_inflight_reads: 256,
             max_inflight_bytes: 64 << 20,
             max_response_bytes: 16 << 20,
+            max_decompressed_bytes: 256 << 20,
             connections_max_idle: Duration::from_secs(600),
             client_rate: 0,
             client_burst: 1000,

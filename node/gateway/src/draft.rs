@@ -37,6 +37,14 @@ impl Draft {
         }
     }
 
+    /// Bytes of the key, the value and the headers.
+    pub(crate) fn bytes(&self) -> usize {
+        let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
+        let headers =
+            self.headers.iter().map(|header| size_of::<Header>() + header.key.len() + length(&header.value));
+        length(&self.key) + length(&self.value) + headers.sum::<usize>()
+    }
+
     pub(crate) fn key(self, key: impl Into<Bytes>) -> Self {
         Draft { key: Some(key.into()), ..self }
     }

@@ -10,7 +10,7 @@ pub use crate::http::access::{Accepted, HttpListener, Requester, as_seen_by_call
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;
-pub use crate::schema_work::run as run_schema_work;
+pub use strandline_limits::aside::{self, run as run_schema_work};
 
 use crate::app::AppState;
 use crate::http::problem::Problem;

@@ -27,7 +27,6 @@ mod lanes;
 mod live;
 pub mod metrics;
 mod private_producers;
-mod schema_work;
 mod server;
 mod throttled_connection;
 

@@ -16,7 +16,6 @@ use crate::throttled_connection::{ReadControl, ThrottledConnection};
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::Response;
-use axum::routing::future::RouteFuture;
 use axum::serve::Listener;
 use futures::future::{BoxFuture, Either, join_all};
 use http_body::Body as _;
@@ -255,7 +254,10 @@ impl PerConnection {
 impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for PerConnection {
     type Response = Response;
     type Error = Infallible;
-    type Future = Either<Ready<Result<Response, Infallible>>, RouteFuture<Infallible>>;
+    type Future = Either<
+        Ready<Result<Response, Infallible>>,
+        futures::future::BoxFuture<'static, Result<Response, Infallible>>,
+    >;
 
     fn call(&self, mut request: axum::http::Request<hyper::body::Incoming>) -> Self::Future {
         tracing::trace!(peer = %self.peer.0, method = %request.method(), path = request.uri().path(), "request");
@@ -276,7 +278,9 @@ impl hyper::service::Service<axum::http::Request<hyper::body::Incoming>> for Per
         request.extensions_mut().insert(self.via.clone());
         request.extensions_mut().insert(self.peer);
         request.extensions_mut().insert(self.recipient.clone());
-        Either::Right(self.router.clone().call(request))
+        Either::Right(Box::pin(strandline_limits::aside::on_demand(Box::pin(
+            self.router.clone().call(request),
+        ))))
     }
 }
 

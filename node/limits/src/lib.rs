@@ -2,10 +2,13 @@
 //!
 //! A [`Budget`] bounds the memory for responses. A client may be silent or slow for `connections.max.idle.ms` while
 //! there is enough of everything. Shorter limits apply only when that memory or the connections ([`Crowding`]) run
-//! out.
+//! out. A [`Tally`] bounds what is built from a request, and [`aside`] keeps costly work away from other clients.
 
+pub mod aside;
 mod budget;
 mod closing;
+mod tally;
 
 pub use budget::{Budget, InFlight, Part, Position, Recipient, Reservation, Usage};
 pub use closing::{CloseCounts, CloseReason, Crowding, Disconnect};
+pub use tally::{ELEMENTS_MAX, Excess, Scope, Tally};

@@ -216,7 +216,7 @@ mod tests {
                 let name = format!("{} {version}", served.name);
                 for _ in 0..40 {
                     let mut body = Bytes::from(request_body(served, version, |n| rng.random_range(0..n)));
-                    assert_eq!(served.check(version, &body), Ok(()), "{name}");
+                    assert_eq!(served.check(version, &body).map(drop), Ok(()), "{name}");
                     // `check` refuses a truncated request, so the decoder never sees it.
                     for cut in [body.len() / 3, body.len().saturating_sub(1)] {
                         assert!(body.is_empty() || served.check(version, &body[..cut]).is_err(), "{name}");

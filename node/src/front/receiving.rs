@@ -11,6 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// Bytes of a request that do not count.
 const FREE: usize = 64 << 10;
+/// No request up to this size builds enough to exceed a limit, or to hold up others.
+pub const SMALL_REQUEST_BYTES: usize = 4 << 10;
 /// The memory is counted in units of this many bytes, so that it fits a semaphore.
 const UNIT: usize = 4 << 10;
 /// Time for a request to arrive once it has begun. Every [`BYTES_PER_SECOND`] received extend it by one second.

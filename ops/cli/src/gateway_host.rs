@@ -47,6 +47,7 @@ pub fn gateway_config(config: &NodeConfig) -> GatewayConfig {
         max_inflight_requests: config.http_max_inflight_requests,
         max_inflight_reads: config.http_max_inflight_reads,
         max_inflight_bytes: bytes(config.http_max_inflight_bytes),
+        max_decompressed_bytes: bytes(config.http_max_decompressed_bytes),
         max_response_bytes: config.gateway_response_bytes(),
         connections_max_idle: config.connections_max_idle,
         client_rate: config.http_client_rate,

@@ -5,7 +5,7 @@ use comfy_table::{CellAlignment, ContentArrangement, Table};
 
 /// A table of `rows` under `header`; columns of numbers are aligned to the right.
 pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [String; N]>) -> String {
-    let rows: Vec<[String; N]> = rows.into_iter().collect();
+    let rows: Vec<[String; N]> = rows.into_iter().map(|row| row.map(|cell| printable(&cell))).collect();
     let mut table = Table::new();
     table.load_preset(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
     table.set_header(header.map(str::to_uppercase));
@@ -28,7 +28,21 @@ pub fn table<const N: usize>(header: [&str; N], rows: impl IntoIterator<Item = [
 /// Names and values, one pair a line, with aligned values.
 pub fn facts<const N: usize>(facts: [(&str, String); N]) -> String {
     let width = facts.iter().map(|(name, _)| name.chars().count()).max().unwrap_or(0);
-    facts.iter().map(|(name, value)| format!("{name:width$}  {value}\n")).collect()
+    facts.iter().map(|(name, value)| format!("{name:width$}  {}\n", printable(value))).collect()
+}
+
+/// Escapes the characters with which a name that a client chose could add lines, control the terminal, or reverse the
+/// rest of its line.
+pub fn printable(text: &str) -> String {
+    let mut shown = String::with_capacity(text.len());
+    for character in text.chars() {
+        if character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}') {
+            shown.extend(character.escape_default());
+        } else {
+            shown.push(character);
+        }
+    }
+    shown
 }
 
 /// Items separated by commas, or `-` for none.
@@ -45,6 +59,13 @@ pub fn or_dash<T: ToString>(value: Option<T>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_name_adds_no_row_and_does_not_control_the_terminal() {
+        let (name, shown) = ("é\nb\x1b[2J\u{202e}", r"é\nb\u{1b}[2J\u{202e}");
+        assert_eq!(table(["group"], [[name.into()]]), format!("GROUP\n{shown}"));
+        assert_eq!(facts([("id", name.into())]), format!("id  {shown}\n"));
+    }
 
     #[test]
     fn columns_are_aligned_with_numbers_to_the_right() {

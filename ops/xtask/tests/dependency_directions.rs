@@ -154,7 +154,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     ),
     ("spawn_blocking", &[]),
     // Only on a runtime with workers, which the simulation does not have.
-    ("block_in_place", &["node/gateway/src/schema_work.rs"]),
+    ("block_in_place", &["node/limits/src/aside.rs"]),
     ("rand::random", &["node/src/env/mod.rs"]),
     ("rand::rng()", &["node/src/env/mod.rs"]),
     ("Uuid::new_v4", &[]),

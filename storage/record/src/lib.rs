@@ -22,6 +22,7 @@ mod scan;
 mod schema_ids;
 mod settings;
 mod tier;
+mod timestamps;
 mod varint;
 
 pub use batch::*;
@@ -39,3 +40,4 @@ pub use scan::{RecordScan, ScannedRecord};
 pub use schema_ids::{RecordPart, SchemaId, SchemaIdJudge};
 pub use settings::*;
 pub use tier::{Extent, RunName, TierId};
+pub use timestamps::visit_timestamps;

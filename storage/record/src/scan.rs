@@ -24,6 +24,12 @@ impl<'a> ScannedRecord<'a> {
         self.headers().find(|(key, _)| *key == name)?.1
     }
 
+    /// Number of headers that the record declares.
+    pub fn header_count(&self) -> usize {
+        let mut fields = self.fields;
+        take(&mut fields).and_then(|_| usize::try_from(varint::take_i32(&mut fields)?).ok()).unwrap_or(0)
+    }
+
     /// Iterates over the names and values of the headers, up to the first malformed one.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let mut fields = self.fields;

@@ -7,7 +7,7 @@ use crate::index::SparseIndex;
 use crate::segment::Segment;
 use bytes::Bytes;
 use std::sync::Arc;
-use strandline_record::{BatchHeader, DecodeLimits, Offset, SharedBatchIter, decode_verified_batch};
+use strandline_record::{BatchHeader, DecodeLimits, Offset, SharedBatchIter, visit_timestamps};
 
 /// Decompressed size up to which a batch is searched for the record with a timestamp; for larger ones the
 /// batch itself is returned.
@@ -153,20 +153,22 @@ pub fn first_at_least(
     log_start: Offset,
 ) -> Option<(Offset, i64)> {
     let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-    let Ok(decoded) = decode_verified_batch(batch, limits) else {
-        // The producer wrote a batch that cannot be decoded; its header is the best answer available.
-        return Some((header.base_offset().max(log_start), header.max_timestamp()));
-    };
-    let mut records = decoded.iter().filter_map(Result::ok);
-    records
-        .find(|record| record.timestamp_ms >= timestamp && record.offset >= log_start)
-        .map(|record| (record.offset, record.timestamp_ms))
+    let mut found = None;
+    let visited = visit_timestamps(&batch, limits, &mut |offset, time| {
+        found = (time >= timestamp && offset >= log_start).then_some((offset, time));
+        found.is_none()
+    });
+    // If the producer wrote a batch that cannot be decoded, its header is the best answer available.
+    visited.map_or(Some((header.base_offset().max(log_start), header.max_timestamp())), |()| found)
 }
 
 /// Returns the largest timestamp of a batch's records at or after `log_start`; -1 if there are none.
 pub fn largest_from(header: BatchHeader, batch: Bytes, log_start: Offset) -> i64 {
     let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-    let Ok(decoded) = decode_verified_batch(batch, limits) else { return header.max_timestamp() };
-    let left = decoded.iter().filter_map(Result::ok).filter(|record| record.offset >= log_start);
-    left.map(|record| record.timestamp_ms).max().unwrap_or(-1)
+    let mut largest = None;
+    let visited = visit_timestamps(&batch, limits, &mut |offset, time| {
+        largest = largest.max((offset >= log_start).then_some(time));
+        true
+    });
+    visited.map_or(header.max_timestamp(), |()| largest.unwrap_or(-1))
 }

@@ -2,6 +2,7 @@
 //! The gateway keeps no state between requests; the answer contains the next offset.
 
 use super::admission::Permit;
+use super::decompression;
 use super::document::RecordDocument;
 use super::extract::{PathParams, QueryParams, ReadRequest};
 use super::problem::Problem;
@@ -202,11 +203,13 @@ async fn read(
         max_wait: wait(params.wait_ms)?,
     };
     app.check_partition(&topic, params.partition).await?;
-    let partition = TopicPartition { topic, partition: params.partition };
+    let partition = &TopicPartition { topic, partition: params.partition };
     let client = app.client.with_isolation(params.isolation.into());
     let mut taken = None;
     let body = loop {
-        let mut page = client.read(&partition, from, options).await?;
+        let reader = app.decompression.reader(&client);
+        let read = reader.read(move |client| async move { client.read(partition, from, options).await });
+        let mut page = read.await?.map_err(decompression::problem)?;
         let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
         let body = encode(&page, Records { records: &page.records, decoded: &decoded, place: false });
         if page.records.is_empty() {
@@ -220,7 +223,7 @@ async fn read(
             break body;
         }
         (options.max_records, options.max_wait) = (page.records.len(), Duration::ZERO);
-        drop((page, decoded, body));
+        drop((page, decoded, body, reader));
         let part = tokio::time::timeout(app.config.request_timeout, memory.take(bytes, position)).await;
         taken = Some(part.map_err(|_| app.admission.no_memory())?);
     };
@@ -290,10 +293,6 @@ pub(crate) fn records_response(json: Bytes, memory: Reservation, permit: Permit)
 }
 
 /// A JSON response that holds its admission permit until the server has taken the body.
-pub(crate) fn guarded_json(answer: &impl Serialize, permit: Permit) -> Response {
-    guarded(json(answer), permit)
-}
-
 fn guarded(json: Bytes, permit: Permit) -> Response {
     // The body owns this function, and with it the permit.
     let hold_permit = move |never: Infallible| {

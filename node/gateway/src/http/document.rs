@@ -21,6 +21,17 @@ use utoipa::ToSchema;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, SchemaType, Type};
 use utoipa::openapi::{Ref, RefOr, Schema};
 
+/// Most control characters in a text. Each takes six bytes in JSON.
+const MAX_ESCAPES: usize = 1 << 20;
+
+/// Returns the bytes as text, unless they are not UTF-8 or would grow too much as a JSON string.
+pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
+    let mut escaped = bytes.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace());
+    std::str::from_utf8(bytes)
+        .ok()
+        .filter(|_| bytes.len() <= MAX_ESCAPES || escaped.nth(MAX_ESCAPES).is_none())
+}
+
 /// A record as it is returned to clients.
 #[derive(Debug)]
 pub(crate) struct RecordDocument<'a> {
@@ -110,10 +121,10 @@ fn part<M: SerializeMap>(
 }
 
 fn stored_key<M: SerializeMap>(map: &mut M, key: Option<&[u8]>) -> Result<(), M::Error> {
-    match key.map(|key| (key, std::str::from_utf8(key))) {
+    match key.map(|key| (key, as_text(key))) {
         None => map.serialize_entry("key", &())?,
-        Some((_, Ok(text))) => map.serialize_entry("key", text)?,
-        Some((bytes, Err(_))) => {
+        Some((_, Some(text))) => map.serialize_entry("key", text)?,
+        Some((bytes, None)) => {
             map.serialize_entry("key", &BASE64.encode(bytes))?;
             map.serialize_entry("keyEncoding", &Encoding::Base64)?;
         }
@@ -130,12 +141,12 @@ fn stored_value<M: SerializeMap>(map: &mut M, value: Option<&[u8]>) -> Result<()
             Ok(json) if json.get() != "null" && json.get().len() == bytes.len() && is_readable(bytes) => {
                 map.serialize_entry("value", json)?;
             }
-            _ => match std::str::from_utf8(bytes) {
-                Ok(text) => {
+            _ => match as_text(bytes) {
+                Some(text) => {
                     map.serialize_entry("value", text)?;
                     map.serialize_entry("valueEncoding", &Encoding::Text)?;
                 }
-                Err(_) => {
+                None => {
                     map.serialize_entry("value", &BASE64.encode(bytes))?;
                     map.serialize_entry("valueEncoding", &Encoding::Base64)?;
                 }
@@ -176,10 +187,10 @@ struct HeaderDocument<'a>(Option<&'a [u8]>);
 
 impl Serialize for HeaderDocument<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match self.0.map(|bytes| (bytes, std::str::from_utf8(bytes))) {
+        match self.0.map(|bytes| (bytes, as_text(bytes))) {
             None => serializer.serialize_unit(),
-            Some((_, Ok(text))) => serializer.serialize_str(text),
-            Some((bytes, Err(_))) => {
+            Some((_, Some(text))) => serializer.serialize_str(text),
+            Some((bytes, None)) => {
                 let mut map = serializer.serialize_map(Some(1))?;
                 map.serialize_entry("base64", &BASE64.encode(bytes))?;
                 map.end()

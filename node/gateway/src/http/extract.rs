@@ -16,6 +16,10 @@ use bytes::Bytes;
 use http_body::Body as _;
 use http_body_util::{BodyExt, Limited};
 use serde::de::DeserializeOwned;
+use strandline_limits::{Tally, aside};
+
+/// A larger body may take milliseconds to parse.
+const LARGE_BODY_BYTES: usize = 256 << 10;
 
 /// An admitted write request with its whole body.
 #[derive(Debug)]
@@ -32,6 +36,22 @@ impl FromRequest<AppState> for WriteRequest {
     type Rejection = Problem;
 
     async fn from_request(request: Request, app: &AppState) -> Result<Self, Problem> {
+        let request = WriteRequest::read(request, app).await?;
+        if request.is_large() {
+            aside::begin().await;
+        }
+        Ok(request)
+    }
+}
+
+impl WriteRequest {
+    /// Whether the work on the body belongs [`aside`].
+    pub fn is_large(&self) -> bool {
+        self.body.len() > LARGE_BODY_BYTES
+    }
+
+    /// Admits a request, and reads its body.
+    pub(super) async fn read(request: Request, app: &AppState) -> Result<Self, Problem> {
         let (parts, body) = request.into_parts();
         check_encoding(&parts.headers)?;
         let admission = &app.admission;
@@ -112,10 +132,13 @@ impl WriteRequest {
     /// The body as JSON; an empty one as `{}`.
     ///
     /// # Errors
-    /// 400 if it is not JSON, or not the JSON that was expected.
+    /// 400 if it is not JSON, or not the JSON that was expected; 413 if it has too many elements.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Problem> {
         let text = self.text()?;
         let body: &[u8] = if text.trim_ascii().is_empty() { b"{}" } else { &text };
+        Tally::default().json(body).map_err(|excess| {
+            Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", excess.to_string())
+        })?;
         serde_json::from_slice(body).map_err(|error| Problem::invalid(format!("the body: {error}")))
     }
 }

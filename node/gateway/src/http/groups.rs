@@ -332,6 +332,7 @@ pub(crate) async fn join(
     }
     let consumer = app
         .client
+        .with_read_limits(app.decompression.limits.clone())
         .consumer()
         .group(group.as_str())
         .auto_commit(false)
@@ -423,7 +424,7 @@ async fn gather(
         let record = match consumer.poll(1, left).await.map(|mut polled| polled.pop()) {
             Ok(Some(record)) => record,
             Ok(None) => break,
-            Err(error) if records.is_empty() => return Err(error.into()),
+            Err(error) if records.is_empty() => return Err(super::decompression::problem(error)),
             Err(error) => {
                 *instance.next_error.lock() = Some(error);
                 break;
@@ -432,6 +433,7 @@ async fn gather(
         match decode_record(consumer, &record, decoder.as_mut()).await {
             Ok(parts) => {
                 let size = |part: &Option<bytes::Bytes>| part.as_ref().map_or(0, bytes::Bytes::len);
+                bytes += record.headers.iter().map(|one| one.key.len() + size(&one.value) + 8).sum::<usize>();
                 bytes += size(&record.key) + size(&record.value) + 64;
                 records.push(record);
                 decoded.extend(parts);

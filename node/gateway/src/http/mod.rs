@@ -8,6 +8,7 @@ pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;
 mod declared;
+pub(crate) mod decompression;
 mod docs;
 mod document;
 mod event;

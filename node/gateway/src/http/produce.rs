@@ -35,6 +35,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::schemas::codec::Part;
 use strandline_client::{Delivery, Error, ErrorCode, Producer, Record, TopicDescription};
+use strandline_limits::aside;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -222,12 +223,12 @@ async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Res
 
 async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Outcome {
     let Parsed { mut records, single, partitions, unencoded } =
-        parse(target, &request.headers, &request.body)?;
-    if target.content == Content::Logs {
-        // Each record repeats its resource, so a small export may need much memory. Half of the limit counts at most,
-        // so that a large one is admitted by a gateway that is not idle.
-        let bytes: usize = records.iter().filter_map(|record| record.value.as_ref()).map(Bytes::len).sum();
-        app.admission.grow(&mut request.permit, bytes.min(app.config.max_inflight_bytes / 2))?;
+        aside::run_if(request.is_large(), async { parse(target, &request.headers, &request.body) }).await?;
+    // Records repeat the resource of an export, the header of a table, or the name of a header. Half of the limit counts
+    // at most, so that a large request is admitted by a gateway that is not idle.
+    let bytes = records.iter().map(Draft::bytes).sum::<usize>().min(app.config.max_inflight_bytes / 2);
+    if bytes > request.body.len() {
+        app.admission.grow(&mut request.permit, bytes)?;
     }
     let topic = &target.topic;
     // Consecutive records nearly always have the same topic, which is then looked up once.
@@ -245,7 +246,8 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
     }
     // Events of this API name their headers themselves.
     if wants_ids && (target.content != Content::Events || cloudevents::mode(&request.headers) != Ok(None)) {
-        sender_id::assign(&request.headers, &request.body, &mut records);
+        let assign = async { sender_id::assign(&request.headers, &request.body, &mut records) };
+        aside::run_if(request.is_large(), assign).await;
     }
     let records = typed::encode(app, records, unencoded, single).await?;
     let mut rejections = Rejections::new();
@@ -357,7 +359,9 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
         if is_table || !is_json { Some(event::of_table(body, is_table).map_err(wrong)?) } else { None };
     lines |= table.is_some();
     let body = table.as_ref().unwrap_or(body);
+    let mut header_room = event::header_room(body.len());
     let mut one = |index: usize, mut event: Event<'_>| {
+        event.count_headers(&mut header_room)?;
         let topic = match &event.topic {
             Some(named) if target.is_fixed && **named != **topic => {
                 return Err(format!("the event names topic {named}, but the request is for topic {topic}"));

@@ -8,7 +8,6 @@ use crate::draft::Draft;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::Deserialize;
-use serde_json::Value;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use strandline_client::TopicDescription;
@@ -28,10 +27,10 @@ pub(super) fn is_wanted(topic: &TopicDescription) -> bool {
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Members<'a> {
-    specversion: Value,
-    source: Value,
-    object: Value,
-    id: Value,
+    specversion: Text,
+    source: Text,
+    object: Text,
+    id: Text,
     #[serde(borrow)]
     date: Option<&'a RawValue>,
     #[serde(borrow)]
@@ -40,6 +39,22 @@ struct Members<'a> {
     at_timestamp: Option<&'a RawValue>,
     #[serde(borrow)]
     time: Option<&'a RawValue>,
+}
+
+/// A member if it is a string. No tree is built of any other value.
+#[derive(Default)]
+struct Text(Option<String>);
+
+impl Text {
+    fn as_str(&self) -> Option<&str> {
+        self.0.as_deref()
+    }
+}
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        <&RawValue>::deserialize(deserializer).map(|raw| Text(serde_json::from_str(raw.get()).ok()))
+    }
 }
 
 /// Gives the values of one request their identities.

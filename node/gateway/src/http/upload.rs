@@ -12,12 +12,12 @@ use super::extract::WriteRequest;
 use super::problem::Problem;
 use crate::app::AppState;
 use crate::input::{self, Unpacked, Unreadable};
-use crate::schema_work;
 use axum::extract::{FromRequest, Request};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
+use strandline_limits::aside;
 
 /// An admitted request whose body is unpacked. A workbook has become `text/csv`; the query parameter `sheet` names
 /// its sheet.
@@ -56,9 +56,9 @@ impl FromRequest<AppState> for Upload {
         let coding = Coding::take(request.headers_mut())?;
         let sheet = request.uri().query().and_then(|_| in_query(request.uri(), "sheet"));
         let sheet = sheet.filter(|sheet| !sheet.is_empty());
-        let mut request = WriteRequest::from_request(request, app).await?;
+        let mut request = WriteRequest::read(request, app).await?;
         if coding != Coding::Identity || sheet.is_some() || input::is_packed(&request.body) {
-            let work = schema_work::run(async {
+            let work = aside::run(async {
                 let most = app.config.max_body_bytes;
                 unpack(&mut request.headers, &mut request.body, coding, sheet.as_deref(), most)?;
                 app.admission.grow(&mut request.permit, request.body.len())

@@ -21,7 +21,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use strandline_client::{AclOperation, Error};
 use strandline_gateway::AppState;
-use strandline_gateway::extension::{is_readable, once_per_key};
+use strandline_gateway::extension::{aside, is_readable, once_per_key};
 use strandline_gateway::http::extract::{Upload, WriteRequest};
 use strandline_gateway::http::logs::{LogsExported, in_any_encoding};
 use strandline_gateway::http::problem::Problem;
@@ -238,6 +238,16 @@ pub(super) async fn post(
 }
 
 async fn ingest_and_wait(
+    mounted: Mounted,
+    submission: Submission,
+    request: WriteRequest,
+    max_inflight_bytes: usize,
+) -> Result<(StatusCode, Json<Answer>), Problem> {
+    let is_large = request.is_large();
+    aside::run_if(is_large, Box::pin(carry_out(mounted, submission, request, max_inflight_bytes))).await
+}
+
+async fn carry_out(
     mounted: Mounted,
     Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload, mut patience }: Submission,
     request: WriteRequest,

@@ -1,10 +1,10 @@
 //! Limits for requests that are being received. tonic collects a message before anybody looks at it, on each
 //! of a connection's thousands of streams.
 //!
-//! Here large messages share memory, a message must keep arriving, and those of some methods may only be small.
+//! Here large messages share memory, a message must keep arriving, and its lists and texts are counted.
 //! The bytes themselves pass unchanged.
 
-use super::MAX_LISTED;
+use super::shape::{self, Shape, Walk};
 use crate::front::receiving::{self, Budget, Held};
 use crate::net;
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use std::time::Duration;
+use strandline_limits::aside;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -19,26 +20,18 @@ use tonic::codegen::http::Request;
 
 /// Length of a message's prefix: a flag, and the length of the rest.
 const PREFIX: usize = 5;
-/// Largest request of methods that take lists of numbers. These need one byte each on the wire and up to
-/// sixteen in memory while the list grows. Topic and partition take up to 40 bytes.
-const LISTS_MAX: usize = 40 * MAX_LISTED;
-const LISTS: [&str; 3] = [
-    "/strandline.v1.Strandline/OffsetFetch",
-    "/strandline.v1.Strandline/DeleteOffsets",
-    "/strandline.v1.Strandline/Reassign",
-];
 /// Longest time for which a request waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
 /// Adds the limits to the body of a request.
 pub fn limit(request: Request<Body>, budget: &Budget) -> Request<Body> {
-    let largest = if LISTS.contains(&request.uri().path()) { LISTS_MAX } else { net::MAX_MESSAGE };
-    request.map(|body| limited(body, largest, budget))
+    let shape = shape::of_method(request.uri().path());
+    request.map(|body| limited(body, shape, net::MAX_MESSAGE, budget))
 }
 
-fn limited(body: Body, largest: usize, budget: &Budget) -> Body {
-    let receiver =
-        Receiver { body, message: Message::default(), largest, held: budget.part(), waited: Duration::ZERO };
+fn limited(body: Body, shape: Option<&'static Shape>, largest: usize, budget: &Budget) -> Body {
+    let message = Message { shape, ..Message::default() };
+    let receiver = Receiver { body, message, largest, held: budget.part(), waited: Duration::ZERO };
     let frames = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         match receiver.next().await? {
@@ -56,6 +49,11 @@ struct Message {
     prefix: [u8; PREFIX],
     /// Bytes that have arrived, with the prefix; 0 between two messages.
     received: usize,
+    /// `None` for an unknown method.
+    shape: Option<&'static Shape>,
+    walk: Option<Walk>,
+    /// Whether a costly message has arrived.
+    is_costly: bool,
 }
 
 impl Message {
@@ -74,16 +72,23 @@ impl Message {
                     let what = format!("a message of {length} bytes, at most {largest} are taken");
                     return Err(Status::out_of_range(what));
                 }
+                // The decoder refuses a compressed message.
+                let is_counted = length > receiving::SMALL_REQUEST_BYTES && self.prefix[0] == 0;
+                self.walk = self.shape.filter(|_| is_counted).map(|shape| Walk::new(shape, length));
                 PREFIX + length
             } else {
                 let whole = PREFIX + self.length();
                 let taken = data.len().min(whole - self.received);
+                if let Some(walk) = &mut self.walk {
+                    walk.read(&data[..taken])?;
+                }
                 self.received += taken;
                 data = &data[taken..];
                 whole
             };
             if self.received == whole {
                 self.received = 0;
+                self.is_costly |= self.walk.take().is_some_and(|walk| walk.tally.costly_bytes().is_some());
             }
         }
         Ok(())
@@ -137,6 +142,9 @@ impl Receiver {
         if let Err(status) = self.message.follow(data, self.largest) {
             return Some(Err(status));
         }
+        if std::mem::take(&mut self.message.is_costly) {
+            aside::begin().await;
+        }
         if !self.held.is_empty() {
             // The room is for the message that this frame continues. The next one asks for its own.
             return Some(frame);
@@ -167,7 +175,7 @@ mod tests {
             let data = rx.recv().await?;
             Some((Ok::<_, Status>(Frame::data(data)), rx))
         });
-        (tx, limited(Body::new(StreamBody::new(frames)), largest, budget))
+        (tx, limited(Body::new(StreamBody::new(frames)), None, largest, budget))
     }
 
     fn message(length: usize) -> Vec<u8> {

@@ -90,7 +90,8 @@ where
             match admit(service, &head).await {
                 Ok(login) => {
                     head.extensions.insert(login);
-                    let mut response = inner.call(Request::from_parts(head, body)).await?;
+                    let handling = std::pin::pin!(inner.call(Request::from_parts(head, body)));
+                    let mut response = strandline_limits::aside::on_demand(handling).await?;
                     if let Some(id) = cluster {
                         response
                             .headers_mut()

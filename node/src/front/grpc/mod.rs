@@ -17,6 +17,7 @@ mod queues;
 mod registry;
 mod restore;
 mod rules;
+mod shape;
 mod stream_rights;
 mod transactions;
 

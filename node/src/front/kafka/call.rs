@@ -6,6 +6,7 @@ use super::late::Connection;
 use super::requests::{self, Served};
 use super::shape::{self, ShapeError};
 use crate::access::{LoginError, Rights};
+use crate::front::receiving::SMALL_REQUEST_BYTES;
 use crate::service::Caller;
 use bytes::{Buf, Bytes};
 use kafka_protocol::messages::{ApiKey, ResponseHeader};
@@ -128,6 +129,12 @@ impl Call {
             version,
             error,
         })
+    }
+
+    /// The estimated memory for serving a costly request. Others have none, and neither has one that `decode` refuses.
+    pub fn costly_bytes(&self) -> Option<usize> {
+        let served = self.served.filter(|_| self.body.len() > SMALL_REQUEST_BYTES)?;
+        served.check(self.version, &self.body).ok()?.costly_bytes()
     }
 
     pub fn encode<R: Encodable + HeaderVersion>(&self, response: &R) -> Result<Answer, Refusal> {

@@ -25,16 +25,18 @@ use super::late::Connection;
 use super::listener::Stranger;
 use super::responses::{Responses, WriteError};
 use super::sasl::Login;
+use super::shape::ShapeError;
 use crate::front::receiving;
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
+use futures::FutureExt;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
 use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{CloseReason, Recipient};
+use strandline_limits::{CloseReason, Recipient, aside};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{Instant, Sleep};
 
@@ -81,6 +83,7 @@ impl End {
                 Refusal::NotLoggedIn { .. } => ("no login", ""),
                 Refusal::LoginEnded(_) => ("login ended", ""),
                 Refusal::LoginUnverified(_) => ("login not verified", ""),
+                Refusal::Shape { error: ShapeError::Excess(_), .. } => ("too large", ""),
                 Refusal::Header | Refusal::Shape { .. } | Refusal::Malformed { .. } => {
                     ("malformed", "; is it a Kafka client?")
                 }
@@ -166,20 +169,27 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         let call = Call::parse(front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
         connection.used(call.key(), &front.takeovers);
+        let mut built = None;
+        if let Some(bytes) = call.costly_bytes().filter(|_| login.is_complete()) {
+            responses
+                .during(Box::pin(built.insert(front.building.part()).grow(bytes, bytes)).as_mut())
+                .await?;
+        }
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
-            responses.during(Box::pin(produce::start(call)).as_mut()).await??
+            responses.during(pin!(aside::run_if(built.is_some(), Box::pin(produce::start(call))))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {
                 Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call)),
                 key if login.handles(key) => Box::pin(login.handle(call)),
                 _ => Box::pin(dispatch::handle(call)),
             };
+            let handling = if built.is_some() { aside::run(handling).boxed() } else { handling };
             let (answer, throttled) =
                 responses.during(pin!(while_connected(&mut frames, handling))).await??;
             (Pending::Ready(answer), throttled)
         };
-        drop(held);
+        drop((held, built));
         frames.set_limit(limit(&login));
         let is_large = matches!(&pending, Pending::Ready(answer) if answer.len() >= LARGE_RESPONSE_BYTES);
         responses.push(pending);

@@ -51,6 +51,8 @@ pub struct KafkaFront {
     share_sessions: Arc<ShareSessions>,
     /// Memory for requests that are being received.
     receiving: Budget,
+    /// Memory for the lists and responses of costly requests.
+    building: Budget,
     /// Log lines about disconnected clients.
     notices: Arc<Notices>,
     late_commits: Arc<LateCommits>,
@@ -64,6 +66,7 @@ impl KafkaFront {
             sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default()))),
             share_sessions: Arc::default(),
             receiving: Budget::new(service.context().config.queued_max_request_bytes as usize),
+            building: Budget::new(service.context().config.queued_max_request_bytes as usize),
             notices: Arc::new(Notices::of_ended("Kafka")),
             late_commits: Arc::default(),
             takeovers: Arc::default(),

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::VersionRange;
+use strandline_limits::Tally;
 use strandline_metadata::{AclOperation, ResourceType};
 
 /// The types of requests. Ours replace those of `kafka-protocol` that lack a version.
@@ -60,7 +61,7 @@ impl Served {
     }
 
     /// Checks the counts in a body. Only a body that passes may be decoded.
-    pub fn check(&self, version: i16, body: &[u8]) -> Result<(), ShapeError> {
+    pub fn check(&self, version: i16, body: &[u8]) -> Result<Tally, ShapeError> {
         shape::check(self.shape, version, self.is_flexible(version), body)
     }
 

@@ -3,14 +3,16 @@
 //! `kafka-protocol` reserves memory for as many elements as an array declares before it reads the first one,
 //! so a request of a few bytes could allocate any amount of memory (CVE-2022-34917). [`check`] walks the
 //! bytes first, along the [`Shape`] of the request and version. It refuses counts that the remaining bytes
-//! cannot hold, and more than [`MAX_ELEMENTS`] elements in total.
+//! cannot hold, and a request that exceeds the limits of a [`Tally`].
 //!
 //! Invariant: the decoder reads accepted bytes field by field along the same path, so it decodes no array
 //! that was not counted here. Tagged fields that the decoder knows are walked by their type, not skipped by
 //! their declared size. A test in `fuzzing.rs` compares the two for every request in every version.
 
-/// Maximum array elements, tagged fields and nested structures in one request.
-pub const MAX_ELEMENTS: usize = 250_000;
+use strandline_limits::{Excess, Tally};
+
+/// Longest string. Kafka has this limit also in flexible versions, whose lengths could say more.
+const TEXT_MAX: usize = i16::MAX as usize;
 
 /// Type of a field. Lengths take 2 or 4 bytes, or are varints of the length plus one in flexible versions.
 #[derive(Debug)]
@@ -88,8 +90,8 @@ pub enum ShapeError {
     Negative,
     #[error("a count exceeds what the remaining bytes can hold")]
     Count,
-    #[error("the request has more than {MAX_ELEMENTS} elements")]
-    Elements,
+    #[error("{0}")]
+    Excess(#[from] Excess),
     #[error("a tagged field does not belong to this version")]
     Tag,
     #[error("a string is not UTF-8")]
@@ -97,8 +99,10 @@ pub enum ShapeError {
 }
 
 /// Checks one request body. Bytes after it are ignored.
-pub fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result<(), ShapeError> {
-    Walk { rest: body, version, flexible, elements: MAX_ELEMENTS }.fields(shape)
+pub fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result<Tally, ShapeError> {
+    let mut walk = Walk { rest: body, version, flexible, tally: Tally::default() };
+    walk.fields(shape)?;
+    Ok(walk.tally)
 }
 
 /// Skips the tagged fields at the end of a flexible request header, and returns the rest.
@@ -113,13 +117,12 @@ pub(super) struct Walk<'a> {
     pub rest: &'a [u8],
     version: i16,
     flexible: bool,
-    /// Number of elements that are still allowed.
-    elements: usize,
+    tally: Tally,
 }
 
 impl<'a> Walk<'a> {
     pub fn flexible(bytes: &'a [u8]) -> Self {
-        Walk { rest: bytes, version: 0, flexible: true, elements: MAX_ELEMENTS }
+        Walk { rest: bytes, version: 0, flexible: true, tally: Tally::default() }
     }
 
     pub fn fixed<const N: usize>(&mut self) -> Result<[u8; N], ShapeError> {
@@ -144,28 +147,39 @@ impl<'a> Walk<'a> {
     }
 
     fn fields(&mut self, shape: &Shape) -> Result<(), ShapeError> {
-        let version = self.version;
+        let (version, outer) = (self.version, self.tally.enter());
         for field in shape.fields.iter().filter(|field| (field.from..=field.to).contains(&version)) {
             self.value(&field.kind)?;
         }
-        if self.flexible { self.tags(shape.tags) } else { Ok(()) }
+        if self.flexible {
+            self.tags(shape.tags)?;
+        }
+        Ok(self.tally.leave(outer)?)
+    }
+
+    /// Skips a string, and returns its length.
+    fn skip_text(&mut self) -> Result<usize, ShapeError> {
+        match self.length(2)?.unwrap_or(0) {
+            len @ ..=TEXT_MAX => self.take(len).map(<[u8]>::len),
+            _ => Err(Excess::Text { max: TEXT_MAX }.into()),
+        }
     }
 
     fn value(&mut self, kind: &Kind) -> Result<(), ShapeError> {
         match kind {
             Kind::Fixed(size) => self.take(*size).map(|_| ()),
-            Kind::Text => match self.length(2)? {
-                Some(len) => self.take(len).map(|_| ()),
-                None => Ok(()),
-            },
+            Kind::Text => self.skip_text().and_then(|len| Ok(self.tally.name(len)?)),
             Kind::Bytes => self.bytes().map(|_| ()),
             Kind::Array(element) => {
                 let Some(count) = self.length(4)? else { return Ok(()) };
                 if count > self.rest.len() / self.least(element).max(1) {
                     return Err(ShapeError::Count);
                 }
-                self.spend(count)?;
-                (0..count).try_for_each(|_| self.value(element))
+                self.tally.elements(count)?;
+                (0..count).try_for_each(|_| match element {
+                    Kind::Text => self.skip_text().and_then(|len| Ok(self.tally.text(len)?)),
+                    _ => self.value(element),
+                })
             }
             Kind::Struct(shape) => self.fields(shape),
             Kind::Nullable(shape) => match self.take(1)?[0] {
@@ -177,7 +191,7 @@ impl<'a> Walk<'a> {
 
     pub fn tags(&mut self, known: &[Tag]) -> Result<(), ShapeError> {
         let count = self.varint()? as usize;
-        self.spend(count)?;
+        self.tally.elements(count)?;
         for _ in 0..count {
             let (number, size) = (self.varint()?, self.varint()? as usize);
             match known.iter().find(|tag| tag.number == number) {
@@ -202,11 +216,6 @@ impl<'a> Walk<'a> {
                 present.map(|field| self.least(&field.kind)).sum::<usize>() + usize::from(self.flexible)
             }
         }
-    }
-
-    fn spend(&mut self, elements: usize) -> Result<(), ShapeError> {
-        self.elements = self.elements.checked_sub(elements).ok_or(ShapeError::Elements)?;
-        Ok(())
     }
 
     fn take(&mut self, len: usize) -> Result<&'a [u8], ShapeError> {
@@ -250,6 +259,10 @@ mod tests {
 
     const OUTER: Shape = fields!({ [{ string, int32(2+); tag 0 [int32](3+) }] });
 
+    fn check(shape: &Shape, version: i16, flexible: bool, body: &[u8]) -> Result<(), ShapeError> {
+        super::check(shape, version, flexible, body).map(drop)
+    }
+
     #[test]
     fn a_count_that_exceeds_the_remaining_bytes_is_refused() {
         let mut body = 1000i32.to_be_bytes().to_vec();
@@ -262,10 +275,10 @@ mod tests {
 
     #[test]
     fn the_total_number_of_elements_is_bounded() {
-        let count = MAX_ELEMENTS as i32 + 1;
+        let count = strandline_limits::ELEMENTS_MAX as i32 + 1;
         let mut body = count.to_be_bytes().to_vec();
         body.resize(4 + count as usize * 2, 0);
-        assert_eq!(check(&OUTER, 0, false, &body), Err(ShapeError::Elements));
+        assert_eq!(check(&OUTER, 0, false, &body), Err(Excess::Elements.into()));
     }
 
     #[test]

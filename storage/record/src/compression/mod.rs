@@ -34,6 +34,8 @@ use std::io::{BufRead, BufReader, Read};
 const RATIO_MAX: usize = 2048;
 /// Outputs up to this size may have any ratio, because small batches of equal records do.
 const ANY_RATIO_BYTES: usize = 16 << 20;
+/// A larger output is measured first, because a buffer that grows needs up to three times its size.
+const GROWING_BYTES_MAX: usize = 15 << 20;
 /// Buffer size of a decompressing stream.
 const STREAM_BUFFER_BYTES: usize = 64 << 10;
 
@@ -131,6 +133,19 @@ impl Compression {
         if codec.decompress_at_once(input, out, limit)? {
             return Ok(());
         }
+        let mut reader = codec.reader(input, limit)?;
+        match self.read_bounded(&mut reader, out, limit.min(GROWING_BYTES_MAX)) {
+            Err(BatchError::DecompressedTooLarge { .. }) if limit > GROWING_BYTES_MAX => {}
+            result => return result,
+        }
+        let mut rest = reader.take((limit - GROWING_BYTES_MAX) as u64);
+        let more = std::io::copy(&mut rest, &mut std::io::sink()).map_err(|error| self.damaged(error))?;
+        let size = out.len() + more as usize;
+        if size > limit {
+            return Err(BatchError::DecompressedTooLarge { limit });
+        }
+        drop(rest);
+        *out = Vec::with_capacity(size);
         self.read_bounded(codec.reader(input, limit)?, out, limit)
     }
 

@@ -249,7 +249,24 @@ impl<'de> Visitor<'de> for Bounded {
     }
 }
 
+/// Memory that the headers of all events in a body of this size may take.
+pub(crate) fn header_room(body_bytes: usize) -> usize {
+    8 * body_bytes + (4 << 20)
+}
+
 impl Event<'_> {
+    /// Takes the memory for the event's headers from `room`.
+    ///
+    /// # Errors
+    /// If there is not enough.
+    pub(crate) fn count_headers(&self, room: &mut usize) -> Result<(), String> {
+        let bytes: usize = self.headers.0.iter().map(|header| size_of::<Header>() + header.key.len()).sum();
+        *room = room.checked_sub(bytes).ok_or(
+            "the headers are too large in records, which repeat the name for each value; send fewer at once",
+        )?;
+        Ok(())
+    }
+
     /// Takes a part out of the event if it has a schema. [`Event::record`] then leaves that part empty.
     ///
     /// # Errors
@@ -368,6 +385,8 @@ impl<'de> Deserialize<'de> for Headers {
         let given: Option<BTreeMap<String, HeaderIn>> = Deserialize::deserialize(deserializer)?;
         let mut headers = Vec::new();
         for (name, values) in given.into_iter().flatten() {
+            // The values share the memory of their name.
+            let name = Bytes::from(name);
             let values = match values {
                 HeaderIn::One(value) => vec![value],
                 HeaderIn::Many(values) => values,

@@ -14,6 +14,7 @@ use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::Value;
+use strandline_limits::aside;
 use utoipa::ToSchema;
 
 /// An export as JSON may have this many times `http.max.body.bytes`. Usual ones grow to three times their size.
@@ -29,7 +30,10 @@ where
     F: Future<Output: IntoResponse>,
 {
     let is_protobuf = essence(&request.headers).contains("protobuf");
-    if is_protobuf && let Err(problem) = convert_request(app, &mut request) {
+    if is_protobuf
+        && let Err(problem) =
+            aside::run_if(request.is_large(), async { convert_request(app, &mut request) }).await
+    {
         return convert_response(problem.into_response()).await;
     }
     let response = handle(request).await.into_response();

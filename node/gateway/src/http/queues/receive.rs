@@ -3,6 +3,7 @@
 use super::{MAX_RECORDS, QueueName};
 use crate::app::{App, AppState};
 use crate::http::consume::{at_most, json, page_bytes, records_response, wait};
+use crate::http::decompression;
 use crate::http::document::RecordDocument;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
@@ -90,7 +91,10 @@ pub(super) async fn receive(
     // As for `/consume`, the first attempt holds no memory. No lock runs while the request waits for some.
     let mut taken = None;
     let body = loop {
-        let records = app.client.receive(&queue.topic, &queue.group, options).await?;
+        let (reader, name) = (app.decompression.reader(&app.client), &queue);
+        let read =
+            reader.read(move |client| async move { client.receive(&name.topic, &name.group, options).await });
+        let records = read.await?.map_err(decompression::problem)?;
         let mut unsent = Unsent { client: &app.client, queue: &queue, records };
         let (count, body) = encode(&app, &unsent.records, params.decode, max_bytes as usize).await?;
         if count == 0 {
@@ -103,7 +107,7 @@ pub(super) async fn receive(
             app.meters.read(count);
             break body;
         }
-        drop((unsent, body));
+        drop((unsent, body, reader));
         options = options.max_records(count).max_wait(RETURN_WAIT);
         let part = timeout_at(deadline, memory.take(bytes, position)).await.ok();
         taken = Some(part.filter(|_| Instant::now() < deadline).ok_or_else(|| app.admission.no_memory())?);

@@ -117,15 +117,16 @@ async fn read_round(
         matches,
         share: HELD_BYTES / unfinished as u64,
         may_exceed: has_room,
+        is_next: false,
     };
     let mut due: Vec<&mut Scan> = scans.iter_mut().filter(|scan| scan.needs_read()).collect();
     due.sort_by_key(|scan| Reverse(scan.rank()));
     let mut reads = Vec::with_capacity(CONCURRENCY);
     for scan in due {
         // The match of the first scan is the next one of the answer, so it needs no room.
-        let may_exceed = step.may_exceed || reads.is_empty() && scan.is_parked;
-        if reads.len() < CONCURRENCY && (may_exceed || !scan.is_parked) {
-            reads.push(scan.advance(query, Step { may_exceed, ..step }));
+        let is_next = reads.is_empty() && (scan.is_parked || unfinished == 1);
+        if reads.len() < CONCURRENCY && (is_next || !scan.is_parked) {
+            reads.push(scan.advance(query, Step { is_next, ..step }));
         }
     }
     try_join_all(reads).await.map(drop)

@@ -15,7 +15,7 @@ mod ranges;
 mod scan;
 mod stored;
 
-use super::consume::{IsolationLevel, at_most, guarded_json};
+use super::consume::{IsolationLevel, at_most, json, records_response};
 use super::extract::{PathParams, ReadRequest, text_of};
 use super::problem::Problem;
 use super::quota::{HasQuota, Scanned};
@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use stored::{RecordWriter, StoredRecord};
 use strandline_client::TopicPartition;
+use strandline_limits::Position;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 use utoipa::ToSchema;
@@ -168,8 +169,15 @@ pub(super) async fn search(
     })?;
     let answer = run(&app, &name, &request, has_quota).await?;
     app.meters.read(answer.records.len());
-    let mut response = guarded_json(&answer, permit);
-    response.extensions_mut().insert(Scanned(answer.bytes));
+    let (body, scanned) = (json(&answer), Scanned(answer.bytes));
+    drop(answer);
+    let memory = app.admission.reservation(&permit);
+    let part = timeout(app.config.request_timeout, memory.take(body.len(), Position::Behind)).await;
+    if !part.is_ok_and(|part| part.keep(body.len())) {
+        return Err(app.admission.no_memory());
+    }
+    let mut response = records_response(body, memory, permit);
+    response.extensions_mut().insert(scanned);
     Ok(response)
 }
 
@@ -209,7 +217,7 @@ async fn run(
     let topic = client.admin().describe_topic(name).await?;
     let located = ranges::locate(&client, &topic, request).await?;
 
-    let query = Query { client, codec: super::access::codec(app), filter };
+    let query = Query { reader: app.decompression.reader(&client), codec: super::access::codec(app), filter };
     let after = |ms: usize| Instant::now() + Duration::from_millis(ms as u64);
     let budget = Budget {
         matches,

@@ -5,6 +5,7 @@
 
 use super::Order;
 use crate::filter::{Filter, Verdict};
+use crate::http::decompression::{self, Reader};
 use crate::http::problem::Problem;
 use crate::http::typed;
 use axum::http::StatusCode;
@@ -12,7 +13,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_client::schemas::codec::{Codec, CodecError};
-use strandline_client::{Client, ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
+use strandline_client::{ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
 use tokio::time::Instant;
 
 /// Bytes of record batches in one fetch.
@@ -20,6 +21,8 @@ const MIN_FETCH_BYTES: u64 = 32 << 10;
 const MAX_FETCH_BYTES: u64 = 1 << 20;
 /// A window is given up if its records are this much larger than intended.
 const MAX_EXCESS: u64 = 2;
+/// Largest match above its share that waits for those of other partitions.
+const MAX_WAITING_BYTES: u64 = 2 << 20;
 /// Largest growth from one window to the next.
 const GROWTH: i64 = 8;
 /// Memory of a record besides its bytes.
@@ -32,7 +35,7 @@ const COMPARE_TIME: Duration = Duration::from_millis(100);
 
 /// The state that the scans of a search share.
 pub(super) struct Query {
-    pub(super) client: Client,
+    pub(super) reader: Reader,
     pub(super) codec: Codec,
     pub(super) filter: Filter,
 }
@@ -48,6 +51,8 @@ pub(super) struct Step {
     pub(super) share: u64,
     /// Whether it may hold one match that exceeds its share.
     pub(super) may_exceed: bool,
+    /// Whether its match is the next one of the answer. No other may exceed [`MAX_WAITING_BYTES`].
+    pub(super) is_next: bool,
 }
 
 pub(super) struct Scan {
@@ -152,7 +157,7 @@ impl Scan {
     /// # Errors
     /// If the cluster cannot look up a schema.
     pub(super) async fn advance(&mut self, query: &Query, step: Step) -> Result<(), Problem> {
-        let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.client, step)).await;
+        let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.reader, step)).await;
         let (window, mut records) = match read.unwrap_or_else(|_| {
             Err(format!(
                 "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket"
@@ -210,7 +215,8 @@ impl Scan {
                 Verdict::Undecoded => self.undecoded += 1,
                 Verdict::Match => {
                     let bytes = self.bytes_held + weight(record);
-                    if bytes > step.share && (self.has_match() || !step.may_exceed) {
+                    let may_exceed = step.is_next || step.may_exceed && bytes <= MAX_WAITING_BYTES;
+                    if bytes > step.share && (self.has_match() || !may_exceed) {
                         self.is_parked = true;
                         return Ok(false);
                     }
@@ -234,7 +240,7 @@ impl Scan {
     /// Reads all records of some offsets at the near end of the range.
     async fn read_window(
         &mut self,
-        client: &Client,
+        reader: &Reader,
         step: Step,
     ) -> Result<(Range<i64>, Vec<ConsumerRecord>), String> {
         let mut size = self.window.unwrap_or(step.first_window.min(self.fitting(step)));
@@ -244,7 +250,7 @@ impl Scan {
                 Order::Newest => start.max(end.saturating_sub(size))..end,
                 Order::Oldest => start..end.min(start.saturating_add(size)),
             };
-            match self.read(client, window.clone(), step.window_bytes * MAX_EXCESS).await? {
+            match self.read(reader, window.clone(), step.window_bytes * MAX_EXCESS).await? {
                 Read::Until(reached, records) if reached == window.end || self.order == Order::Oldest => {
                     return Ok((window.start..reached, records));
                 }
@@ -260,7 +266,7 @@ impl Scan {
     }
 
     /// Reads a window from its start until `max_bytes`.
-    async fn read(&mut self, client: &Client, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
+    async fn read(&mut self, reader: &Reader, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
         let (mut position, mut records, mut bytes) = (window.start, Vec::new(), 0);
         let mut max_wait = Duration::ZERO;
         while position < window.end && bytes <= max_bytes {
@@ -271,13 +277,15 @@ impl Scan {
                 max_bytes: expected.clamp(MIN_FETCH_BYTES, MAX_FETCH_BYTES) as u32,
                 max_wait,
             };
-            let page = match client.read(&self.tp, OffsetSpec::Offset(position), options).await {
+            let (tp, from) = (&self.tp, OffsetSpec::Offset(position));
+            let read = reader.read(move |client| async move { client.read(tp, from, options).await });
+            let page = match read.await.map_err(|problem| problem.message())? {
                 Ok(page) => page,
                 Err(error) => match error.kind() {
                     ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > position => {
                         return Ok(Read::DeletedBefore(*log_start_offset));
                     }
-                    _ => return Err(error.message().to_owned()),
+                    _ => return Err(decompression::describe(&error)),
                 },
             };
             if page.next_offset <= position && !max_wait.is_zero() {
@@ -288,7 +296,8 @@ impl Scan {
             for record in page.records.into_iter().take_while(|record| record.offset < window.end) {
                 bytes += weight(&record);
                 self.bytes_read += weight(&record) - RECORD_OVERHEAD;
-                records.push(record);
+                // A small record must not keep its batch in memory while further ones are read.
+                records.push(if position < window.end { record.detached() } else { record });
             }
         }
         self.bytes_per_offset = (bytes / position.abs_diff(window.start).max(1)).max(1);

@@ -2,6 +2,7 @@
 
 use super::scan::weight;
 use crate::app::App;
+use crate::http::document::as_text;
 use crate::http::problem::Problem;
 use crate::http::typed::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
 use base64::Engine;
@@ -102,7 +103,7 @@ impl StoredRecord {
 impl StoredBytes {
     fn new(bytes: Option<&[u8]>, decoded: DecodedPart) -> Option<StoredBytes> {
         let bytes = bytes?;
-        let text = std::str::from_utf8(bytes).ok().map(str::to_owned);
+        let text = as_text(bytes).map(str::to_owned);
         let (decoded, schema, error) = match decoded {
             DecodedPart::Plain => (None, None, None),
             DecodedPart::Json(json, schema) => (Some(json.get().to_owned()), Some(schema), None),

@@ -6,11 +6,11 @@ use crate::app::App;
 use crate::draft::Draft;
 use crate::http::access;
 use crate::http::problem::Problem;
-use crate::schema_work;
 use axum::http::StatusCode;
 use bytes::Bytes;
 use std::collections::BTreeMap;
 use strandline_client::schemas::codec::{Codec, CodecError, Part, ResolvedSchema, SchemaType};
+use strandline_limits::aside;
 use strandline_schema::payload;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -100,7 +100,7 @@ impl Encoder<'_> {
         let schema = self.schema(&lookup, || place("Schema")).await?;
         let decoded = Some(json.clone());
         let json = String::from_utf8_lossy(&json);
-        let encoding = schema_work::run(async { schema.encode(&json, message.as_deref()) });
+        let encoding = aside::run(async { schema.encode(&json, message.as_deref()) });
         let encoded = tokio::time::timeout_at(self.deadline, encoding).await.map_err(|_| self.timed_out())?;
         let framed = encoded.map_err(|error| {
             Problem::invalid(format!("{}: {error}", place(""))).hint(match &*json {

@@ -17,12 +17,12 @@ pub(super) use decode::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
 pub(super) use encode::{Unencoded, encode};
 
 use super::problem::Problem;
-use crate::schema_work;
 use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::Header;
 use strandline_client::schemas::code;
 use strandline_client::schemas::codec::{CodecError, Part};
+use strandline_limits::aside;
 use strandline_schema::payload;
 use tokio::time::Instant;
 
@@ -57,7 +57,7 @@ pub(super) fn naming_header(headers: &[Header], part: Part) -> Option<&[u8]> {
 pub(super) async fn asking<T>(
     call: impl Future<Output = Result<T, CodecError>>,
 ) -> Result<Result<T, CodecError>, Problem> {
-    let why = match tokio::time::timeout(LOOKUP_WITHIN, schema_work::run(call)).await {
+    let why = match tokio::time::timeout(LOOKUP_WITHIN, aside::run(call)).await {
         Err(_) => format!("no response within {LOOKUP_WITHIN:?}, from the cluster or from a busy gateway"),
         Ok(Err(CodecError::Registry(error))) => match error.registry_code() {
             Some(code::NOT_LOGGED_IN) => {

@@ -17,10 +17,13 @@ use super::{Amount, is_number, trimmed};
 use csv::{ReaderBuilder, StringRecord};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+use std::collections::BTreeSet;
 use std::io::{BufRead, Chain, Cursor, Read};
 
-/// The header must end within this many bytes.
+/// The header is looked for within this many bytes.
 const MAX_HEAD_BYTES: usize = 64 << 10;
+/// Most columns of a table, as in Excel.
+const MAX_COLUMNS: usize = 16_384;
 /// Longest column name. Every event repeats the names, so long ones would turn a small table into large
 /// events.
 const MAX_NAME_BYTES: usize = 256;
@@ -97,7 +100,7 @@ impl<R: BufRead> Rows<R> {
     /// Reads the input up to and including the header. `is_field` tells whether a column name is known.
     ///
     /// # Errors
-    /// If the input has no header, or the header has a column name twice or too long.
+    /// If the input has no header, too many columns, or a column name twice or too long.
     pub fn open(mut input: R, is_field: impl Fn(&str) -> bool) -> Result<Self, String> {
         let mut separators = SEPARATORS.to_vec();
         // The lines that may be the header, and those above it.
@@ -141,13 +144,17 @@ impl<R: BufRead> Rows<R> {
         if row.iter().next_back().is_some_and(|name| name.ends_with('\u{ffff}')) {
             return Err("a quote in the header is not closed".into());
         }
+        if row.len() > MAX_COLUMNS {
+            return Err(format!("the header has {} columns, and a table may have {MAX_COLUMNS}", row.len()));
+        }
+        let mut seen = BTreeSet::new();
         let names: Vec<String> =
             row.iter().map(|name| trimmed(marked_number(name).unwrap_or(name)).to_owned()).collect();
         for (at, name) in names.iter().enumerate() {
             if name.len() > MAX_NAME_BYTES {
                 return Err(format!("the name of column {} is longer than {MAX_NAME_BYTES} bytes", at + 1));
             }
-            if !name.is_empty() && names[..at].contains(name) {
+            if !name.is_empty() && !seen.insert(name.clone()) {
                 return Err(format!("two columns are named {name:?}"));
             }
         }

@@ -157,3 +157,11 @@ fn rows_that_do_not_match_the_header_are_refused_with_their_line() {
     let refused = std::iter::from_fn(|| rows.next_event().transpose()).find_map(Result::err);
     assert!(refused.is_some_and(|why| why.contains("send fewer at once")));
 }
+
+#[test]
+fn a_table_may_be_as_wide_as_a_spreadsheet() {
+    let header =
+        |columns: usize| (1..columns).fold("client".to_owned(), |text, at| text + &format!(",c{at}"));
+    assert_eq!(events(&header(MAX_COLUMNS)), Ok(vec![]));
+    assert!(events(&header(MAX_COLUMNS + 1)).unwrap_err().contains("16385 columns"));
+}

@@ -13,6 +13,7 @@ use super::database::{Chores, Database, Job, Returned, Work};
 use super::worker::Worker;
 use super::*;
 use rusqlite::{Connection, OpenFlags};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -50,7 +51,7 @@ impl SqliteStore {
             ))
         };
         if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
-            std::fs::create_dir_all(directory).map_err(|error| {
+            std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(|error| {
                 StoreError::Unavailable(format!(
                     "cannot create the directory {}: {error}",
                     directory.display()

@@ -3,6 +3,7 @@
 use super::plan::{NodePlan, Plan};
 use crate::exit::{Exit, Failure};
 use std::fs::OpenOptions;
+use std::os::unix::fs::DirBuilderExt;
 use std::process::{ExitStatus, Stdio};
 use tokio::process::{Child, Command};
 use tokio::sync::mpsc;
@@ -38,7 +39,11 @@ impl NodeProcess {
         let fail = |what: &str, error: std::io::Error| {
             Failure::new(Exit::Failure, format_args!("cannot start node {}: {what}: {error}", node.id))
         };
-        std::fs::create_dir_all(&node.dir).map_err(|e| fail(&node.dir.display().to_string(), e))?;
+        std::fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(&node.dir)
+            .map_err(|e| fail(&node.dir.display().to_string(), e))?;
         let log = OpenOptions::new().create(true).append(true).open(node.log());
         let log = log.map_err(|e| fail(&node.log().display().to_string(), e))?;
         let log_from = log.metadata().map_err(|e| fail("reading the size of its log", e))?.len();

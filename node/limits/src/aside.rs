@@ -1,0 +1,172 @@
+//! Keeps costly work, such as large requests and the parsing of schemas, off the runtime's workers, which serve all
+//! other clients, Raft and replication.
+//!
+//! Invariants: only a few threads of the process do such work at once, and the other requests wait as futures, in
+//! order; work that waits for the cluster holds no turn; a runtime without workers, such as the simulation's, gets no
+//! thread.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::OnceLock;
+use std::task::Poll;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::Semaphore;
+
+/// The fewest turns. With one, a single slow request would hold up all others.
+const MIN_TURNS: usize = 2;
+
+/// The state of the future that a thread is polling.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Place {
+    Worker,
+    /// Within [`on_demand`].
+    Movable,
+    /// Within [`on_demand`], and [`begin`] was called.
+    Moving,
+    Aside,
+}
+
+thread_local! {
+    static PLACE: Cell<Place> = const { Cell::new(Place::Worker) };
+}
+
+/// Calls `poll` in `place`, and also returns the place after it.
+fn within<T>(place: Place, poll: impl FnOnce() -> T) -> (T, Place) {
+    /// Restores the place, also after a panic.
+    struct Restore(Place);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            PLACE.set(self.0);
+        }
+    }
+    let _restore = Restore(PLACE.replace(place));
+    (poll(), PLACE.get())
+}
+
+/// Runs a request on the worker until it calls [`begin`], and the rest of it as [`run`] does.
+pub async fn on_demand<T>(mut work: impl Future<Output = T> + Unpin) -> T {
+    let watched = poll_fn(|cx| match within(Place::Movable, || Pin::new(&mut work).poll(cx)) {
+        (Poll::Pending, Place::Moving) => Poll::Ready(None),
+        (polled, _) => polled.map(Some),
+    });
+    if let Some(done) = watched.await {
+        return done;
+    }
+    run(work).await
+}
+
+/// Declares the rest of the current request costly. Does nothing outside of [`on_demand`].
+pub async fn begin() {
+    if matches!(PLACE.get(), Place::Movable | Place::Moving) {
+        PLACE.set(Place::Moving);
+        // A combinator in between may poll only futures that were woken.
+        poll_fn(|cx| {
+            cx.waker().wake_by_ref();
+            Poll::Ready(())
+        })
+        .await;
+        until_woken().await;
+    }
+}
+
+/// Like [`run`], for work that is usually cheaper than the change of threads.
+pub async fn run_if<T>(is_costly: bool, work: impl Future<Output = T>) -> T {
+    if is_costly { Box::pin(run(work)).await } else { work.await }
+}
+
+/// Runs `work`, which may compute for long between its waits, without holding up other tasks. The rest of the
+/// caller's task pauses meanwhile.
+pub async fn run<T>(work: impl Future<Output = T>) -> T {
+    static TURNS: OnceLock<Semaphore> = OnceLock::new();
+    let runtime = Handle::current();
+    if runtime.runtime_flavor() == RuntimeFlavor::CurrentThread {
+        return work.await;
+    }
+    let turns = TURNS.get_or_init(|| Semaphore::new((runtime.metrics().num_workers() / 2).max(MIN_TURNS)));
+    in_turns(turns, work).await
+}
+
+async fn in_turns<T>(turns: &Semaphore, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        let mut acquiring = Box::pin(turns.acquire());
+        // Work within other work shares its turn. Two that each waited for a second one would wait for each other.
+        let turn = poll_fn(|cx| match PLACE.get() {
+            Place::Aside => Poll::Ready(None),
+            _ => acquiring.as_mut().poll(cx).map(Result::ok),
+        })
+        .await;
+        drop(acquiring);
+        if turn.is_none() {
+            return work.await;
+        }
+        // Another thread takes over this worker's tasks.
+        let polled = poll_fn(|cx| {
+            Poll::Ready(tokio::task::block_in_place(|| within(Place::Aside, || work.as_mut().poll(cx)).0))
+        })
+        .await;
+        drop(turn);
+        if let Poll::Ready(done) = polled {
+            return done;
+        }
+        // `work` has the task's waker.
+        until_woken().await;
+    }
+}
+
+async fn until_woken() {
+    let mut is_woken = false;
+    poll_fn(|_| if std::mem::replace(&mut is_woken, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use futures::FutureExt;
+    use std::time::Duration;
+    use tokio::sync::oneshot;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn the_only_worker_runs_other_tasks_during_the_work() {
+        let (begin, begun) = oneshot::channel();
+        let (release, released) = std::sync::mpsc::channel();
+        let work = tokio::spawn(run(async move {
+            begin.send(()).unwrap();
+            released.recv_timeout(Duration::from_secs(60))
+        }));
+        begun.await.unwrap();
+        tokio::spawn(async move { release.send(()) });
+        assert_eq!(work.await.unwrap(), Ok(()));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn work_needs_a_turn_while_it_computes_and_none_while_it_waits() {
+        let turns = Semaphore::new(1);
+        let (answer, answered) = oneshot::channel();
+        let mut work = pin!(in_turns(&turns, async { (answered.await, turns.available_permits()) }));
+        assert!(work.as_mut().now_or_never().is_none());
+        let other = turns.try_acquire().unwrap();
+        answer.send(7).unwrap();
+        assert!(work.as_mut().now_or_never().is_none());
+        drop(other);
+        assert_eq!(work.await, (Ok(7), 0));
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn a_request_moves_when_it_asks_and_needs_no_second_turn() {
+        let request = pin!(async {
+            assert!(PLACE.get() == Place::Movable);
+            begin().await;
+            in_turns(&Semaphore::new(0), async { PLACE.get() }).await
+        });
+        assert!(on_demand(request).await == Place::Aside);
+        begin().await;
+        assert!(PLACE.get() == Place::Worker);
+    }
+
+    #[tokio::test]
+    async fn a_runtime_without_workers_does_the_work_itself() {
+        assert_eq!(run(async { std::thread::current().id() }).await, std::thread::current().id());
+    }
+}
