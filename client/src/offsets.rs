@@ -118,7 +118,12 @@ impl crate::Client {
             .inner
             .call(format!("look up an offset of {first}"), via, Effect::ReadOnly, |mut wire, _| {
                 let partitions = indices.iter().map(|&index| question(index)).collect();
-                wire.list_offsets(v1::ListOffsetsRequest { partitions, with_sizes: false, isolation })
+                wire.list_offsets(v1::ListOffsetsRequest {
+                    partitions,
+                    with_sizes: false,
+                    check_bucket: false,
+                    isolation,
+                })
             })
             .await?;
         let mut offsets = Vec::new();
@@ -181,6 +186,7 @@ impl crate::Client {
                         wire.list_offsets(v1::ListOffsetsRequest {
                             partitions: vec![partition],
                             with_sizes: false,
+                            check_bucket: false,
                             isolation,
                         })
                     },

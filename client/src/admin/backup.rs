@@ -54,6 +54,7 @@ pub struct Restore {
     admin: Admin,
     /// Shows the brokers which records this restore has written.
     producer_id: i64,
+    resumes: bool,
 }
 
 impl Admin {
@@ -99,7 +100,7 @@ impl Admin {
                 wire.init_producer_id(request)
             })
             .await?;
-        Ok(Restore { admin: self.clone(), producer_id: answer.producer_id })
+        Ok(Restore { admin: self.clone(), producer_id: answer.producer_id, resumes: false })
     }
 
     /// Returns all quotas of the cluster.
@@ -148,6 +149,20 @@ impl Admin {
 }
 
 impl Restore {
+    /// Returns a restore whose batches carry this producer id, by which a later restore recognizes them. It must be
+    /// above 2⁶², which no cluster gives out.
+    #[must_use]
+    pub fn with_producer_id(&self, producer_id: i64) -> Restore {
+        Restore { producer_id, ..self.clone() }
+    }
+
+    /// Returns a restore that may also append to the records of an earlier one. The caller must know that nothing
+    /// else has written them. Needs `AlterConfigs` on the topic.
+    #[must_use]
+    pub fn resuming(&self) -> Restore {
+        Restore { resumes: true, ..self.clone() }
+    }
+
     /// Appends `batches`, which hold the records between the offsets `from` and `to` (exclusive). The
     /// partition ends at `from` before and at `to` afterwards; offsets without a record remain empty, as
     /// after compaction. Calls for one partition must follow one another. Returns when the records are on all
@@ -174,6 +189,7 @@ impl Restore {
                         end_offset: to,
                         batches: batches.clone(),
                         timeout_ms: millis(inner.options.request_timeout),
+                        resumes: self.resumes,
                     })
                 },
             )

@@ -19,6 +19,8 @@ pub struct DamagedRange {
     pub is_lost: bool,
     /// The state of the repair, in words.
     pub detail: String,
+    /// Whether the damage is in the bucket of a tiered topic, and not on the node's disk.
+    pub in_bucket: bool,
 }
 
 impl DamagedRange {
@@ -28,6 +30,7 @@ impl DamagedRange {
             offsets: range.from..range.to,
             is_lost: range.lost,
             detail: range.detail,
+            in_bucket: range.in_bucket,
         }
     }
 }

@@ -127,6 +127,7 @@ impl Admin {
                     let request = v1::ListOffsetsRequest {
                         partitions: some.to_vec(),
                         with_sizes,
+                        check_bucket: false,
                         isolation: crate::Isolation::Uncommitted.wire(),
                     };
                     let mut wire = wire.clone();

@@ -1,9 +1,12 @@
 //! The state of topics with tiered storage.
 
 use super::Admin;
+use crate::call::{Effect, Via};
+use crate::error::Result;
 use crate::metadata::{Broker, TopicDescription};
-use crate::types::TopicPartition;
+use crate::types::{OffsetSpec, TopicPartition, id_bytes};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 use strandline_wire::v1;
 
@@ -31,6 +34,14 @@ pub struct TierDescription {
     pub upload_error: Option<String>,
     /// A description of records that the bucket should have and lacks.
     pub damage: Option<String>,
+    /// Uploaded offsets that the bucket is known to lack, in order. The disks have those from the local start on.
+    pub missing: Vec<Range<i64>>,
+    /// Path of the newest directory of objects, below the bucket's location.
+    pub last_run: Option<String>,
+    /// The cause, while objects cannot be listed, replaced or deleted.
+    pub upkeep_error: Option<String>,
+    /// Whether the leader has compared the bucket for this answer; see [`Admin::check_tier`].
+    pub is_checked: bool,
 }
 
 impl TierDescription {
@@ -52,6 +63,10 @@ impl TierDescription {
             held_by: tier.held_by,
             upload_error: tier.upload_error,
             damage: tier.damage,
+            missing: tier.missing.iter().map(|offsets| offsets.from..offsets.to).collect(),
+            last_run: tier.last_run,
+            upkeep_error: tier.upkeep_error,
+            is_checked: tier.checked,
         })
     }
 }
@@ -73,5 +88,29 @@ impl Admin {
         within: Duration,
     ) -> BTreeMap<TopicPartition, TierDescription> {
         self.ask_leaders(brokers, topics, within, true, TierDescription::parse).await
+    }
+
+    /// Lets the leader of a partition compare the bucket with the metadata, and returns the state after that.
+    /// `None` if the topic is not tiered, or if the user may not describe the cluster.
+    pub async fn check_tier(&self, partition: &TopicPartition) -> Result<Option<TierDescription>> {
+        let (inner, tp) = (&self.client.inner, partition);
+        let topic = inner.topic(&tp.topic, false).await?;
+        let (what, via) = (format!("check the objects of {tp}"), Via::Leader(&tp.topic, tp.partition));
+        let answer = inner
+            .call(what, via, Effect::ReadOnly, |mut wire, leader_epoch| {
+                wire.list_offsets(v1::ListOffsetsRequest {
+                    partitions: vec![v1::ListOffsetsPartition {
+                        topic_id: id_bytes(topic.id),
+                        partition: tp.partition,
+                        leader_epoch,
+                        timestamp_ms: OffsetSpec::Earliest.wire(),
+                    }],
+                    with_sizes: true,
+                    check_bucket: true,
+                    isolation: crate::Isolation::Uncommitted.wire(),
+                })
+            })
+            .await?;
+        Ok(answer.partitions.first().and_then(TierDescription::parse))
     }
 }

@@ -14,7 +14,7 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
         for range in &report.damaged_ranges {
             let (first, last) = (range.offsets.start, range.offsets.end.saturating_sub(1));
             if range.is_lost {
-                let (ids, offsets) = lost.entry(&range.partition).or_default();
+                let (ids, offsets) = lost.entry((&range.partition, range.in_bucket)).or_default();
                 ids.insert(id);
                 offsets.insert((first, last));
             } else {
@@ -30,20 +30,30 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
             add(findings, &RECORDS_DAMAGED, vec![id], what, cure);
         }
     }
-    for (tp, (ids, offsets)) in lost {
+    for ((tp, in_bucket), (ids, offsets)) in lost {
         let ids = Vec::from_iter(ids);
         let offsets: Vec<String> = offsets.iter().map(|(first, last)| format!("{first} to {last}")).collect();
+        let (place, waiting, more) = match in_bucket {
+            true => (
+                "missing or damaged in the bucket".to_owned(),
+                "",
+                "If you have a copy of their objects, put it back instead",
+            ),
+            false => (
+                format!("damaged on {}", nodes(&ids)),
+                " and new replicas",
+                "The damaged files are kept in the directory orphaned",
+            ),
+        };
         let what = format!(
-            "offsets {} of topic {}, partition {} are damaged on {}, and the cluster has no good copy. Readers and \
-             new replicas wait there; all other records are served",
+            "offsets {} of topic {}, partition {} are {place}, and the cluster has no good copy. Readers{waiting} \
+             wait there; all other records are served",
             some(&offsets),
             tp.topic,
-            tp.partition,
-            nodes(&ids)
+            tp.partition
         );
         let cure = format!(
-            "`strandline topic accept-loss --yes {}` gives up these records, so that readers pass them. \
-             The damaged files are kept in the directory orphaned",
+            "`strandline topic accept-loss --yes {}` gives up these records, so that readers pass them. {more}",
             shell::operand(&format!("{}:{}", tp.topic, tp.partition))
         );
         add(findings, &RECORDS_LOST, ids, what, cure);

@@ -7,7 +7,7 @@ use super::operations::try_out;
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
-use futures::future::{BoxFuture, join_all};
+use futures::future::{BoxFuture, join, join_all};
 use std::time::Duration;
 use strandline_bucket::{BucketCall, BucketError, id_path};
 use strandline_metadata::configs::REMOTE_STORAGE_ENABLE;
@@ -95,13 +95,16 @@ async fn read_everywhere(context: &Context, image: &Image, id: Uuid) -> Result<(
     join_all(asked).await.into_iter().collect()
 }
 
-/// Reads the object of a bucket id for the node that checks.
+/// Makes the calls of a reader for the node that checks. Leaders report failing puts and deletions, which cost no record.
 pub async fn answer(context: &Context, request: &CheckBucketRequest) -> CheckBucketReply {
     let read = async {
         let id = Uuid::parse_str(&request.id).map_err(|error| error.to_string())?;
         let path = id_path(context.image().cluster_id.unwrap_or_default(), id);
         let bucket = context.remote.bucket()?;
-        in_time(bucket.get_range(&path, 0..1)).await.map_err(|error| error.to_string())
+        let empty = format!("{path}-trial");
+        let (read, listed) = join(in_time(bucket.get_range(&path, 0..1)), in_time(bucket.list(&empty))).await;
+        read.map_err(|error| error.to_string())?;
+        listed.map_err(|error| format!("{error}; it needs the permission to list objects"))
     };
     CheckBucketReply { failure: read.await.err() }
 }

@@ -1,16 +1,16 @@
-//! The work of Raft's leader in the bucket. It deletes the objects of ended tiers after
+//! The work of Raft's leader in the bucket. It marks ended tiers, deletes their objects after
 //! `remote.log.delete.delay.ms`, and writes the bucket's id if a link has created the first tiered topic.
 
 use super::{PROPOSE_DEADLINE, bucket};
 use crate::context::Context;
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_bucket::{Bucket, BucketError, topic_path};
 use strandline_metadata::tier::TierCommand;
 use strandline_metadata::{Command, Image};
-use strandline_record::{TierId, TopicId};
+use strandline_record::{PartitionId, TierId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
 const PROBLEM: &str = "bucket:controller";
@@ -34,6 +34,7 @@ pub async fn run(context: Arc<Context>) {
             () = context.stopping.cancelled() => return,
             Ok(()) = leadership.changed() => context.problems.clear(PROBLEM),
             () = lead(&context), if is_leader => {}
+            () = mark_ended(&context), if is_leader => {}
         }
     }
 }
@@ -61,6 +62,35 @@ async fn lead(context: &Context) {
     }
 }
 
+/// Marks each ended tier at once, so that a restore from the bucket alone does not take it for a live topic.
+async fn mark_ended(context: &Context) {
+    let Ok(bucket) = context.remote.bucket() else { return std::future::pending().await };
+    // Without a delay, a mark could arrive after the deletion of its directory.
+    if context.config.remote_log_delete_delay.is_zero() {
+        return std::future::pending().await;
+    }
+    let (mut images, mut marked) = (context.raft.images(), BTreeSet::<(TopicId, TierId)>::new());
+    loop {
+        let image = context.image();
+        marked.retain(|key| image.tiers.tombstones.contains_key(key));
+        let next = image.tiers.tombstones.keys().find(|key| !marked.contains(*key)).copied();
+        let Some((topic, tier)) = next else {
+            drop(image);
+            images.changed().await;
+            continue;
+        };
+        let path =
+            context.remote.dir(&image, TopicPartition { topic, partition: PartitionId(0) }, tier).ended();
+        if context.remote.verify_id(&image).await.is_ok()
+            && bucket.put(&path, Default::default()).await.is_ok()
+        {
+            marked.insert((topic, tier));
+        } else {
+            tokio::time::sleep(MAX_PAUSE).await;
+        }
+    }
+}
+
 /// Stores the ages that have grown by `step`, and deletes the tiers that are old enough.
 async fn expire(
     context: &Context,
@@ -85,9 +115,16 @@ async fn expire(
     }
     let mut outcome = Ok(());
     for (topic, tier, name) in due {
+        let is_unused = image.tiers.logs.is_empty();
+        let cure =
+            if is_unused { ". If the bucket is gone, remove remote.log.location from all nodes" } else { "" };
         let failed =
-            |why: String| format!("cannot delete the old objects of topic {name} in the bucket: {why}");
-        if let Some(cluster) = image.cluster_id.filter(|_| image.tiers.bucket.is_some()) {
+            |why: String| format!("cannot delete the old objects of topic {name} in the bucket: {why}{cure}");
+        if is_unused && context.remote.bucket().is_err() {
+            tracing::warn!(
+                "remote.log.location is not set, so the old objects of topic {name} are not deleted"
+            );
+        } else if let Some(cluster) = image.cluster_id.filter(|_| image.tiers.bucket.is_some()) {
             // In a wrong bucket the directory would look empty.
             context.remote.verify_id(image).await.map_err(failed)?;
             let bucket = context.remote.bucket().map_err(failed)?;

@@ -52,9 +52,10 @@ fn damaged_ranges(broker: &Broker) -> Vec<DamagedRange> {
             to: range.offsets.end.0,
             lost: range.state == RangeState::Lost,
             detail: range.state.to_string(),
+            in_bucket: false,
         })
     });
-    ranges.take(RANGES_MAX).collect()
+    ranges.chain(super::tiers::lost(broker)).take(RANGES_MAX).collect()
 }
 
 fn listener(listener: &Listener) -> ListenerReport {

@@ -4,8 +4,9 @@ use crate::context::disk::size;
 use crate::partition::Partition;
 use crate::partition::broker::Broker;
 use std::sync::Arc;
+use strandline_bucket::PartitionDir;
 use strandline_metadata::Image;
-use strandline_wire::v1::TierReport;
+use strandline_wire::v1::{DamagedRange, MissingOffsets, TierReport};
 
 /// Describes a partition; `None` unless it is tiered and this node leads it.
 pub fn report(partition: &Partition, image: &Image) -> Option<TierReport> {
@@ -14,6 +15,8 @@ pub fn report(partition: &Partition, image: &Image) -> Option<TierReport> {
     let gap = log.gaps().next().map(|(start, end)| {
         format!("offsets {start} to {} were never uploaded, and readers skip them", end.0 - 1)
     });
+    let dir =
+        PartitionDir { cluster: image.cluster_id.unwrap_or_default(), tp: partition.tp(), tier: log.tier };
     Some(TierReport {
         log_start: if log.runs.is_empty() { log.log_start.max(status.local_start) } else { log.log_start }.0,
         local_start: status.local_start.0,
@@ -24,7 +27,41 @@ pub fn report(partition: &Partition, image: &Image) -> Option<TierReport> {
         held_by: status.held_by.map(str::to_owned),
         upload_error: status.upload_error,
         damage: status.damage.or(gap),
+        last_run: log.runs.last().map(|run| dir.run(run.name)),
+        missing: status.missing.iter().map(|it| MissingOffsets { from: it.start.0, to: it.end.0 }).collect(),
+        upkeep_error: status.upkeep_error,
+        checked: false,
     })
+}
+
+/// Like [`report`]. With `check`, the leader first compares the bucket with the metadata.
+pub async fn checked_report(partition: &Partition, image: &Image, check: bool) -> Option<TierReport> {
+    let error = if check { partition.check_bucket().await.err() } else { None };
+    let report = report(partition, image)?;
+    Some(TierReport {
+        checked: check && error.is_none(),
+        upkeep_error: error.or(report.upkeep_error),
+        ..report
+    })
+}
+
+/// Returns the offsets of the led partitions that are in neither tier.
+pub(super) fn lost(broker: &Broker) -> Vec<DamagedRange> {
+    let mut ranges = Vec::new();
+    for (partition, report) in led(broker) {
+        ranges.extend(report.missing.iter().filter(|it| it.from < report.local_start).map(|it| {
+            DamagedRange {
+                topic: partition.topic().to_string(),
+                partition: partition.tp().partition.0,
+                from: it.from,
+                to: it.to.min(report.local_start),
+                lost: true,
+                detail: "their object is missing or damaged, and no disk has them".to_owned(),
+                in_bucket: true,
+            }
+        }));
+    }
+    ranges
 }
 
 /// Describes all tiered partitions that this node leads.
@@ -34,7 +71,7 @@ pub(super) fn led(broker: &Broker) -> Vec<(Arc<Partition>, TierReport)> {
     own.filter_map(|partition| report(&partition, &image).map(|report| (partition, report))).collect()
 }
 
-/// Returns one text each about failing uploads, damage and failing reads, however many partitions have them.
+/// Returns one text each about failing uploads, damage, upkeep and failing reads, however many partitions have them.
 pub(super) fn problems(broker: &Broker) -> Vec<String> {
     let led = led(broker);
     let first = |cause: fn(&TierReport) -> &Option<String>| {
@@ -54,12 +91,14 @@ pub(super) fn problems(broker: &Broker) -> Vec<String> {
     });
     let damage = first(|report| &report.damage).map(|what| {
         format!(
-            "records are missing in {what}. Put missing objects back; until then, the disks keep those of their \
-             records that they still have"
+            "records are missing in {what}. The leader uploads those again that its disk has; for the others, \
+             put the objects back, or run `strandline topic accept-loss`"
         )
     });
+    let upkeep = first(|report| &report.upkeep_error)
+        .map(|what| format!("objects in the bucket cannot be checked, replaced or deleted for {what}"));
     let reads = broker.context().remote.meters.recent_failure().map(|why| {
         format!("reads from the bucket fail: {why}. Readers wait until the bucket or the object is repaired")
     });
-    uploads.into_iter().chain(damage).chain(reads).collect()
+    uploads.into_iter().chain(damage).chain(upkeep).chain(reads).collect()
 }

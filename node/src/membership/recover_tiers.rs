@@ -45,7 +45,8 @@ async fn catch_up(
     listing.retain(|object| match dir.parse(&object.path) {
         Some(Entry::Object(run, _)) => run.epoch >= epoch,
         Some(Entry::Start(written, _)) => written >= epoch,
-        None => false,
+        Some(Entry::Abandoned(_)) => true,
+        Some(Entry::Ended) | None => false,
     });
     let Survey { start, mut pieces } = Survey::of(dir, &listing);
     match start {

@@ -2,7 +2,7 @@
 
 use super::read::{Found, Tier};
 use super::{Partition, ReadRequest, RoleState, State};
-use crate::remote::{RemotePart, RemoteRead};
+use crate::remote::{Miss, RemotePart, RemoteRead};
 use bytes::Bytes;
 use strandline_record::{Isolation, Offset};
 use strandline_storage::{ReadBatches, ReadError};
@@ -48,6 +48,10 @@ impl Partition {
             {
                 Ok(found) => found,
                 Err(miss) => {
+                    let miss = match miss {
+                        Miss::Failed(why) => Miss::Failed(self.remote_read_failed(from, why)),
+                        loading => loading,
+                    };
                     let none = ReadBatches { bytes: Bytes::new(), base_offset: from, next_offset: from };
                     return Ok(((none, Vec::new()), Tier::Missed(miss)));
                 }

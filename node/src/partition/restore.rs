@@ -13,13 +13,14 @@ impl Partition {
     pub fn restore(
         &self,
         backup: &BackupBatches,
+        resumes: bool,
         leader_epoch: Option<LeaderEpoch>,
         deadline_ms: u64,
         completion: Completion,
     ) {
         let mut deferred = DeferredActions::default();
         // Checked before locking, so that large batches delay neither followers nor consumers.
-        let checked = self.log.check_backup(backup);
+        let checked = self.log.check_backup(backup).map(|checked| checked.resuming(resumes));
         {
             let mut state = self.state.lock();
             match self.append_backup(&mut state, checked, leader_epoch, &mut deferred) {

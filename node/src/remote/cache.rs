@@ -7,6 +7,7 @@ use super::{Key, RemoteMeters};
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -178,6 +179,14 @@ impl<V: Clone + Send + 'static> Cache<V> {
             state.remove(key);
         }
         is_due
+    }
+
+    /// Drops the loaded values of these keys.
+    pub fn forget_all(&self, keys: Range<Key>) {
+        let keys: Vec<Key> = self.state.lock().entries.range(keys).map(|(key, _)| *key).collect();
+        for key in keys {
+            self.forget(key, Duration::ZERO);
+        }
     }
 
     /// Runs one load. The entry of `key` belongs to it until `own` has ended, as seen under the lock.

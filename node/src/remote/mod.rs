@@ -42,8 +42,8 @@ pub struct Remote {
     pace: Arc<Pace>,
 }
 
-/// Names a listing, a header or a block by its run and its first offset.
-type Key = (PartitionDir, RunName, Offset);
+/// Names a listing, a header or a block by its run, its first offset and its end. A listing has no offsets.
+type Key = (PartitionDir, RunName, Offset, Offset);
 
 impl Remote {
     pub fn new(
@@ -94,6 +94,13 @@ impl Remote {
     /// Returns the directory of a partition that `image` has.
     pub fn dir(&self, image: &Image, tp: TopicPartition, tier: TierId) -> PartitionDir {
         PartitionDir { cluster: image.cluster_id.unwrap_or_default(), tp, tier }
+    }
+
+    /// Drops the listing and the headers of a run in which an object may have been replaced.
+    pub fn forget(&self, dir: PartitionDir, run: RunName) {
+        let keys = (dir, run, Offset::ZERO, Offset::ZERO)..(dir, run, Offset(i64::MAX), Offset::ZERO);
+        self.listings.forget_all(keys.clone());
+        self.headers.forget_all(keys);
     }
 
     /// Memory of the cache that is used, or reserved for loads.

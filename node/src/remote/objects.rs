@@ -6,7 +6,7 @@ use crate::env::throttle::Throttle;
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Block, BucketError, Entry, Header, Listed, ObjectName, PartitionDir};
+use strandline_bucket::{Block, BucketError, Entry, Header, Listed, ObjectName, PartitionDir, chain};
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::Offset;
 use tokio::sync::{Mutex, Semaphore};
@@ -73,13 +73,13 @@ impl RemotePart<'_> {
         self.log.runs.get(self.log.runs.partition_point(|run| run.end <= offset))
     }
 
-    pub(super) fn key(&self, run: &Run, first: Offset) -> Key {
-        (self.dir, run.name, first)
+    pub(super) fn key(&self, run: &Run, first: Offset, end: Offset) -> Key {
+        (self.dir, run.name, first, end)
     }
 
     /// Returns name and size of the object that has an offset of the run.
     pub(super) fn object(&self, run: &Run, offset: Offset, need: Need) -> Result<(ObjectName, u64), Miss> {
-        let (cache, key) = (&self.remote.listings, self.key(run, run.name.base));
+        let (cache, key) = (&self.remote.listings, self.key(run, Offset::ZERO, Offset::ZERO));
         loop {
             let Listing { end, objects } = &*self.listing(run, need)?;
             let found = objects.get(objects.partition_point(|(name, _)| name.end <= offset));
@@ -108,12 +108,11 @@ impl RemotePart<'_> {
                 _ => None,
             };
             let listed = bucket.list(&dir.run(run.name)).await?;
-            let mut objects: Vec<_> = listed.iter().filter_map(agreed).collect();
-            objects.sort_unstable_by_key(|(name, _)| (name.end, *name));
+            let objects = chain(listed.iter().filter_map(agreed).collect());
             let bytes = size(objects.len());
             Ok((Arc::new(Listing { end: run.end, objects }), bytes))
         };
-        let (key, bytes) = (self.key(&run, run.name.base), size(run.objects as usize) as u64);
+        let (key, bytes) = (self.key(&run, Offset::ZERO, Offset::ZERO), size(run.objects as usize) as u64);
         self.use_once(&self.remote.listings, key, need, bytes, list)
     }
 
@@ -124,7 +123,7 @@ impl RemotePart<'_> {
             let bytes = ENTRY_BYTES + size_of_val(&*header.blocks) + size_of_val(&*header.aborted);
             Ok((Arc::new(Header { epochs: Vec::new(), topic: Default::default(), ..header }), bytes))
         };
-        self.use_once(&self.remote.headers, self.key(run, name.base), need, HEADER_BYTES, read)
+        self.use_once(&self.remote.headers, self.key(run, name.base, name.end), need, HEADER_BYTES, read)
     }
 
     /// Returns a verified block, which the cache holds until it is released.
@@ -137,7 +136,9 @@ impl RemotePart<'_> {
             Ok((bytes, block.bytes as usize))
         };
         let bytes = block.bytes.into();
-        self.remote.blocks.get(self.key(run, block.base), need, bytes, || self.remote.pace.limit(bytes, read))
+        self.remote
+            .blocks
+            .get(self.key(run, block.base, block.end), need, bytes, || self.remote.pace.limit(bytes, read))
     }
 
     fn use_once<V: Clone + Send + 'static>(

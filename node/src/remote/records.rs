@@ -53,7 +53,7 @@ impl RemotePart<'_> {
         let header = self.header(run, name, Need::Now)?;
         let (mut parts, mut taken, mut next) = (Vec::new(), 0, from);
         for block in header.blocks.iter().filter(|block| block.end > from && block.base < run.end) {
-            let key = self.key(run, block.base);
+            let key = self.key(run, block.base, block.end);
             let bytes = match self.remote.blocks.get_loaded(key) {
                 Some(bytes) => bytes,
                 None if taken > 0 => break,

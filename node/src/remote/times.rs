@@ -91,7 +91,7 @@ impl RemotePart<'_> {
         block: Block,
     ) -> Result<(Vec<(BatchHeader, Bytes)>, Offset), Miss> {
         let bytes = until_loaded(|| self.block(run, name, block, Need::Now)).await?;
-        self.remote.blocks.release(self.key(run, block.base));
+        self.remote.blocks.release(self.key(run, block.base, block.end));
         let start = self.log.log_start.max(block.base);
         let counts = |it: &BatchHeader| it.count() > 0 && (start..run.end).contains(&it.last_offset());
         Ok((SharedBatchIter::new(bytes).flatten().filter(|(header, _)| counts(header)).collect(), start))

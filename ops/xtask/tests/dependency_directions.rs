@@ -127,12 +127,11 @@ const SEAMS: &[(&str, &[&str])] = &[
         &["node/src/env/mod.rs", "client/src/connection.rs", "node/ingest/src/webhooks/sender/mod.rs"],
     ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client/mod.rs"]),
-    // These measure syncs and pauses. No result depends on them.
-    ("std::time::Instant::now", &["storage/src/disk/real.rs", "storage/bucket/src/pace.rs"]),
+    // It measures syncs. No result depends on that.
+    ("std::time::Instant::now", &["storage/src/disk/real.rs"]),
     (
         "std::thread",
         &[
-            "storage/bucket/src/pace.rs",
             "storage/src/worker.rs",
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",

@@ -1,6 +1,5 @@
 //! The location of a bucket, its credentials, and the clients that they lead to.
 
-use crate::signing::PacedSigning;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
@@ -15,6 +14,14 @@ use std::time::Duration;
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 /// Time after which a failed request is not repeated. The callers try again later.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+/// Settings of S3 that come from the environment also with keys from the configuration.
+const REQUEST_SETTINGS: [&str; 5] = [
+    "aws_checksum_algorithm",
+    "aws_server_side_encryption",
+    "aws_sse_bucket_key_enabled",
+    "aws_sse_kms_key_id",
+    "aws_virtual_hosted_style_request",
+];
 
 type Built<T> = Result<T, Box<dyn std::error::Error>>;
 
@@ -56,7 +63,7 @@ impl fmt::Debug for BucketConfig {
 
 impl BucketConfig {
     /// Scheme, name of the bucket and prefix in it; `None` for a directory.
-    fn parts(&self) -> Option<(&str, &str, &str)> {
+    pub(crate) fn parts(&self) -> Option<(&str, &str, &str)> {
         let (scheme, rest) = self.location.split_once("://")?;
         let (name, prefix) = rest.split_once('/').unwrap_or((rest, ""));
         ["s3", "gs", "az"].contains(&scheme).then_some((scheme, name, prefix))
@@ -109,27 +116,44 @@ impl BucketConfig {
         }
     }
 
-    /// Returns the client, and the location's path in it. `prunes`: whether empty directories are removed.
+    /// Returns the client, and the location's path in it.
     ///
     /// Without a key, each client would ask its cloud's metadata service. So a missing key is an error
     /// unless the credentials are [`Credentials::Instance`].
-    pub(crate) fn client(&self, prunes: bool) -> Built<(Arc<dyn ObjectStore>, Path)> {
+    pub(crate) fn client(&self) -> Built<(Arc<dyn ObjectStore>, Path)> {
         self.check()?;
         let Some((scheme, name, prefix)) = self.parts() else {
             // Syncs each file and the directories above it before a write returns.
-            let files = LocalFileSystem::new().with_fsync(true).with_automatic_cleanup(prunes);
+            let files = LocalFileSystem::new().with_fsync(true);
             return Ok((Arc::new(files), Path::from_absolute_path(std::path::absolute(&self.location)?)?));
         };
-        let is_plain = self.endpoint.as_ref().is_some_and(|url| url.starts_with("http://"));
-        let http = ClientOptions::new().with_allow_http(is_plain).with_timeout(TIMEOUT);
+        let http = |endpoint: Option<String>| {
+            let is_plain = endpoint.is_some_and(|url| url.starts_with("http://"));
+            // Tokens come from services with TLS.
+            let needs_no_tls = is_plain && scheme != "gs" && self.credentials != Credentials::Instance;
+            ClientOptions::new()
+                .with_allow_http(is_plain)
+                .with_no_system_certificates(needs_no_tls)
+                .with_timeout(TIMEOUT)
+        };
         let retry = RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         let client: Arc<dyn ObjectStore> = match scheme {
-            "s3" => Arc::new(self.amazon(name)?.with_client_options(http).with_retry(retry).build()?),
-            "az" => Arc::new(self.azure(name)?.with_client_options(http).with_retry(retry).build()?),
+            "s3" => {
+                let (builder, keys) =
+                    (self.amazon(name)?, [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]);
+                let http = http(keys.iter().find_map(|key| builder.get_config_value(key)));
+                Arc::new(builder.with_client_options(http).with_retry(retry).build().map_err(explain)?)
+            }
+            "az" => {
+                let builder = self.azure(name)?;
+                let http = http(builder.get_config_value(&AzureConfigKey::Endpoint));
+                Arc::new(builder.with_client_options(http).with_retry(retry).build().map_err(explain)?)
+            }
             _ => {
-                let built = self.google(name)?.with_client_options(http).with_retry(retry).build();
+                let builder = self.google(name)?.with_client_options(http(self.endpoint.clone()));
                 // The parser of the key puts a text that it does not expect into quotes.
-                Arc::new(built.map_err(|why| why.to_string().split('"').take(1).collect::<String>())?)
+                let without_key = |why| explain(why).split('"').take(1).collect::<String>();
+                Arc::new(builder.with_retry(retry).build().map_err(without_key)?)
             }
         };
         Ok((client, Path::parse(prefix)?))
@@ -145,24 +169,27 @@ impl BucketConfig {
     }
 
     fn amazon(&self, name: &str) -> Built<AmazonS3Builder> {
-        use AmazonS3ConfigKey::{AccessKeyId, Region, S3Endpoint, SecretAccessKey, Token};
+        use AmazonS3ConfigKey::{AccessKeyId, Region, S3Endpoint, SecretAccessKey};
         let mut builder = AmazonS3Builder::from_env();
-        let variable = |key| builder.get_config_value(&key).filter(|_| self.credentials != Credentials::Keys);
-        let region = self.region.clone().or(variable(Region));
-        let settings = [(Region, region), (Token, variable(Token)), (S3Endpoint, self.endpoint.clone())];
+        let mut settings = vec![(Region, self.region.clone()), (S3Endpoint, self.endpoint.clone())];
+        if self.credentials == Credentials::Keys {
+            // The environment's token, region and endpoint belong to its own key.
+            for name in REQUEST_SETTINGS {
+                let key: AmazonS3ConfigKey = name.parse()?;
+                settings.push((key, builder.get_config_value(&key)));
+            }
+            builder = AmazonS3Builder::new();
+        }
         if self.credentials != Credentials::Instance {
-            let values = [AccessKeyId, SecretAccessKey].map(variable);
+            let values = [AccessKeyId, SecretAccessKey].map(|key| builder.get_config_value(&key));
             let [id, secret] = self.key("AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY", values)?;
-            builder = AmazonS3Builder::new().with_access_key_id(id).with_secret_access_key(secret);
+            builder = builder.with_access_key_id(id).with_secret_access_key(secret);
         }
         for (key, value) in settings.into_iter().filter_map(|(key, value)| Some((key, value?))) {
             builder = builder.with_config(key, value);
         }
         // Not all servers have the bulk request, and objects are deleted one by one anyway.
-        Ok(builder
-            .with_bucket_name(name)
-            .with_disable_bulk_delete(true)
-            .with_crypto_provider(Arc::new(PacedSigning)))
+        Ok(builder.with_bucket_name(name).with_disable_bulk_delete(true))
     }
 
     fn azure(&self, name: &str) -> Built<MicrosoftAzureBuilder> {
@@ -172,7 +199,11 @@ impl BucketConfig {
             let values = [AccountName, AccessKey].map(|key| builder.get_config_value(&key));
             let [account, key] =
                 self.key("AZURE_STORAGE_ACCOUNT_NAME and AZURE_STORAGE_ACCOUNT_KEY", values)?;
+            let endpoint = builder.get_config_value(&AzureConfigKey::Endpoint);
             builder = MicrosoftAzureBuilder::new().with_account(account).with_access_key(key);
+            if let Some(endpoint) = endpoint.filter(|_| self.credentials == Credentials::Environment) {
+                builder = builder.with_endpoint(endpoint);
+            }
         }
         if let Some(endpoint) = &self.endpoint {
             builder = builder.with_endpoint(endpoint.clone());
@@ -193,6 +224,20 @@ impl BucketConfig {
             builder = builder.with_base_url(endpoint.trim_end_matches('/'));
         }
         Ok(builder.with_bucket_name(name))
+    }
+}
+
+/// Describes why a client cannot be built. The HTTP client itself says only "builder error".
+fn explain(error: object_store::Error) -> String {
+    let (text, cause) = (error.to_string(), crate::store::reason(&error));
+    if cause.contains("certificate") {
+        format!(
+            "{cause}; install the package ca-certificates, or set SSL_CERT_FILE to the file of a private CA"
+        )
+    } else if text.contains(&cause) {
+        text
+    } else {
+        format!("{text}: {cause}")
     }
 }
 

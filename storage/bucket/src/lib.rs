@@ -7,17 +7,16 @@
 mod config;
 mod names;
 mod object;
-mod pace;
-mod signing;
 mod store;
+mod stored;
 mod survey;
 
 pub use config::{BucketConfig, Credentials};
 pub use names::{Entry, ObjectName, PartitionDir, id_path, topic_path};
 pub use object::{Block, Contents, Damage, Header, TopicDescription, encode};
-pub use pace::Pace;
 pub use store::Store;
-pub use survey::{Piece, Survey};
+pub use stored::{StoredObject, Verdict};
+pub use survey::{Piece, Survey, chain};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;

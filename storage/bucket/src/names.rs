@@ -4,6 +4,8 @@
 //! CLUSTER/id-UUID
 //! CLUSTER/TOPICID-TIER/PARTITION/EPOCH-NUMBER-BASE/BASE-END-MAXTIMESTAMP-AGETIME
 //! CLUSTER/TOPICID-TIER/PARTITION/EPOCH-OFFSET.start
+//! CLUSTER/TOPICID-TIER/PARTITION/EPOCH-NUMBER-BASE.abandoned
+//! CLUSTER/TOPICID-TIER/0/ended
 //! ```
 //!
 //! Numbers are decimal, and a negative time has `n` for its sign. Only the spelling that is written here is
@@ -43,6 +45,10 @@ pub enum Entry {
     Object(RunName, ObjectName),
     /// The agreed log start, as the leader of this epoch knew it.
     Start(LeaderEpoch, Offset),
+    /// Marks a run of a history that the cluster has left, because an older copy of its data was put back.
+    Abandoned(RunName),
+    /// Marks a topic that was deleted, or whose tiering was disabled. Only partition 0 has it.
+    Ended,
 }
 
 /// The directory of a partition. No path ends in `/`.
@@ -89,6 +95,24 @@ impl PartitionDir {
         format!("{}/{epoch}-{offset}.start", self.path())
     }
 
+    /// Path of [`Entry::Abandoned`].
+    pub fn abandoned(&self, run: RunName) -> String {
+        format!("{}.abandoned", self.run(run))
+    }
+
+    /// Path of [`Entry::Ended`].
+    pub fn ended(&self) -> String {
+        format!("{}/ended", self.path())
+    }
+
+    /// Parses the whole path of a run's directory.
+    pub fn parse_run(&self, path: &str) -> Option<RunName> {
+        let [epoch, number, base] = numbers(path.rsplit_once('/')?.1)?;
+        let run =
+            RunName { epoch: epoch.parse().ok()?, number: number.parse().ok()?, base: base.parse().ok()? };
+        (self.run(run) == path).then_some(run)
+    }
+
     /// Parses a whole path. `None` if no leader of this partition would write it.
     pub fn parse(&self, path: &str) -> Option<Entry> {
         let rest = path.splitn(4, '/').nth(3)?;
@@ -97,10 +121,14 @@ impl PartitionDir {
             let (epoch, offset) = (epoch.parse().ok()?, offset.parse().ok()?);
             return (self.start(epoch, offset) == path).then_some(Entry::Start(epoch, offset));
         }
-        let (run, name) = rest.split_once('/')?;
-        let [epoch, number, base] = numbers(run)?;
-        let run =
-            RunName { epoch: epoch.parse().ok()?, number: number.parse().ok()?, base: base.parse().ok()? };
+        if let Some(run) = path.strip_suffix(".abandoned") {
+            return self.parse_run(run).map(Entry::Abandoned);
+        }
+        if rest == "ended" {
+            return (self.ended() == path).then_some(Entry::Ended);
+        }
+        let (run, name) = path.rsplit_once('/')?;
+        let run = self.parse_run(run)?;
         let [base, end, max, age] = numbers(name)?.map(|text| text.replace('n', "-").parse::<i64>().ok());
         let name =
             ObjectName { base: Offset(base?), end: Offset(end?), max_timestamp_ms: max?, age_time_ms: age? };

@@ -7,7 +7,7 @@
 //! The three numbers have four bytes each, big-endian. A block has its own checksum, because that of a batch
 //! covers neither its offset nor its leader epoch.
 
-use crate::{Bucket, BucketError, ObjectName, Pace};
+use crate::{Bucket, BucketError, ObjectName};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -219,7 +219,7 @@ fn number(bytes: &[u8], at: usize) -> Result<u32, Damage> {
 /// A batch is damaged, or a reader would refuse the object. It must then not replace the replicas' copies.
 pub fn encode(contents: Contents<'_>, block_bytes: usize) -> Result<Bytes, Damage> {
     let Contents { base, end, batches, epochs, aborted, topic } = contents;
-    let (mut blocks, mut pace) = (Vec::<Block>::new(), Pace::default());
+    let mut blocks = Vec::<Block>::new();
     for batch in batches.iter().flat_map(|bytes| BatchIter::new(bytes)) {
         let (header, batch) = batch.map_err(damage)?;
         validate_batch(batch, BatchLimits::log(usize::MAX)).map_err(|why| {
@@ -232,21 +232,16 @@ pub fn encode(contents: Contents<'_>, block_bytes: usize) -> Result<Bytes, Damag
         block.bytes += batch.len() as u32;
         block.max_timestamp_ms = block.max_timestamp_ms.max(header.max_timestamp());
         blocks.push(block);
-        pace.advance(batch.len());
     }
     // Checksums have a fixed size, so the header keeps its size when they are filled in.
     let mut object = Header { base, end, blocks, epochs, aborted, topic }.encode();
     let (mut header, header_bytes) = (Header::decode(&object)?, object.len());
     object.reserve_exact(batches.iter().map(Bytes::len).sum());
-    for step in batches.iter().flat_map(|bytes| bytes.chunks(Pace::STEP_BYTES)) {
-        object.extend_from_slice(step);
-        pace.advance(step.len());
-    }
+    batches.iter().for_each(|bytes| object.extend_from_slice(bytes));
     for block in &mut header.blocks {
         let bytes = &object[block.position as usize..][..block.bytes as usize];
         block.crc = crc32c(bytes);
         block.verify(bytes)?;
-        pace.advance(bytes.len());
     }
     object[..header_bytes].copy_from_slice(&header.encode());
     Ok(object.into())

@@ -4,6 +4,7 @@ use crate::config::TIMEOUT;
 use crate::{Bucket, BucketCall, BucketConfig, BucketError, Listed};
 use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
+use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use std::collections::BTreeSet;
@@ -11,12 +12,17 @@ use std::error::Error;
 use std::fmt;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
 
 /// Objects in one listing: 30 TiB of a partition, in about 400 MiB of memory.
 const LISTED_MAX: usize = 2_000_000;
 /// Characters of a store's error that are kept.
 const REASON_CHARS_MAX: usize = 600;
+/// Deadlines of the attempts at a read or at a page of a listing. A dead connection holds readers up only for the
+/// first one, and a slow link succeeds in the last.
+const READ_DEADLINES: [Duration; 3] = [Duration::from_secs(10), Duration::from_secs(20), TIMEOUT];
 
 /// A directory, or a bucket in a cloud.
 pub struct Store {
@@ -24,6 +30,8 @@ pub struct Store {
     root: Path,
     /// Its purpose and location, for messages.
     name: String,
+    /// The location, if it is a directory below which empty directories are removed.
+    pruned: Option<String>,
 }
 
 impl fmt::Debug for Store {
@@ -35,14 +43,15 @@ impl fmt::Debug for Store {
 impl Store {
     /// Prepares the access for tiered storage. Contacts and creates nothing.
     pub fn open(config: &BucketConfig) -> Result<Store, String> {
-        let (client, root) = config.client(true).map_err(|why| why.to_string())?;
-        Ok(Store { client, root, name: format!("the bucket {}", config.location) })
+        let (client, root) = config.client().map_err(|why| why.to_string())?;
+        let pruned = config.parts().is_none().then(|| config.location.clone());
+        Ok(Store { client, root, name: format!("the bucket {}", config.location), pruned })
     }
 
     /// The same for the ingest archive, whose empty directories stay.
     pub fn open_archive(config: &BucketConfig) -> Result<Store, String> {
-        let (client, root) = config.client(false).map_err(|why| why.to_string())?;
-        Ok(Store { client, root, name: format!("the archive {}", config.location) })
+        let (client, root) = config.client().map_err(|why| why.to_string())?;
+        Ok(Store { client, root, name: format!("the archive {}", config.location), pruned: None })
     }
 
     /// Writes an object atomically and durably. Returns false, and changes nothing, if it exists.
@@ -69,14 +78,21 @@ impl Store {
 
     /// Like [`Bucket::list`], but stops after `limit` objects. Each page has its own deadline.
     pub async fn list_some(&self, prefix: &str, limit: usize) -> Result<Vec<Listed>, BucketError> {
-        let mut objects = self.client.list(Some(&self.path(prefix)?)).take(limit);
-        let mut listed = Vec::new();
-        while let Some(object) = self.call("list", prefix, objects.next().map(Option::transpose)).await? {
-            if let Some(parts) = object.location.prefix_match(&self.root) {
-                listed.push(Listed { path: parts.collect::<Path>().into(), bytes: object.size });
+        let whole = &self.path(prefix)?;
+        let attempt = |deadline| async move {
+            let (mut objects, mut listed) = (self.client.list(Some(whole)).take(limit), Vec::new());
+            loop {
+                let object = match timeout(deadline, objects.next()).await.ok()? {
+                    Some(Ok(object)) => object,
+                    Some(Err(error)) => return Some(Err(error)),
+                    None => return Some(Ok(listed)),
+                };
+                if let Some(parts) = object.location.prefix_match(&self.root) {
+                    listed.push(Listed { path: parts.collect::<Path>().into(), bytes: object.size });
+                }
             }
-        }
-        Ok(listed)
+        };
+        self.repeat("list", prefix, attempt).await
     }
 
     fn path(&self, path: &str) -> Result<Path, BucketError> {
@@ -91,10 +107,34 @@ impl Store {
         path: &str,
         call: impl Future<Output = object_store::Result<T>>,
     ) -> Result<T, BucketError> {
-        let why = match tokio::time::timeout(TIMEOUT, call).await {
-            Ok(Ok(done)) => return Ok(done),
-            Ok(Err(error)) => reason(&error),
-            Err(_) => format!("no response within {TIMEOUT:?}"),
+        self.outcome(verb, path, timeout(TIMEOUT, call).await.ok())
+    }
+
+    /// Makes attempts until one ends within its deadline. A late one yields `None`.
+    async fn repeat<T, F: Future<Output = Option<object_store::Result<T>>>>(
+        &self,
+        verb: &str,
+        path: &str,
+        attempt: impl Fn(Duration) -> F,
+    ) -> Result<T, BucketError> {
+        for deadline in READ_DEADLINES {
+            if let Some(result) = attempt(deadline).await {
+                return self.outcome(verb, path, Some(result));
+            }
+        }
+        self.outcome(verb, path, None)
+    }
+
+    fn outcome<T>(
+        &self,
+        verb: &str,
+        path: &str,
+        result: Option<object_store::Result<T>>,
+    ) -> Result<T, BucketError> {
+        let why = match result {
+            Some(Ok(done)) => return Ok(done),
+            Some(Err(error)) => reason(&error),
+            None => format!("no response within {TIMEOUT:?}"),
         };
         let path = if path.is_empty() { "the objects" } else { path };
         Err(BucketError::Unavailable(format!("cannot {verb} {path} in {}: {why}", self.name)))
@@ -115,7 +155,10 @@ impl Bucket for Store {
     fn get_range<'a>(&'a self, path: &'a str, range: Range<u64>) -> BucketCall<'a, Bytes> {
         Box::pin(async move {
             let whole = self.path(path)?;
-            let found = self.call("read", path, self.client.get_range(&whole, range).map(if_exists)).await?;
+            let attempt = |deadline| {
+                timeout(deadline, self.client.get_range(&whole, range.clone()).map(if_exists)).map(Result::ok)
+            };
+            let found = self.repeat("read", path, attempt).await?;
             found.ok_or_else(|| BucketError::NotFound(path.to_owned()))
         })
     }
@@ -133,14 +176,28 @@ impl Bucket for Store {
 
     fn delete<'a>(&'a self, path: &'a str) -> BucketCall<'a, ()> {
         Box::pin(async move {
-            self.call("delete", path, self.client.delete(&self.path(path)?).map(if_exists)).await.map(drop)
+            let whole = self.path(path)?;
+            let Some(location) = self.pruned.clone() else {
+                return self.call("delete", path, self.client.delete(&whole).map(if_exists)).await.map(drop);
+            };
+            // A client removes empty directories up to its root, which must exist when the client is made.
+            let below: Path = whole.prefix_match(&self.root).into_iter().flatten().collect();
+            let delete = async move {
+                let files = LocalFileSystem::new_with_prefix(location)?.with_fsync(true);
+                if_exists(files.with_automatic_cleanup(true).delete(&below).await)
+            };
+            let (task, handle) = delete.remote_handle();
+            upload_threads()?.spawn(task);
+            self.call("delete", path, handle).await.map(drop)
         })
     }
 
     fn directories<'a>(&'a self, prefix: &'a str) -> BucketCall<'a, BTreeSet<String>> {
         Box::pin(async move {
             let whole = self.path(prefix)?;
-            let listed = self.call("list", prefix, self.client.list_with_delimiter(Some(&whole))).await?;
+            let attempt =
+                |deadline| timeout(deadline, self.client.list_with_delimiter(Some(&whole))).map(Result::ok);
+            let listed = self.repeat("list", prefix, attempt).await?;
             Ok(listed.common_prefixes.iter().filter_map(Path::filename).map(str::to_owned).collect())
         })
     }
@@ -169,7 +226,7 @@ fn if_exists<T>(result: object_store::Result<T>) -> object_store::Result<Option<
 
 /// The innermost cause, in one line. Of a store's response only code and message are kept, because the rest
 /// may repeat the request with its session token.
-fn reason(error: &(dyn Error + 'static)) -> String {
+pub(crate) fn reason(error: &(dyn Error + 'static)) -> String {
     let cause =
         std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error).to_string();
     let element = |name: &str| cause.split_once(name)?.1.split('<').next();

@@ -1,6 +1,8 @@
 //! A partition's log as the bucket alone shows it, for a restore and for the recovery of metadata.
 
 use crate::{Entry, Listed, ObjectName, PartitionDir};
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_record::{LeaderEpoch, Offset, RunName};
 
 /// An object, and how much of it belongs to the log.
@@ -31,17 +33,39 @@ impl Survey {
     /// A run begins at the agreed remote end. So whatever earlier runs have beyond its base was never
     /// agreed, or was removed by a rewind.
     pub fn of(dir: &PartitionDir, listing: &[Listed]) -> Survey {
-        let (mut start, mut pieces) = (None, Vec::new());
+        Survey::until(dir, listing, None)
+    }
+
+    /// Like [`Survey::of`], for the log as it was while `last` was its last run.
+    pub fn until(dir: &PartitionDir, listing: &[Listed], last: Option<RunName>) -> Survey {
+        let (mut start, mut abandoned) = (None, BTreeSet::new());
+        let mut runs = BTreeMap::<RunName, Vec<(ObjectName, u64)>>::new();
         for Listed { path, bytes } in listing {
             match dir.parse(path) {
-                Some(Entry::Object(run, name)) => {
-                    pieces.push(Piece { run, name, bytes: *bytes, end: name.end })
-                }
+                Some(Entry::Object(run, name)) => runs.entry(run).or_default().push((name, *bytes)),
                 Some(Entry::Start(epoch, offset)) => start = start.max(Some((epoch, offset))),
-                None => {}
+                Some(Entry::Abandoned(run)) => abandoned.extend([run]),
+                Some(Entry::Ended) | None => {}
             }
         }
-        pieces.sort_unstable();
+        // An abandoned history consists of the runs before the fork, and the marked ones.
+        let fork = abandoned.first().filter(|_| last.is_some_and(|last| abandoned.contains(&last)));
+        runs.retain(|run, _| {
+            let belongs = match fork {
+                Some(fork) => run.epoch < fork.epoch || abandoned.contains(run),
+                None => !abandoned.contains(run),
+            };
+            belongs && last.is_none_or(|last| *run <= last)
+        });
+        let mut pieces = Vec::new();
+        for (run, objects) in runs {
+            pieces.extend(chain(objects).into_iter().map(|(name, bytes)| Piece {
+                run,
+                name,
+                bytes,
+                end: name.end,
+            }));
+        }
         let mut limit = Offset(i64::MAX);
         for run in pieces.chunk_by_mut(|a, b| a.run == b.run).rev() {
             for piece in run.iter_mut().rev() {
@@ -54,4 +78,12 @@ impl Survey {
             .retain(|piece| piece.end > piece.name.base && start.is_none_or(|(_, start)| piece.end > start));
         Survey { start, pieces }
     }
+}
+
+/// Orders the objects of one run, given with their sizes, so that both bases and ends rise. It leaves out those that
+/// add no offset: a lost object may come back after it was replaced.
+pub fn chain(mut objects: Vec<(ObjectName, u64)>) -> Vec<(ObjectName, u64)> {
+    objects.sort_unstable_by_key(|(name, bytes)| (name.base, Reverse((name.end, *bytes)), *name));
+    objects.dedup_by(|next, kept| next.0.end <= kept.0.end);
+    objects
 }

@@ -45,9 +45,16 @@ pub struct CheckedBackup {
     bytes: Vec<u8>,
     headers: Vec<BatchHeader>,
     producer: ProducerId,
+    resumes: bool,
 }
 
 impl CheckedBackup {
+    /// Sets whether the batches may follow those of any producer. The log may have forgotten an earlier restore.
+    #[must_use]
+    pub fn resuming(self, resumes: bool) -> Self {
+        CheckedBackup { resumes, ..self }
+    }
+
     /// Adds a batch and makes it one of the restore.
     fn push(&mut self, batch: &[u8]) -> Result<(), AppendError> {
         let at = self.bytes.len();
@@ -82,8 +89,12 @@ impl PartitionLog {
                 "offsets {base} to {end} of producer {producer} cannot be restored at once"
             )));
         }
-        let mut checked =
-            CheckedBackup { bytes: Vec::with_capacity(batches.len()), headers: Vec::new(), producer };
+        let mut checked = CheckedBackup {
+            bytes: Vec::with_capacity(batches.len()),
+            headers: Vec::new(),
+            producer,
+            resumes: false,
+        };
         let headers = match batches.is_empty() {
             true => Vec::new(),
             false => validate(batches, BatchLimits::log(FOLLOWER_BATCH_MAX))?,
@@ -129,7 +140,7 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let CheckedBackup { mut bytes, mut headers, producer } = checked;
+        let CheckedBackup { mut bytes, mut headers, producer, resumes } = checked;
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let (first, last) = (headers[0], headers[headers.len() - 1]);
         self.shared.make_room_for_keys();
@@ -142,7 +153,8 @@ impl PartitionLog {
         // An earlier attempt has appended these.
         let present = headers.iter().take_while(|header| header.next_offset() <= log_end).count();
         let continues = headers.get(present).is_none_or(|next| next.base_offset() == log_end);
-        if !continues || log_end != Offset::ZERO && written != Some(log_end) {
+        let is_first = log_end == Offset::ZERO || resumes && present == 0;
+        if !continues || !is_first && written != Some(log_end) {
             return Err(AppendError::Invalid(format!(
                 "the partition ends at offset {log_end} and not at {}, or has records that this restore did not write; \
                  records can be restored only into a new topic that nothing else writes to",

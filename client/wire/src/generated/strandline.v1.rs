@@ -233,6 +233,9 @@ pub struct ListOffsetsRequest {
     /// READ_COMMITTED: "latest" is the stable end, and no later record is found
     #[prost(enumeration = "Isolation", tag = "3")]
     pub isolation: i32,
+    /// with with_sizes and one partition: its leader first lists its objects
+    #[prost(bool, tag = "4")]
+    pub check_bucket: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListOffsetsPartition {
@@ -252,7 +255,7 @@ pub struct ListOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<ListOffsetsResult>,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResult {
     #[prost(bytes = "bytes", tag = "1")]
     pub topic_id: ::prost::bytes::Bytes,
@@ -275,7 +278,7 @@ pub struct ListOffsetsResult {
     pub tier: ::core::option::Option<TierReport>,
 }
 /// Where the records of a tiered partition are.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TierReport {
     #[prost(int64, tag = "1")]
     pub log_start: i64,
@@ -300,6 +303,25 @@ pub struct TierReport {
     /// records that the bucket should have and lacks, in words
     #[prost(string, optional, tag = "9")]
     pub damage: ::core::option::Option<::prost::alloc::string::String>,
+    /// path of the newest directory of objects, below the bucket's location
+    #[prost(string, optional, tag = "10")]
+    pub last_run: ::core::option::Option<::prost::alloc::string::String>,
+    /// uploaded offsets that the bucket cannot return, in order
+    #[prost(message, repeated, tag = "11")]
+    pub missing: ::prost::alloc::vec::Vec<MissingOffsets>,
+    /// the cause, while objects cannot be listed, replaced or deleted
+    #[prost(string, optional, tag = "12")]
+    pub upkeep_error: ::core::option::Option<::prost::alloc::string::String>,
+    /// check_bucket has succeeded
+    #[prost(bool, tag = "13")]
+    pub checked: bool,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct MissingOffsets {
+    #[prost(int64, tag = "1")]
+    pub from: i64,
+    #[prost(int64, tag = "2")]
+    pub to: i64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerIdRequest {
@@ -624,7 +646,7 @@ pub struct RestoreRecordsRequest {
     /// -1: unknown
     #[prost(int32, tag = "3")]
     pub leader_epoch: i32,
-    /// from InitProducerId; used by one restore and for nothing else
+    /// from InitProducerId, or above 2^62; used for nothing but restores
     #[prost(int64, tag = "4")]
     pub producer_id: i64,
     /// log end offset before the request
@@ -638,6 +660,9 @@ pub struct RestoreRecordsRequest {
     pub batches: ::prost::bytes::Bytes,
     #[prost(uint32, tag = "8")]
     pub timeout_ms: u32,
+    /// the log may end with an earlier restore; needs AlterConfigs on the topic
+    #[prost(bool, tag = "9")]
+    pub resumes: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RestoreRecordsResponse {
@@ -1453,6 +1478,9 @@ pub struct DamagedRange {
     /// the state of the repair, in words
     #[prost(string, tag = "6")]
     pub detail: ::prost::alloc::string::String,
+    /// the damage is in the bucket, and the records have left the disks
+    #[prost(bool, tag = "7")]
+    pub in_bucket: bool,
 }
 /// A listener for clients.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

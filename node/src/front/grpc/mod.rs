@@ -135,7 +135,8 @@ impl Strandline for GrpcFront {
         check_listed(request.partitions.len(), "partitions").map_err(invalid)?;
         let isolation = convert::isolation(request.isolation);
         let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
-        let caller = &caller;
+        // A check lists the bucket, so one request must not cause thousands.
+        let (caller, check) = (&caller, request.check_bucket && request.partitions.len() == 1);
         let lookups = stream::iter(request.partitions).map(|wanted| async move {
             let found = async {
                 let replicas =
@@ -143,14 +144,16 @@ impl Strandline for GrpcFront {
                 let epoch = convert::epoch_of(wanted.leader_epoch);
                 let found =
                     replicas.list_offset(wanted.partition, wanted.timestamp_ms, epoch, isolation).await?;
+                let tier = match with_sizes {
+                    true => tiers::checked_report(&found.partition, &caller.context().image(), check).await,
+                    false => None,
+                };
                 Ok(ListOffsetsResult {
                     offset: found.offset.map_or(-1, Offset::get),
                     timestamp_ms: found.timestamp_ms,
                     leader_epoch: found.leader_epoch.0,
                     size_bytes: with_sizes.then(|| found.partition.size_and_lag().0),
-                    tier: with_sizes
-                        .then(|| tiers::report(&found.partition, &caller.context().image()))
-                        .flatten(),
+                    tier,
                     ..Default::default()
                 })
             };

@@ -21,6 +21,10 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
     let partition = caller
         .replicas(AclOperation::Write, convert::topic_ref(&request.topic_id)?)?
         .get(request.partition)?;
+    if request.resumes {
+        // Restored records pass none of the checks that a topic's settings ask for.
+        caller.replicas(AclOperation::AlterConfigs, convert::topic_ref(&request.topic_id)?)?;
+    }
     // A topic may be larger than the disks, so its restore keeps the pace of the uploads.
     let give_up_at = Instant::now() + timeout_of(request.timeout_ms) / 2;
     while partition.uploads_are_behind() {
@@ -47,7 +51,13 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
             let _ = done.send(results);
         }),
     );
-    partition.restore(&backup, convert::epoch_of(request.leader_epoch), deadline_ms, call.completion(0));
+    partition.restore(
+        &backup,
+        request.resumes,
+        convert::epoch_of(request.leader_epoch),
+        deadline_ms,
+        call.completion(0),
+    );
     let results = result.await.map_err(|_| ServeError::Deposed)?;
     results.into_iter().next().unwrap_or(Err(ServeError::Deposed)).map(|_| ())
 }

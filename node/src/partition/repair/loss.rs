@@ -159,11 +159,36 @@ impl Partition {
                 reply.aborted.extend(loss.aborted.iter().map(|(_, first)| first.0));
             }
         }
+        self.settle_remote(give_up, &mut reply).await?;
         self.wake_readers(&mut self.state.lock());
         for offsets in give_up {
             self.read_back(offsets).await.map_err(|error| self.read_error(error).to_string())?;
         }
         Ok(reply)
+    }
+
+    /// The leader's part for the offsets that only the bucket had.
+    async fn settle_remote(
+        &self,
+        give_up: &[LostOffsets],
+        reply: &mut RepairRangesReply,
+    ) -> Result<(), String> {
+        let ordered: Vec<_> = give_up.iter().map(|it| Offset(it.from)..Offset(it.to)).collect();
+        if let Err(why) = self.check_bucket().await {
+            let why = format!("waiting for the bucket, which may have a copy: {why}");
+            if ordered.iter().any(|offsets| self.is_remote(offsets.start)) {
+                return Err(why);
+            }
+            reply.undecided.get_or_insert(why);
+            return Ok(());
+        }
+        let wire = |it: std::ops::Range<Offset>| LostOffsets { from: it.start.0, to: it.end.0 };
+        reply.lost.extend(self.tier_status().map(|it| it.lost()).unwrap_or_default().into_iter().map(wire));
+        if !ordered.is_empty() {
+            let given_up = Box::pin(self.give_up_remote(&ordered)).await?;
+            reply.given_up.extend(given_up.into_iter().map(wire));
+        }
+        Ok(())
     }
 
     /// Reads those of the offsets that this log includes.

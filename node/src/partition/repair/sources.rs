@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Bucket, BucketError, Entry, Header, Listed, PartitionDir};
+use strandline_bucket::{Bucket, BucketError, Entry, Listed, PartitionDir, StoredObject};
 use strandline_metadata::Image;
 use strandline_metadata::tier::Run;
 use strandline_record::{
@@ -25,8 +25,6 @@ const PIECE_BYTES: usize = 1 << 20;
 /// Time for one piece.
 const PEER_DEADLINE: Duration = Duration::from_secs(5);
 const BUCKET_DEADLINE: Duration = Duration::from_secs(30);
-/// Reads after which an object counts as damaged, because bytes may also change on their way.
-const READS_OF_DAMAGE: usize = 3;
 
 /// One source during one round.
 pub(super) struct Source {
@@ -178,28 +176,14 @@ async fn read_run(
         Some((name, size)) if name.base <= from => (name, size),
         next => return Ok(missing(next.map_or(run.end, |(name, _)| name.base.min(run.end)))),
     };
-    let (path, mut until) = (dir.object(run.name, &name), name.end);
-    for _ in 0..if size > 0 { READS_OF_DAMAGE } else { 0 } {
-        let header = match Header::read(bucket, &path, &name).await {
-            Err(BucketError::Damaged(_)) => continue,
-            header => header?,
-        };
-        let Some(block) = header.blocks.iter().find(|block| block.end > from) else { break };
-        until = block.end;
-        if block.range().end > size {
-            break;
-        }
-        let bytes = bucket.get_range(&path, block.range()).await?;
-        if block.verify(&bytes).is_ok() {
-            let first = size_while(&bytes, |batch| batch.next_offset() <= from);
-            return Ok(Answer::Has {
-                batches: bytes.slice(first..),
-                purged_to: Offset::ZERO,
-                compacted_to: Offset::ZERO,
-            });
-        }
-    }
-    Ok(missing(until.min(run.end)))
+    let object = StoredObject { bucket, path: dir.object(run.name, &name), name, bytes: size };
+    let blocks = object.header().await?.map(|header| header.blocks).unwrap_or_default();
+    let Some(block) = blocks.iter().find(|block| block.end > from) else {
+        return Ok(missing(name.end.min(run.end)));
+    };
+    let Ok(bytes) = object.block(block).await? else { return Ok(missing(block.end.min(run.end))) };
+    let first = size_while(&bytes, |batch| batch.next_offset() <= from);
+    Ok(Answer::Has { batches: bytes.slice(first..), purged_to: Offset::ZERO, compacted_to: Offset::ZERO })
 }
 
 fn missing(until: Offset) -> Answer {

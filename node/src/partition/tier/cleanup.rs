@@ -5,10 +5,10 @@
 use super::TierLeader;
 use bytes::Bytes;
 use futures::future::try_join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
-use strandline_bucket::{BucketError, Entry, Listed, ObjectName};
+use strandline_bucket::{BucketError, Entry, Listed, ObjectName, chain};
 use strandline_metadata::tier::{RemoteLog, Run};
 use strandline_record::{Offset, RunName};
 
@@ -28,7 +28,7 @@ pub(super) type ListedRuns = BTreeMap<RunName, BTreeMap<ObjectName, u64>>;
 
 /// The last pass over all objects of the partition.
 struct Pass {
-    /// The log start of the pass; `None` if objects were missing or could not be deleted.
+    /// The log start of the pass; `None` if objects could not be deleted.
     settled_at: Option<Offset>,
     at_ms: u64,
     objects: u64,
@@ -86,46 +86,85 @@ impl TierLeader {
         let report = |error: BucketError| {
             let text =
                 format!("cannot delete expired objects: {error}; check the permissions to list and delete");
+            self.progress.lock().cleanup_error = Some(text.clone());
             context.problems.set_unlisted(PROBLEM, text);
             error.to_string()
         };
         let listing = bucket.list(&self.dir.path()).await.map_err(report)?;
         self.verify_bucket().await?;
-        let (missing, damage) = self.find_damage(remote, &listing);
-        let (mut settled_at, mut objects) = (damage.is_none().then_some(log_start), listing.len() as u64);
-        self.progress.lock().damage = damage;
-        self.progress.lock().missing = Some(missing);
+        let (mut settled_at, mut objects, runs) =
+            (Some(log_start), listing.len() as u64, self.entries(&listing));
+        if remote.runs.iter().any(|run| is_incomplete(&objects_of(&runs, run, log_start), run, log_start)) {
+            self.progress.lock().listing_differs = true;
+            self.check_due.notify_one();
+        }
         // A later leader may have lowered the log start in a rewind.
         let is_obsolete = |listed: &&Listed| match self.dir.parse(&listed.path) {
             Some(Entry::Object(run, name)) => run.epoch <= self.epoch && name.end <= log_start,
             Some(Entry::Start(epoch, start)) => (epoch, start) < (self.epoch, log_start),
-            None => false,
+            Some(Entry::Abandoned(run)) => run.epoch <= self.epoch && !runs.contains_key(&run),
+            Some(Entry::Ended) | None => false,
         };
-        let obsolete: Vec<&Listed> = listing.iter().filter(is_obsolete).collect();
+        let mut obsolete: Vec<String> =
+            listing.iter().filter(is_obsolete).map(|it| it.path.clone()).collect();
+        obsolete.extend(self.mark_other_history(remote, &listing).await?);
+        if obsolete.is_empty() && self.dir.tp.partition.get() == 0 {
+            // No such object exists. The call shows a missing right long before the first records expire.
+            obsolete.push(format!("{}/trial", self.dir.path()));
+        }
         for some in obsolete.chunks(DELETIONS_MAX) {
-            let deletions: Vec<_> = some.iter().map(|listed| bucket.delete(&listed.path)).collect();
+            let deletions: Vec<_> = some.iter().map(|path| bucket.delete(path)).collect();
             if try_join_all(deletions).await.map_err(report).is_err() {
                 settled_at = None;
                 break;
             }
             context.problems.clear(PROBLEM);
-            objects -= some.len() as u64;
+            objects = objects.saturating_sub(some.len() as u64);
+        }
+        if settled_at.is_some() {
+            self.progress.lock().cleanup_error = None;
         }
         Ok(Pass { settled_at, at_ms: context.now_ms(), objects })
     }
 
-    /// Returns the agreed offsets that the listing lacks, and a text about the first of them.
-    fn find_damage(&self, remote: &RemoteLog, listing: &[Listed]) -> (Vec<Range<Offset>>, Option<String>) {
-        let (listed, log_start) = (self.entries(listing), remote.log_start);
-        let (mut all, mut text) = (Vec::<Range<Offset>>::new(), None);
-        for run in &remote.runs {
-            all.extend(missing(&objects_of(&listed, run, log_start), run, log_start));
-            if let (Some(first), None) = (all.first(), &text) {
-                let (offset, path) = (first.start, self.dir.run(run.name));
-                text = Some(format!("the bucket lacks the object with offset {offset} in {path}"));
+    /// Marks the runs of a history that the cluster has left, so that no restore prefers them to the agreed ones.
+    /// Returns the paths of that history's log starts and marks.
+    async fn mark_other_history(
+        &self,
+        remote: &RemoteLog,
+        listing: &[Listed],
+    ) -> Result<Vec<String>, String> {
+        let numbers = self.progress.lock().run_numbers.clone();
+        let is_own = |run: RunName| {
+            run.epoch == self.epoch && numbers.contains(&run.number)
+                || remote.runs.binary_search_by_key(&run, |agreed| agreed.name).is_ok()
+        };
+        let (mut foreign, mut marked, mut wrong) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        for Listed { path, .. } in listing {
+            match self.dir.parse(path) {
+                Some(Entry::Object(run, _)) if run.epoch >= self.epoch && !is_own(run) => {
+                    foreign.extend([run])
+                }
+                Some(Entry::Abandoned(run)) if !is_own(run) => marked.extend([run]),
+                Some(Entry::Start(epoch, start)) if (epoch, start) <= (self.epoch, remote.log_start) => {}
+                Some(Entry::Start(..) | Entry::Abandoned(_) | Entry::Ended) => wrong.push(path.clone()),
+                Some(Entry::Object(..)) | None => {}
             }
         }
-        (all, text)
+        let marks: Vec<String> = foreign.difference(&marked).map(|run| self.dir.abandoned(*run)).collect();
+        if !marks.is_empty() || !wrong.is_empty() {
+            // If this node still leads after the listing, no successor has written them.
+            self.confirmed_view().await?;
+        }
+        for path in &marks {
+            let bucket = self.partition.context.remote.bucket()?;
+            bucket.put(path, Bytes::new()).await.map_err(|error| error.to_string())?;
+            tracing::warn!(
+                path,
+                "the bucket has records of a history that this cluster has left; restores skip them"
+            );
+        }
+        Ok(wrong)
     }
 
     pub(super) fn entries(&self, listing: &[Listed]) -> ListedRuns {
@@ -142,7 +181,13 @@ impl TierLeader {
 /// Returns the listed objects that hold records of `run` from `log_start` on.
 pub(super) fn objects_of(listed: &ListedRuns, run: &Run, log_start: Offset) -> Vec<(ObjectName, u64)> {
     let objects = listed.get(&run.name).into_iter().flatten().map(|(name, bytes)| (*name, *bytes));
-    objects.filter(|(name, _)| name.end > log_start && name.base < run.end).collect()
+    chain(objects.filter(|(name, _)| name.end > log_start && name.base < run.end).collect())
+}
+
+/// Whether an object of `run` is missing or cut off. The agreed size of a trimmed run may be outdated.
+fn is_incomplete(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) -> bool {
+    let bytes = objects.iter().fold(0, |sum, (_, bytes)| bytes.saturating_add(sum));
+    !missing(objects, run, log_start).is_empty() || bytes < run.bytes && run.name.base >= log_start
 }
 
 /// Returns the offsets of `run` from `log_start` on that none of its `objects` holds.

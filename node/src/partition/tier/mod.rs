@@ -1,19 +1,22 @@
-//! The leader of a tiered partition. One task for each leadership runs three loops, so that a bucket that
+//! The leader of a tiered partition. One task for each leadership runs four loops, so that a bucket that
 //! does not respond holds up no retention:
 //!
 //! ```text
-//!   upload      local log ──► objects ──► AddRemote ──► local retention
+//!   upload      local log ──► objects ──► AddRemote
+//!   check       listing, headers ──► local retention, or a hole ──► a new object
 //!   retention   runs, objects, segments ──► TrimRemote ──► local start
 //!   cleanup     log start ──► .start object ──► deletion of objects below it
 //! ```
 //!
 //! Invariant: the leader raises its local start only to an *agreed* remote end, and deletes objects only
-//! below an *agreed* log start. Both stay safe however stale the leader is. Local retention passes no offset
-//! that the bucket is known to lack.
+//! below an *agreed* log start. Both stay safe however stale the leader is. Local retention passes only offsets
+//! whose objects it has just seen in the bucket.
 //! `ops/docs/internals/design/tiering.md` has the rules.
 
 mod align;
+mod check;
 mod cleanup;
+mod mend;
 mod retention;
 mod upload;
 
@@ -22,6 +25,7 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::env::throttle::Throttle;
 use crate::error::ServeError;
 use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use strandline_bucket::PartitionDir;
@@ -37,6 +41,10 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 const UPLOADS_MAX: usize = 4;
 /// Partitions of a node that clean up at the same time, and likewise those that list a run for retention.
 const LISTINGS_MAX: usize = 4;
+/// Partitions of a node that check their objects at the same time.
+const CHECKS_MAX: usize = 16;
+/// Missing ranges that a partition reports.
+const REPORTED_MAX: usize = 1000;
 /// Backlog at which pulls and restores wait for working uploads, in objects: 1 GiB.
 const BACKLOG_OBJECTS_MAX: u64 = 64;
 
@@ -46,6 +54,7 @@ pub(super) struct TierLimits {
     uploads: Semaphore,
     cleanups: Semaphore,
     listings: Semaphore,
+    checks: Semaphore,
     rate: Throttle,
     /// The failure of the node's last attempt to put objects. It also concerns the partitions that wait for
     /// their turn.
@@ -58,6 +67,7 @@ impl Default for TierLimits {
             uploads: Semaphore::new(UPLOADS_MAX),
             cleanups: Semaphore::new(LISTINGS_MAX),
             listings: Semaphore::new(LISTINGS_MAX),
+            checks: Semaphore::new(CHECKS_MAX),
             rate: Throttle::new(0),
             error: Mutex::default(),
         }
@@ -75,8 +85,20 @@ pub struct TierStatus {
     /// The bound that keeps records on the disk although local retention has passed them.
     pub held_by: Option<&'static str>,
     pub upload_error: Option<String>,
-    /// Agreed objects that the last listing lacked.
+    /// A text about the first of `missing`.
     pub damage: Option<String>,
+    /// Agreed offsets that the bucket cannot return, in order.
+    pub missing: Vec<Range<Offset>>,
+    /// The cause, while objects cannot be listed, replaced or deleted.
+    pub upkeep_error: Option<String>,
+}
+
+impl TierStatus {
+    /// Returns the missing offsets that have also left the disk.
+    pub fn lost(&self) -> Vec<Range<Offset>> {
+        let remote = self.missing.iter().map(|it| it.start..it.end.min(self.local_start));
+        remote.filter(|offsets| !offsets.is_empty()).collect()
+    }
 }
 
 /// The task of a leadership. Dropping this ends it.
@@ -86,7 +108,7 @@ pub(super) struct TierTask {
     _stop: DropGuard,
 }
 
-/// The state that the three loops share.
+/// The state that the loops share.
 struct TierLeader {
     partition: Arc<Partition>,
     epoch: LeaderEpoch,
@@ -95,6 +117,9 @@ struct TierLeader {
     upload_due: Arc<FetchWaiter>,
     retention_due: Notify,
     cleanup_due: Notify,
+    check_due: Notify,
+    /// Held while holes are looked for or filled.
+    checking: tokio::sync::Mutex<()>,
 }
 
 #[derive(Default)]
@@ -105,9 +130,16 @@ struct Progress {
     is_uploading: bool,
     upload_error: Option<String>,
     held_by: Option<&'static str>,
-    damage: Option<String>,
-    /// The agreed offsets that the last listing lacked, in order; `None` before this leadership's first listing.
-    missing: Option<Vec<Range<Offset>>>,
+    /// The numbers of the runs that this leadership has begun.
+    run_numbers: Range<u64>,
+    /// The result of the checks, in the order of the offsets.
+    holes: Vec<check::Hole>,
+    /// Offsets at which reads have failed since the last check.
+    suspects: BTreeSet<Offset>,
+    /// Whether the cleanup's listing lacked objects or bytes, and no check has followed yet.
+    listing_differs: bool,
+    check_error: Option<String>,
+    cleanup_error: Option<String>,
     /// The log start that a link asks for.
     wanted_start: Option<Offset>,
 }
@@ -172,14 +204,19 @@ impl Partition {
             return task.leader.upgrade().map_or((), |leader| leader.upload_due.wake());
         }
         let (Some(tier), Some(partition)) = (tier, self.this.upgrade()) else { return };
+        // Epochs repeat if an older copy of the cluster's data is put back. The time makes the later runs sort last.
+        let time_ms = self.context.clock.wall_ms().clamp(0, 1 << 43) as u64;
+        let number = (time_ms << 20) | (self.context.random_u64() >> 44);
         let leader = Arc::new(TierLeader {
             partition,
             epoch: leading.core.epoch(),
             dir: self.context.remote.dir(image, self.tp, tier),
-            progress: Mutex::default(),
+            progress: Mutex::new(Progress { run_numbers: number..number, ..Progress::default() }),
             upload_due: FetchWaiter::new(),
             retention_due: Notify::new(),
             cleanup_due: Notify::new(),
+            check_due: Notify::new(),
+            checking: Default::default(),
         });
         let stop = CancellationToken::new();
         leading.tier =
@@ -192,6 +229,7 @@ impl Partition {
                 () = leader.upload() => {}
                 () = leader.retain() => {}
                 () = leader.clean_up() => {}
+                () = leader.keep_checking() => {}
             }
         });
     }
@@ -206,7 +244,17 @@ impl Partition {
     /// Returns the state of uploads and local retention; `None` unless this replica leads a tiered partition.
     pub fn tier_status(&self) -> Option<TierStatus> {
         let leader = self.state.lock().tier_leader()?;
-        let backlog_bytes = self.log.bytes_from(leader.view()?.remote.end());
+        let view = leader.view()?;
+        let (backlog_bytes, holes) = (self.log.bytes_from(view.remote.end()), leader.holes(&view));
+        let damage = holes.first().map(|hole| match hole.object {
+            Some((name, _)) => format!("{} in the bucket is damaged", leader.dir.object(hole.run, &name)),
+            None => {
+                let (offset, path) = (hole.offsets.start, leader.dir.run(hole.run));
+                format!("the bucket lacks the object with offset {offset} in {path}")
+            }
+        });
+        let adjacent = holes.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
+        let missing = adjacent.map(|some| some[0].offsets.start..some[some.len() - 1].offsets.end).collect();
         let (upload_error, now_ms) = (leader.upload_error(), self.context.now_ms());
         let progress = leader.progress.lock();
         Some(TierStatus {
@@ -215,7 +263,9 @@ impl Partition {
             backlog_age_ms: progress.waiting_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
             held_by: progress.held_by,
             upload_error,
-            damage: progress.damage.clone(),
+            damage,
+            missing,
+            upkeep_error: progress.check_error.clone().or_else(|| progress.cleanup_error.clone()),
         })
     }
 
@@ -266,6 +316,17 @@ impl TierLeader {
             retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
             bound: state.rewind.agreed.map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
         })
+    }
+
+    /// Like [`Self::view`], after a majority has confirmed the leadership and the tier.
+    async fn confirmed_view(&self) -> Result<View, String> {
+        let context = &self.partition.context;
+        context.metadata.linearize().await.map_err(|error| error.to_string())?;
+        let image = context.image();
+        let leads = image.partition(self.dir.tp).is_some_and(|agreed| agreed.leader_epoch == self.epoch);
+        let remote = image.remote_log(self.dir.tp).filter(|log| leads && log.tier == self.dir.tier);
+        let (view, remote) = self.view().zip(remote.cloned()).ok_or("the partition has another leader")?;
+        Ok(View { remote, ..view })
     }
 
     fn limits(&self) -> &TierLimits {

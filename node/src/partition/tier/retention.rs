@@ -159,47 +159,59 @@ impl TierLeader {
         Ok(())
     }
 
-    /// Raises the local start to the log start, and as far as local retention may. Never waits.
+    /// Raises the local start to the log start, and asks for the check that precedes local retention. Never waits.
     pub(super) fn shorten_local_log(&self) {
-        let (partition, Some(view)) = (&self.partition, self.view()) else { return };
+        let Some(view) = self.view() else { return };
+        self.raise_local_start(view.remote.log_start.min(view.bound));
+        if self.locally_expired(&view, view.bound).is_some() {
+            self.check_due.notify_one();
+        }
+    }
+
+    /// Applies local retention to the records below `end`, whose objects have just been checked.
+    pub(super) fn remove_checked(&self, end: Offset) {
+        if let Some(start) = self.view().and_then(|view| self.locally_expired(&view, end.min(view.bound))) {
+            self.raise_local_start(start);
+            if self.partition.log.log_start() >= start {
+                self.shorten_local_log();
+            }
+        }
+    }
+
+    /// Returns the local start that local retention asks for, at most `end`, and notes the bound that holds it back.
+    pub(super) fn locally_expired(&self, view: &View, end: Offset) -> Option<Offset> {
         let (ms, bytes) = (view.settings.local_retention_ms, view.settings.local_retention_bytes);
-        let (log, wall_ms) = (&partition.log, partition.context.clock.wall_ms());
+        let (log, wall_ms) = (&self.partition.log, self.partition.context.clock.wall_ms());
         let (segments, total_bytes) = (log.extents(Offset::ZERO, wall_ms), log.size_bytes());
         let expired =
             |bound| Retention { ms, bytes, ..view.retention }.expired(&segments, total_bytes, bound);
-        let (mut start, mut held_by) = (expired(view.bound), None);
+        let (mut start, mut held_by, local_start) = (expired(end), None, log.log_start());
         if start.is_some() {
+            let hole = self.holes(view).into_iter().find(|hole| hole.offsets.end > local_start);
             let kept = log.kept_from(wall_ms);
             for (bound, name) in [
                 (kept.removal, "an open transaction, or a link that has not copied them"),
                 (view.remote.end(), "uploads"),
                 (kept.keys, "dedup.window.ms"),
                 (kept.retries, "idempotent producers, which may repeat their last batches for 10 minutes"),
-                self.listed_end(&view),
+                (hole.map_or(end, |hole| hole.offsets.start), "objects that the bucket lacks"),
             ] {
                 if expired(bound) < start {
                     (start, held_by) = (expired(bound), Some(name));
                 }
             }
         }
-        self.progress.lock().held_by = held_by;
-        let start = start.unwrap_or(Offset::ZERO).max(view.remote.log_start.min(view.bound));
-        let mut state = partition.state.lock();
-        let is_current = state.tier_leader().is_some_and(|leader| std::ptr::eq(&*leader, self));
-        if is_current && let Err(error) = partition.move_local_start(&mut state, start) {
-            tracing::debug!(partition = %self.dir.tp, %error, "cannot raise the local start");
-        }
+        let (start, mut progress) = (start.filter(|start| *start > local_start), self.progress.lock());
+        let is_unchecked = start.is_some() && progress.check_error.is_some();
+        progress.held_by = if is_unchecked { Some("a check of the bucket") } else { held_by };
+        start
     }
 
-    /// Returns the first local offset of which the disks may have the only copy although it was uploaded, and why.
-    fn listed_end(&self, view: &View) -> (Offset, &'static str) {
-        let start = self.partition.log.log_start().max(view.remote.log_start);
-        match &self.progress.lock().missing {
-            Some(missing) => {
-                let first = missing.iter().find(|offsets| offsets.end > start);
-                (first.map_or(view.bound, |offsets| offsets.start), "objects that the bucket lacks")
-            }
-            None => (start, "this leader's first listing of the bucket"),
+    fn raise_local_start(&self, start: Offset) {
+        let mut state = self.partition.state.lock();
+        let is_current = state.tier_leader().is_some_and(|leader| std::ptr::eq(&*leader, self));
+        if is_current && let Err(error) = self.partition.move_local_start(&mut state, start) {
+            tracing::debug!(partition = %self.dir.tp, %error, "cannot raise the local start");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Uploads: the leader reads objects from the remote end on, puts them, and proposes `AddRemote`.
 //!
-//! No name ever gets two contents: a retry sends the same bytes, and objects that were not agreed end their
+//! No name ever gets other records: a retry sends the same bytes, and objects that were not agreed end their
 //! run.
 
 use super::{TierLeader, View};
@@ -10,9 +10,9 @@ use futures::future::try_join_all;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Contents, ObjectName, Pace, Sizes, TopicDescription, encode};
+use strandline_bucket::{Contents, ObjectName, Sizes, TopicDescription, encode};
 use strandline_metadata::tier::{Run, TierCommand};
-use strandline_record::{BatchIter, LeaderEpoch, Offset, RunName};
+use strandline_record::{AbortedTransaction, BatchIter, LeaderEpoch, Offset, RunName};
 use strandline_storage::{PartitionLog, ReadError};
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -30,10 +30,10 @@ const READ_BYTES: usize = 512 << 10;
 const UNDATED: &str = "records without a past timestamp wait until the nodes' clocks agree; set the clocks";
 
 /// An object in memory.
-struct Object {
-    name: ObjectName,
-    content: Bytes,
-    epochs: Vec<(LeaderEpoch, Offset)>,
+pub(super) struct Object {
+    pub name: ObjectName,
+    pub content: Bytes,
+    pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 /// The run into which this leadership has put objects last.
@@ -112,8 +112,10 @@ impl TierLeader {
         let is_agreed = |own: &OwnRun| last.is_some_and(|run| (run.name, run.end) == (own.name, own.end));
         let own = match *own_run {
             Some(own) if is_agreed(&own) && own.end == base && own.objects < sizes.run_objects => own,
-            earlier => {
-                let number = earlier.map_or(0, |own| own.name.number + 1);
+            _ => {
+                let mut progress = self.progress.lock();
+                let number = progress.run_numbers.end;
+                progress.run_numbers.end += 1;
                 OwnRun { name: RunName { epoch: self.epoch, number, base }, end: base, objects: 0 }
             }
         };
@@ -179,7 +181,7 @@ impl TierLeader {
         Ok(objects)
     }
 
-    fn describe_topic(&self) -> Option<TopicDescription> {
+    pub(super) fn describe_topic(&self) -> Option<TopicDescription> {
         let image = self.partition.context.image();
         let topic = image.topics.get(&self.dir.tp.topic)?;
         let configs = topic.configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
@@ -215,7 +217,7 @@ impl TierLeader {
         Ok(false)
     }
 
-    async fn put(&self, run: RunName, objects: &[Object]) -> Result<(), String> {
+    pub(super) async fn put(&self, run: RunName, objects: &[Object]) -> Result<(), String> {
         let (context, rate) = (&self.partition.context, &self.limits().rate);
         let bucket = context.remote.bucket()?;
         rate.limit(context.config.remote_log_copy_bytes_per_second.unwrap_or(0));
@@ -249,6 +251,28 @@ fn summary(name: RunName, objects: &[Object]) -> Option<Run> {
     })
 }
 
+/// Reads the first batches of `offsets` that fit into `room`, at least one, and none beyond `upto`. Returns them with
+/// their aborted transactions and their end.
+pub(super) fn read_batches(
+    log: &Arc<PartitionLog>,
+    offsets: Range<Offset>,
+    upto: Offset,
+    mut room: usize,
+) -> Result<(Vec<Bytes>, Vec<AbortedTransaction>, Offset), ReadError> {
+    let (base, mut end, mut batches, mut aborted) = (offsets.start, offsets.start, Vec::new(), Vec::new());
+    while end < offsets.end.min(upto) {
+        let read = || log.read(end, room.min(READ_BYTES), end == base || room > READ_BYTES, upto);
+        let (read, listed) = log.read_with_aborted(read)?;
+        if read.bytes.is_empty() || (read.bytes.len() > room && end > base) {
+            break;
+        }
+        (end, room) = (read.next_offset, room.saturating_sub(read.bytes.len()));
+        batches.push(read.bytes);
+        aborted.extend(listed);
+    }
+    Ok((batches, aborted, end))
+}
+
 /// Reads the first object of `offsets`. `None`: they hold no whole batch, or a trim has passed them.
 fn read_object(
     log: &Arc<PartitionLog>,
@@ -257,19 +281,8 @@ fn read_object(
     sizes: Sizes,
     now_ms: i64,
 ) -> Result<Option<Object>, ReadError> {
-    let (base, mut end, mut room) = (offsets.start, offsets.start, sizes.object_bytes);
-    let (mut batches, mut aborted, mut pace) = (Vec::new(), Vec::new(), Pace::default());
-    while end < offsets.end {
-        let read = || log.read(end, room.min(READ_BYTES), end == base || room > READ_BYTES, offsets.end);
-        let (read, listed) = log.read_with_aborted(read)?;
-        if read.bytes.is_empty() || (read.bytes.len() > room && end > base) {
-            break;
-        }
-        pace.advance(read.bytes.len());
-        (end, room) = (read.next_offset, room.saturating_sub(read.bytes.len()));
-        batches.push(read.bytes);
-        aborted.extend(listed);
-    }
+    let base = offsets.start;
+    let (batches, mut aborted, end) = read_batches(log, offsets.clone(), offsets.end, sizes.object_bytes)?;
     aborted.sort_by_key(|transaction| transaction.marker_offset);
     aborted.dedup();
     let headers = batches.iter().flat_map(|bytes| BatchIter::new(bytes)).flatten();
