@@ -2,10 +2,11 @@
 
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
-use crate::format::{BatchWriter, PartitionBackup};
+use crate::format::{BatchWriter, Gap, PartitionBackup, RemoteBackup};
+use crate::tiered;
 use bytes::Bytes;
 use std::time::Duration;
-use strandline_client::{Admin, ErrorKind, OffsetSpec, TopicPartition};
+use strandline_client::{Admin, ErrorCode, ErrorKind, OffsetSpec, TierDescription, TopicPartition};
 use strandline_record::{
     BatchError, BatchLimits, SharedBatchIter, clear_transactional, stamp_producer, validate_batch,
 };
@@ -21,20 +22,27 @@ pub(crate) async fn latest(admin: &Admin, tp: &TopicPartition) -> Result<i64, Fa
 }
 
 /// Copies the records of a partition below `end`, its stable end, or a later one if it is being
-/// compacted.
+/// compacted. Offsets that cannot be read cost only themselves. `no_remote` leaves out what the bucket of `tier` has.
 pub(crate) async fn copy(
     admin: &Admin,
     tp: &TopicPartition,
     mut end: i64,
+    tier: Option<&TierDescription>,
+    no_remote: bool,
     directory: &dyn Directory,
     patience: Duration,
 ) -> Result<PartitionBackup, Failure> {
     let mut writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
     let earliest = admin.list_offsets([(tp.clone(), OffsetSpec::Earliest)]).await?;
     // Retention may have removed everything since the end was read.
-    let mut start = earliest[tp].offset.unwrap_or(0).min(end);
-    let mut next = start;
+    let mut log_start = earliest[tp].offset.unwrap_or(0).min(end);
+    let mut start = tier.filter(|_| no_remote).map_or(0, tiered::uploaded_end).clamp(log_start, end);
+    let (mut next, mut gaps) = (start, tier.map(lost).unwrap_or_default());
     while next < end {
+        if let Some(gap) = gaps.iter().find(|gap| gap.offsets.contains(&next)) {
+            next = gap.offsets.end;
+            continue;
+        }
         let stored = match admin.read_batches(tp, next, READ_BYTES, patience / 2).await {
             Ok(stored) => stored,
             Err(error) => match error.kind() {
@@ -43,13 +51,27 @@ pub(crate) async fn copy(
                 ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > next => {
                     writer = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
                     start = (*log_start_offset).min(end);
-                    next = start;
+                    (log_start, next) = (start, start);
                     continue;
                 }
-                _ => return Err(error.into()),
+                kind => {
+                    let may_be_damage =
+                        matches!(kind, ErrorKind::TimedOut | ErrorKind::Broker(ErrorCode::StorageError));
+                    let until = if may_be_damage {
+                        readable_from(admin, tp, next, tier.is_some()).await
+                    } else {
+                        None
+                    };
+                    let Some(until) = until else { return Err(error.into()) };
+                    gaps.retain(|gap| !(next..until).contains(&gap.offsets.start));
+                    gaps.push(Gap { offsets: next..until, why: error.to_string() });
+                    continue;
+                }
             },
         };
-        let chunk = select(tp, stored.batches, next, end)?;
+        let until =
+            gaps.iter().map(|gap| gap.offsets.start).filter(|start| *start > next).fold(end, i64::min);
+        let chunk = select(tp, stored.batches, next, until)?;
         writer.append(&chunk.batches, chunk.records)?;
         if chunk.next == next {
             let message = format!(
@@ -64,7 +86,37 @@ pub(crate) async fn copy(
             end = end.max(latest(admin, tp).await?);
         }
     }
-    writer.finish(start, end).await
+    gaps.sort_by_key(|gap| gap.offsets.start);
+    gaps.retain_mut(|Gap { offsets, .. }| {
+        *offsets = offsets.start.max(log_start)..offsets.end.min(end);
+        offsets.start < offsets.end
+    });
+    let remote = tier.map(|tier| RemoteBackup {
+        start: log_start,
+        end: tier.remote_end,
+        last_run: tier.last_run.clone(),
+    });
+    let copied = PartitionBackup { gaps, remote, ..writer.finish(start, end).await? };
+    Ok(PartitionBackup { missing: copied.describe_gaps(), ..copied })
+}
+
+/// Returns the offsets that are in neither tier.
+fn lost(tier: &TierDescription) -> Vec<Gap> {
+    let remote = tier.missing.iter().map(|offsets| offsets.start..offsets.end.min(tier.local_start));
+    let gap = |offsets| Gap { offsets, why: tier.damage.clone().unwrap_or_default() };
+    remote.filter(|offsets| offsets.start < offsets.end).map(gap).collect()
+}
+
+/// Returns the end of the damage, or of the unreachable tier, at which a read of `offset` has failed.
+async fn readable_from(admin: &Admin, tp: &TopicPartition, offset: i64, is_tiered: bool) -> Option<i64> {
+    if is_tiered && let Some(tier) = admin.check_tier(tp).await.ok()?.filter(|tier| offset < tier.local_start)
+    {
+        let gap = lost(&tier).into_iter().find(|gap| gap.offsets.contains(&offset));
+        return Some(gap.map_or(tier.local_start, |gap| gap.offsets.end));
+    }
+    let reports = admin.describe_nodes().await.ok()?.into_iter().filter_map(|node| node.report);
+    let ranges = reports.flat_map(|report| report.damaged_ranges);
+    ranges.filter(|it| it.partition == *tp && it.offsets.contains(&offset)).map(|it| it.offsets.end).min()
 }
 
 /// Part of a partition's file.

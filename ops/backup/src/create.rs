@@ -13,7 +13,9 @@ use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use strandline_client::{Admin, Client, Error, ErrorCode, Isolation, TopicDescription, TopicPartition};
+use strandline_client::{
+    Admin, Client, Error, ErrorCode, Isolation, TierDescription, TopicDescription, TopicPartition,
+};
 use tokio::time::Instant;
 
 /// Groups or topics that are asked for at the same time.
@@ -73,23 +75,35 @@ async fn run(
     let no_leader = Failure::new(Cause::Unreachable, "no replica with all records runs");
     ends.extend(leaderless.into_iter().map(|tp| (tp, Err(no_leader.clone()))));
     let ends = &ends;
-    let in_bucket = topics.iter().filter(|topic| options.no_remote && tiered::uploads(topic));
-    let in_bucket = &in_bucket.map(|topic| &*topic.name).collect::<BTreeSet<&str>>();
-    if !in_bucket.is_empty() {
-        warnings.extend(tiered::warn_of_failed_uploads(admin, &status.brokers, &topics).await);
+    let tiered = topics.iter().filter(|topic| topic.is_tiered());
+    // For each tiered topic, whether the bucket's records are left out.
+    let tiered: &BTreeMap<&str, bool> = &tiered
+        .map(|topic| (&*topic.name, options.no_remote && !tiered::is_paused(&topic.configs)))
+        .collect();
+    let in_bucket = |topic: &str| tiered.get(topic) == Some(&true);
+    let checks = stream::iter(all.iter().filter(|tp| tiered.contains_key(&*tp.topic) && ends[*tp].is_ok()));
+    // A partition whose leader does not tell is copied as a whole.
+    let checks = checks.map(|tp| async move { Some((tp.clone(), admin.check_tier(tp).await.ok()??)) });
+    let tiers: Vec<_> = checks.buffer_unordered(REQUESTS_AT_ONCE).collect().await;
+    let tiers: &BTreeMap<TopicPartition, TierDescription> = &tiers.into_iter().flatten().collect();
+    let mut unchecked = tiers.iter().filter(|(tp, tier)| in_bucket(&tp.topic) && !tier.is_checked);
+    if let Some((tp, tier)) = unchecked.find(|(_, tier)| tier.remote_only_records() > 0) {
+        let why = tier.upkeep_error.as_deref().unwrap_or("its leader runs an older release");
+        warnings.push(format!(
+            "the backup relies on objects that could not be checked, such as those of {tp}, so it has all records \
+             of the disks: {why}"
+        ));
     }
     progress(Progress::Began(Pass::Copy, all.len()));
     let copied: BTreeMap<TopicPartition, (PartitionBackup, Duration)> = stream::iter(all)
         .map(|tp| async move {
             let begun = Instant::now();
             let copied = match &ends[&tp] {
-                Ok(end) if in_bucket.contains(&*tp.topic) => {
-                    let empty = BatchWriter::create(directory, &tp.topic, tp.partition as usize)?;
-                    empty.finish(end.stable, end.stable).await
+                Ok(end) => {
+                    copy(admin, &tp, end.stable, tiers.get(&tp), in_bucket(&tp.topic), directory, patience)
+                        .await
+                        .map(|copied| PartitionBackup { missing: end.lack().or(copied.missing), ..copied })
                 }
-                Ok(end) => copy(admin, &tp, end.stable, directory, patience)
-                    .await
-                    .map(|copied| PartitionBackup { missing: end.lack(), ..copied }),
                 Err(failure) => Err(failure.clone()),
             };
             // One partition that cannot be read must not cost the backup of all others.
@@ -160,7 +174,8 @@ async fn run(
             configs: topic.configs.clone(),
             retention: configs.retention,
             partitions,
-            in_bucket: in_bucket.contains(&*topic.name),
+            in_bucket: in_bucket(&topic.name),
+            id: topic.is_tiered().then(|| topic.id.to_string()),
         });
     }
     queues::select(&mut manifest.queues, &manifest.topics, options);

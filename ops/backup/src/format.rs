@@ -22,9 +22,11 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read, Write};
+use std::ops::Range;
 use std::path::PathBuf;
+use strandline_bucket::PartitionDir;
 use strandline_client::{Quota, QuotaName, TopicPartition};
-use strandline_record::{BatchHeader, HEADER_BYTES};
+use strandline_record::{BatchHeader, HEADER_BYTES, RunName};
 
 const FORMAT: &str = "strandline-backup";
 /// Newest version of the format that this program reads; it writes this one.
@@ -69,7 +71,7 @@ pub struct Manifest {
     pub lacking: Vec<String>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TopicBackup {
     pub name: String,
     /// How many replicas the topic should have, even if some are lost at the moment.
@@ -86,15 +88,18 @@ pub struct TopicBackup {
     pub retention: BTreeMap<String, String>,
     /// Ordered by number from 0.
     pub partitions: Vec<PartitionBackup>,
-    /// Whether the records were left out because the topic is tiered. Older releases ignore this field, and
-    /// restore the topic without records.
+    /// Whether the records that the bucket has were left out. Older releases ignore this field, and restore only
+    /// those in the files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub in_bucket: bool,
+    /// Id of a tiered topic, which names its directories in the bucket. Older releases did not write this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PartitionBackup {
-    /// Log start offset.
+    /// Log start offset, or the end of the records that were left to the bucket.
     pub start: i64,
     /// Offset after the last record.
     pub end: i64,
@@ -107,6 +112,60 @@ pub struct PartitionBackup {
     /// this field, and restore the records in the file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub missing: Option<String>,
+    /// Offsets that could not be read, in order. Older releases know only `missing`, which is set too.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub gaps: Vec<Gap>,
+    /// Set for a tiered partition. Older releases neither write this field nor read it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote: Option<RemoteBackup>,
+}
+
+/// Offsets that are damaged, or that the bucket did not return.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Gap {
+    pub offsets: Range<i64>,
+    pub why: String,
+}
+
+/// The part of a partition that the bucket had.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteBackup {
+    /// Log start offset. The records from here to [`PartitionBackup::start`] are only in the bucket.
+    pub start: i64,
+    /// The offset after the last uploaded record.
+    pub end: i64,
+    /// Path of the newest directory of objects. Later ones may belong to another history.
+    pub last_run: Option<String>,
+}
+
+impl PartitionBackup {
+    /// The log start offset of both tiers.
+    pub fn first_offset(&self) -> i64 {
+        self.remote.as_ref().map_or(self.start, |remote| remote.start)
+    }
+
+    pub(crate) fn last_run(&self) -> Option<(PartitionDir, RunName)> {
+        let path = self.remote.as_ref()?.last_run.as_ref()?;
+        let dir = PartitionDir::of(path)?;
+        Some((dir, dir.parse_run(path)?))
+    }
+
+    pub(crate) fn describe_gaps(&self) -> Option<String> {
+        let span = |gap: &Gap| format!("{} to {}", gap.offsets.start, gap.offsets.end - 1);
+        let spans: Vec<String> = self.gaps.iter().map(span).collect();
+        Some(format!("the offsets {} are left out: {}", spans.join(", "), self.gaps.first()?.why))
+    }
+
+    /// Returns the gaps within the file from `log_start` on, for a restore that looks for them in the bucket.
+    pub(crate) fn take_gaps(&mut self, log_start: i64) -> Vec<Range<i64>> {
+        if self.missing == self.describe_gaps() {
+            self.missing = None;
+        }
+        let gaps = std::mem::take(&mut self.gaps).into_iter().map(|gap| gap.offsets);
+        gaps.filter(|it| it.start >= self.start)
+            .map(|it| it.start.max(log_start).min(it.end)..it.end)
+            .collect()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -159,6 +218,13 @@ impl From<QuotaBackup> for Quota {
 }
 
 impl TopicBackup {
+    /// Whether the backup has left records to the bucket. One of an older release lacks the log starts.
+    pub fn needs_bucket(&self) -> bool {
+        let first =
+            |partition: &PartitionBackup| if self.id.is_some() { partition.first_offset() } else { 0 };
+        self.in_bucket && self.partitions.iter().any(|partition| first(partition) < partition.start)
+    }
+
     /// How many replicas the topic should have in a cluster with enough nodes.
     pub fn most_replicas(&self) -> i32 {
         self.replication_factor.max(self.awaited_replicas.unwrap_or(0) as i32)
@@ -300,7 +366,14 @@ impl BatchWriter {
     pub async fn finish(self, start: i64, end: i64) -> Result<PartitionBackup, Failure> {
         let BatchWriter { path, file, digest, bytes, records } = self;
         file.finish().await.map_err(|error| Failure::file("sync", &path, &error))?;
-        Ok(PartitionBackup { start, end, records, bytes, sha256: hex(&digest.finalize()), missing: None })
+        Ok(PartitionBackup {
+            start,
+            end,
+            records,
+            bytes,
+            sha256: hex(&digest.finalize()),
+            ..Default::default()
+        })
     }
 }
 
@@ -475,6 +548,7 @@ mod tests {
         let mut manifest = manifest();
         manifest.topics = vec![TopicBackup {
             in_bucket: false,
+            id: None,
             name: "../t".to_owned(),
             replication_factor: 1,
             awaited_replicas: None,

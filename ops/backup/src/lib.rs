@@ -3,22 +3,27 @@
 //! A backup is a [`Directory`] with a manifest and one file of record batches for each partition ([`mod@format`]).
 //! It is consistent because [`create()`] reads in this order: committed offsets, the progress of share
 //! groups, leaders, their high watermarks, and the records below them. [`restore()`] appends the records to new
-//! topics at the offsets that they had. [`restore_from_bucket`] does so with the objects of tiered storage.
+//! topics at the offsets that they had. [`restore_from_bucket`] does so with the objects of tiered storage,
+//! and [`restore_with_bucket`] with both.
 
 mod access;
+mod adopt;
 mod compare;
 mod copy;
 mod create;
 mod directory;
 mod ends;
 mod failure;
+mod fill;
 pub mod format;
 mod from_bucket;
 mod passwords;
+mod plan;
 mod queues;
 mod restore;
 pub mod schemas;
 mod settings;
+mod source;
 mod state;
 mod tiered;
 
@@ -26,7 +31,7 @@ pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};
 pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
-pub use restore::restore;
+pub use restore::{restore, restore_with_bucket};
 
 use format::Manifest;
 use std::collections::BTreeSet;
@@ -44,7 +49,7 @@ pub struct Options {
     pub topics: Vec<String>,
     /// Leaves out the hashes of the users' passwords.
     pub no_passwords: bool,
-    /// Leaves the records of tiered topics out of a backup.
+    /// Leaves out the records that the bucket of tiered storage has.
     pub no_remote: bool,
 }
 

@@ -1,33 +1,26 @@
 //! Restores a backup.
 
-use super::format::{BatchReader, GroupBackup, Manifest, PartitionBackup, TopicBackup};
+use super::format::{BatchReader, GroupBackup, Manifest, TopicBackup};
 use super::state::CheckedState;
-use super::{CONCURRENCY, Options, Pass, Progress, RETENTION, Report, count, queues, replicas, tiered};
+use super::{Options, Pass, Progress, RETENTION, Report, adopt, count, plan, queues, replicas, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
-use bytes::BytesMut;
+use crate::source::Source;
 use futures::future::LocalBoxFuture;
-use futures::stream::{self, StreamExt, TryStreamExt};
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
+use strandline_bucket::Bucket;
 use strandline_client::{
-    Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, Restore,
-    TopicDescription, TopicPartition,
+    Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, TopicDescription,
+    TopicPartition,
 };
 use strandline_metadata::inventory::StateKind;
-use strandline_record::BatchHeader;
-use tokio::time::Instant;
 
-/// Bytes of batches in one request. A larger batch has its own request.
-const REQUEST_BYTES: usize = 1 << 20;
-/// Offsets that one request may cover.
-const REQUEST_SPAN: i64 = i32::MAX as i64;
-/// Time for a tiered topic that has filled the disks to make room: three retention checks, by default.
-const WAIT_FOR_ROOM: Duration = Duration::from_secs(15 * 60);
 /// Offsets that are committed with one request.
 const COMMITS_AT_ONCE: usize = 1000;
 /// Keys that a cluster sets on new topics if its nodes have other defaults.
-const SET_BY_CLUSTER: [&str; 2] = ["min.insync.replicas", "flush"];
+pub(crate) const SET_BY_CLUSTER: [&str; 2] = ["min.insync.replicas", "flush"];
 
 /// Creates the topics of a backup with their records, and adds everything else that it has to the cluster.
 #[inline(never)]
@@ -37,12 +30,31 @@ pub fn restore<'a>(
     options: &'a Options,
     progress: &'a dyn Fn(Progress<'_>),
 ) -> LocalBoxFuture<'a, Result<Report, Failure>> {
-    Box::pin(run(client, directory, options, progress))
+    Box::pin(run(client, directory, None, options, progress))
+}
+
+/// Like [`restore()`], with the records that the old cluster's bucket has of the backup's tiered topics. `patience`:
+/// how long a failed call to the bucket is repeated.
+#[inline(never)]
+pub fn restore_with_bucket<'a>(
+    client: &'a Client,
+    directory: &'a dyn Directory,
+    bucket: &'a dyn Bucket,
+    options: &'a Options,
+    patience: Duration,
+    progress: &'a dyn Fn(Progress<'_>),
+) -> LocalBoxFuture<'a, Result<Report, Failure>> {
+    Box::pin(async move {
+        let has_warned = &Cell::new(false);
+        run(client, directory, Some(Source { bucket, patience, progress, has_warned }), options, progress)
+            .await
+    })
 }
 
 async fn run(
     client: &Client,
     directory: &dyn Directory,
+    source: Option<Source<'_>>,
     options: &Options,
     progress: &dyn Fn(Progress<'_>),
 ) -> Result<Report, Failure> {
@@ -70,7 +82,10 @@ async fn run(
     // Everything is checked before anything is changed.
     verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
-    let losses = tiered::adopt_restored(admin, &mut manifest).await?;
+    let plan = match source {
+        Some(source) => plan::with_bucket(source, &mut manifest, options.topics.is_empty()).await?,
+        None => adopt::without_bucket(admin, &mut manifest).await?,
+    };
     queues::select(&mut manifest.queues, &manifest.topics, options);
     must_have_no_members(admin, &manifest.groups).await?;
     let state = CheckedState::new(client, directory, &manifest).await?;
@@ -78,18 +93,17 @@ async fn run(
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
     let mut warnings = warn_of_missing(&manifest);
-    warnings.extend(manifest.topics.iter().filter(|topic| topic.in_bucket).map(|topic| {
-        format!("topic {} exists, so it counts as restored from the bucket and gets its groups", topic.name)
-    }));
-    warnings.extend_from_slice(&losses);
-    warnings.extend(tiered::drop_tiering_without_bucket(admin, &mut manifest.topics).await);
+    warnings.extend(plan.remarks.iter().chain(&plan.losses).cloned());
+    let is_new = |topic: &TopicBackup| !plan.adopted.contains_key(&topic.name);
+    let new = manifest.topics.iter_mut().filter(|it| is_new(it)).collect();
+    warnings.extend(tiered::drop_tiering_without_bucket(admin, new).await);
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
     warn(&warnings);
-    let missing = missing_topics(admin, &manifest.topics).await?;
+    let missing = missing_topics(admin, manifest.topics.iter().filter(|it| is_new(it)).collect()).await?;
     create_topics(admin, &missing, progress).await?;
     let mut report = Report::new(manifest, warnings);
-    report.lacking.extend((!losses.is_empty()).then(|| StateKind::Records.name()));
-    state.restore(client, directory, &mut report, progress).await.map_err(|failure| {
+    report.lacking.extend((!plan.losses.is_empty()).then(|| StateKind::Records.name()));
+    state.restore(client, directory, &plan, &mut report, progress).await.map_err(|failure| {
         failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
     })?;
     Ok(report)
@@ -112,7 +126,7 @@ pub(crate) async fn create_topics(
 }
 
 /// Converts an error of a call that older nodes do not know.
-fn failed(error: Error) -> Failure {
+pub(crate) fn failed(error: Error) -> Failure {
     let old = *error.kind() == ErrorKind::Protocol;
     let failure = Failure::from(error);
     if old { failure.hint("all nodes must run this release first: upgrade them") } else { failure }
@@ -247,12 +261,12 @@ pub(crate) fn new_topic(topic: &TopicBackup) -> NewTopic {
 /// and without records.
 pub(crate) async fn missing_topics<'a>(
     admin: &Admin,
-    topics: &'a [TopicBackup],
+    topics: Vec<&'a TopicBackup>,
 ) -> Result<Vec<&'a TopicBackup>, Failure> {
     let known: BTreeMap<_, _> =
         admin.list_topics().await?.into_iter().map(|topic| (topic.name.to_string(), topic)).collect();
     let mut missing = Vec::new();
-    for topic in topics.iter().filter(|topic| !topic.in_bucket) {
+    for topic in topics {
         match known.get(&topic.name) {
             None => missing.push(topic),
             Some(known) if is_untouched(admin, topic, known).await? => {}
@@ -295,46 +309,6 @@ async fn is_untouched(admin: &Admin, topic: &TopicBackup, known: &TopicDescripti
     Ok(ends.values().all(|end| end.offset == Some(0)))
 }
 
-/// Restores the records.
-pub(crate) async fn fill(
-    admin: &Admin,
-    manifest: &Manifest,
-    directory: &dyn Directory,
-    progress: &dyn Fn(Progress<'_>),
-) -> Result<(), Failure> {
-    let restore = admin.begin_restore().await?;
-    let all: Vec<(&TopicBackup, usize, &PartitionBackup)> = manifest
-        .topics
-        .iter()
-        .filter(|topic| !topic.in_bucket)
-        .flat_map(|topic| topic.partitions.iter().enumerate().map(move |(n, p)| (topic, n, p)))
-        .collect();
-    progress(Progress::Began(Pass::Restore, all.len()));
-    stream::iter(all)
-        .map(|(topic, number, partition)| {
-            let restore = &restore;
-            async move {
-                let mut batches = BatchReader::open(directory, &topic.name, number, partition)?;
-                let mut log = Appender::new(restore, topic, number, progress);
-                while let Some((header, batch)) = batches.next_batch()? {
-                    let base = header.base_offset().get();
-                    if base < log.to || header.next_offset().get() > partition.end {
-                        return Err(batches.damaged(format_args!("offset {base} is out of order")));
-                    }
-                    log.push(&header, &batch).await?;
-                }
-                log.finish(admin, partition).await?;
-                progress(Progress::Partition(Pass::Restore, &log.tp, partition.bytes));
-                Ok::<_, Failure>(())
-            }
-        })
-        .buffer_unordered(CONCURRENCY)
-        .try_collect::<Vec<()>>()
-        .await?;
-    progress(Progress::Ended);
-    Ok(())
-}
-
 /// Restores the committed offsets.
 pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Failure> {
     for group in &manifest.groups {
@@ -353,76 +327,10 @@ pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Fai
     Ok(())
 }
 
-/// Appends batches to an empty partition at their offsets, in requests of a bounded size.
-pub(crate) struct Appender<'a> {
-    restore: &'a Restore,
-    progress: &'a dyn Fn(Progress<'_>),
-    pub(crate) tp: TopicPartition,
-    is_tiered: bool,
-    /// The log ends at `from`; `waiting` has the batches between `from` and `to`.
-    from: i64,
-    to: i64,
-    waiting: BytesMut,
-}
-
-impl<'a> Appender<'a> {
-    pub(crate) fn new(
-        restore: &'a Restore,
-        topic: &TopicBackup,
-        partition: usize,
-        progress: &'a dyn Fn(Progress<'_>),
-    ) -> Self {
-        let tp = TopicPartition::new(topic.name.as_str(), partition as i32);
-        let is_tiered = tiered::is_tiered(&topic.configs);
-        Appender { restore, progress, tp, is_tiered, from: 0, to: 0, waiting: BytesMut::new() }
-    }
-
-    /// Adds a batch with records that follows the previous ones.
-    pub(crate) async fn push(&mut self, header: &BatchHeader, batch: &[u8]) -> Result<(), Failure> {
-        let next = header.next_offset().get();
-        if next - self.from > REQUEST_SPAN {
-            self.send(header.base_offset().get()).await?;
-        } else if self.waiting.len() + batch.len() > REQUEST_BYTES {
-            self.send(self.to).await?;
-        }
-        self.waiting.extend_from_slice(batch);
-        self.to = next;
-        Ok(())
-    }
-
-    /// Gives the log the start and the end that the partition had.
-    pub(crate) async fn finish(&mut self, admin: &Admin, partition: &PartitionBackup) -> Result<(), Failure> {
-        self.send(partition.end).await?;
-        if partition.start > 0 {
-            admin.delete_records(&self.tp, Some(partition.start)).await?;
-        }
-        Ok(())
-    }
-
-    /// Sends the waiting batches, and moves the end of the log to `end`.
-    async fn send(&mut self, end: i64) -> Result<(), Failure> {
-        while self.from < end {
-            let next = if self.waiting.is_empty() { end.min(self.from + REQUEST_SPAN) } else { self.to };
-            let (batches, began) = (self.waiting.split().freeze(), Instant::now());
-            while let Err(error) = self.restore.append(&self.tp, self.from, next, batches.clone()).await {
-                let may_pass = self.is_tiered && error.code().is_some() && error.is_retriable();
-                if !may_pass || began.elapsed() >= WAIT_FOR_ROOM {
-                    return Err(failed(error));
-                }
-                (self.progress)(Progress::Warning(&format!(
-                    "waiting for uploads and local retention: {error}"
-                )));
-                tokio::time::sleep(crate::copy::PAUSE).await;
-            }
-            self.from = next;
-        }
-        Ok(())
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::format::PartitionBackup;
     use strandline_client::{PartitionDescription, TopicId};
 
     #[test]
@@ -430,8 +338,7 @@ mod tests {
         let configs = |all: &[(&str, &str)]| -> BTreeMap<String, String> {
             all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };
-        let sha256 = String::new();
-        let partition = PartitionBackup { start: 0, end: 9, records: 9, bytes: 0, sha256, missing: None };
+        let partition = PartitionBackup { end: 9, records: 9, ..Default::default() };
         let topic = TopicBackup {
             name: "t".to_owned(),
             replication_factor: 2,
@@ -439,7 +346,7 @@ mod tests {
             configs: configs(&[("segment.ms", "5")]),
             retention: configs(&[("retention.ms", "-1")]),
             partitions: vec![partition],
-            in_bucket: false,
+            ..Default::default()
         };
         let known = |replicas: &[u64], all: &[(&str, &str)]| TopicDescription {
             name: "t".into(),

@@ -5,6 +5,7 @@ use super::schemas::CheckedSchemas;
 use super::{Options, Progress, Report, access, passwords, queues, restore, schemas, settings};
 use crate::directory::Directory;
 use crate::failure::Failure;
+use crate::plan::Plan;
 use strandline_client::{AclRule, Client, Error, ErrorKind, StoredUser, SubjectRule};
 use strandline_metadata::inventory::StateKind;
 
@@ -90,10 +91,11 @@ impl CheckedState {
         mut self,
         client: &Client,
         directory: &dyn Directory,
+        plan: &Plan<'_>,
         report: &mut Report,
         progress: &dyn Fn(Progress<'_>),
     ) -> Result<(), Failure> {
-        let (admin, manifest) = (&client.admin(), &report.manifest);
+        let (admin, manifest) = (&client.admin(), &mut report.manifest);
         for &kind in StateKind::ALL {
             // Remarks are about differences that the restore intends; lacks are not.
             let (mut remarks, mut lacks) = (Vec::new(), Vec::new());
@@ -101,6 +103,7 @@ impl CheckedState {
                 StateKind::Topics => {}
                 StateKind::TopicSettings => {
                     (remarks, lacks) = settings::restore_log_defaults(admin, manifest).await?;
+                    lacks.extend(crate::adopt::apply_settings(admin, &manifest.topics, plan).await?);
                     remarks.extend(restore::keep_retention(admin, &manifest.topics).await?);
                 }
                 StateKind::Schemas => {
@@ -109,8 +112,8 @@ impl CheckedState {
                     }
                 }
                 StateKind::Records => {
-                    restore::fill(admin, manifest, directory, progress).await?;
-                    lacks = crate::compare::records(admin, manifest).await?;
+                    lacks = crate::fill::fill(admin, manifest, directory, plan, progress).await?;
+                    lacks.extend(crate::compare::records(admin, manifest).await?);
                     remarks = restore::warn_of_fewer_replicas(admin, &manifest.topics).await?;
                 }
                 StateKind::Offsets => {

@@ -220,6 +220,78 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     );
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
+    let source = Source::start().await;
+    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    let file = source.upload("deleted", 1).await;
+    let deleted = file.strip_prefix(&source.bucket).unwrap().ancestors().nth(3).unwrap().to_str().unwrap();
+    admin.delete_topic("t").await.unwrap();
+    wait_for("the mark", || Path::new(&source.bucket).join(deleted).join("0/ended").exists());
+    source.create().await;
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=1000000"]);
+    let first = source.upload("a", 1).await;
+    let empty = first.ancestors().nth(3).unwrap().join("1");
+    wait_for("the log start of the empty partition", || empty.join("0-0.start").exists());
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=2000000"]);
+    let [early, late] = ["early", "late"].map(|name| source.dev.dir.path().join(name).display().to_string());
+    cli.ok(&["cluster", "backup", &early, "--no-remote"]);
+    source.upload("b", 1).await;
+    // Uploads stop without the cluster's id.
+    let files = std::fs::read_dir(first.ancestors().nth(4).unwrap()).unwrap().map(|it| it.unwrap().path());
+    files.filter(|path| path.is_file()).for_each(|id| std::fs::remove_file(id).unwrap());
+    cli.produce_ok(&["t", "--partition", "0"], "c\n");
+    cli.ok(&["topic", "alter", "t", "--config=retention.bytes=3000000"]);
+    assert_eq!(cli.json(&["cluster", "backup", &late, "--no-remote"])["records"], 1);
+
+    let target = Single::start(&[]);
+    let (cli, admin) = (&target.cli, client(&target.cli).admin());
+    let expect = async |values: &str, limit: &str| {
+        assert_eq!(records(cli, "%v"), values);
+        assert_eq!(admin.describe_topic("t").await.unwrap().configs["retention.bytes"], limit);
+        admin.delete_topic("t").await.unwrap();
+    };
+    assert_eq!(cli.json(&source.restore(&[&late]))["records"], 3);
+    expect("a b c ", "3000000").await;
+    cli.ok(&source.restore(&[&early]));
+    expect("a b ", "2000000").await;
+    cli.ok(&source.restore(&[]));
+    cli.ok(&["cluster", "restore", &late]);
+    expect("a b c ", "3000000").await;
+    cli.run(&source.restore(&["--topic", deleted]));
+    cli.refuses(&["cluster", "restore", &late], "", 6, &["other records than the backup's"]);
+    expect("deleted ", "-1").await;
+    cli.refuses(&["cluster", "restore", &late, "--from-bucket", &early], "", 3, &["backup's cluster"]);
+
+    std::fs::remove_dir_all(empty).unwrap();
+    cli.refuses(&source.restore(&[]), "", 8, &["the bucket lacks its directory"]);
+    expect("a b ", "-1").await;
+    std::fs::remove_file(first).unwrap();
+    cli.refuses(&source.restore(&[&late]), "", 8, &["lacks the offsets 0 to 0"]);
+    expect("b c ", "3000000").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_lost_object_costs_a_backup_only_its_own_records() {
+    let (source, mut files) = (Source::start().await, Vec::new());
+    let cli = source.dev.cli();
+    for end in 1..=3_i64 {
+        cli.produce_ok(&["t", "--partition", "0", "--acks", "leader"], "x\n");
+        wait_for("local retention", || partitions(&cli, "t")[0]["tier"]["local_start_offset"] == end);
+        files.push(source.wait(|_| true).await);
+    }
+    std::fs::remove_file(&files[1]).unwrap();
+    let [whole, rest, last] =
+        ["1", "2", "3"].map(|name| source.dev.dir.path().join(name).display().to_string());
+    cli.refuses(&["cluster", "backup", &rest, "--no-remote"], "", 8, &["offsets 1 to 1", "cluster doctor"]);
+    cli.refuses(&["cluster", "backup", &whole], "", 8, &["offsets 1 to 1"]);
+    cli.ok(&["topic", "accept-loss", "t", "--yes"]);
+    assert_eq!(cli.json(&["cluster", "backup", &last])["records"], 2);
+    source.client.admin().delete_topic("t").await.unwrap();
+    cli.refuses(&["cluster", "restore", &whole], "", 8, &["offsets 1 to 1"]);
+    assert_eq!(records(&cli, "%o"), "0 2 ");
+}
+
 #[test]
 fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
     let directory = tempfile::tempdir().unwrap();

@@ -61,9 +61,9 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let report = restore_from_bucket(client, bucket, options, &display(out, || watch.may_change())).await?;
     let mut missing: Vec<Value> = Vec::new();
-    for MissingRange { partition: tp, offsets, why } in &report.missing {
+    for range @ MissingRange { partition: tp, offsets, why } in &report.missing {
         let (start, end) = (offsets.start, offsets.end);
-        out.remark(&format!("warning: {tp} lacks the offsets {start} to {}: {why}", end - 1));
+        out.remark(&format!("warning: {range}"));
         missing.push(json!({
             "topic": &*tp.topic, "partition": tp.partition, "start": start, "end": end, "reason": why,
         }));
@@ -71,18 +71,23 @@ pub(super) async fn restore(
     for path in &report.unreadable {
         out.remark(&format!("warning: the topic in {path} is left out: none of its objects is readable"));
     }
+    let mut absent: Vec<Value> = Vec::new();
+    for tp in &report.absent {
+        out.remark(&format!("warning: {tp} is restored without records: the bucket lacks its directory"));
+        absent.push(json!({ "topic": &*tp.topic, "partition": tp.partition }));
+    }
     let partitions = || report.topics.iter().flat_map(|topic| &topic.partitions);
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
     let topics = report.topics.len();
     let document = json!({
         "topics": topics, "partitions": partitions().count(), "records": records, "bytes": bytes,
-        "missing": missing, "unreadable": report.unreadable, "warnings": report.warnings,
+        "missing": missing, "absent": absent, "unreadable": report.unreadable, "warnings": report.warnings,
     });
     out.show(&document, || {
         format!("restored {} records ({}); topics: {topics}", grouped(records), human_bytes(bytes as f64))
     })?;
-    match missing.len() + report.unreadable.len() {
+    match missing.len() + absent.len() + report.unreadable.len() {
         0 => Ok(()),
         gaps => {
             Err(Failure::new(Exit::Warning, format!("the restore is incomplete: {}", count(gaps, "gap")))

@@ -26,7 +26,7 @@ pub struct BackupArgs {
     directory: PathBuf,
     #[command(flatten)]
     parts: Parts,
-    /// Leave out the records of tiered topics; `restore --from-bucket` restores the uploaded ones
+    /// Leave out the records that are in the bucket; `restore DIRECTORY --from-bucket` restores both
     #[arg(long)]
     no_remote: bool,
 }
@@ -38,8 +38,8 @@ pub struct RestoreArgs {
     directory: Option<PathBuf>,
     #[command(flatten)]
     parts: Parts,
-    /// Restore topics with tiered storage from the old cluster's remote.log.location, instead of a backup
-    #[arg(long, value_name = "LOCATION", conflicts_with_all = ["directory", "no_passwords"])]
+    /// The old cluster's remote.log.location, for the records of tiered topics; also works without a backup
+    #[arg(long, value_name = "LOCATION")]
     from_bucket: Option<String>,
     /// Leave out older records of the bucket: an age such as 7d, or a time such as 2026-01-31T12:00:00Z
     #[arg(long, value_name = "AGE|TIME", value_parser = parse_since, conflicts_with = "directory")]
@@ -90,14 +90,13 @@ pub async fn create(
         count(missing.len(), "partition"),
         names(&missing)
     );
-    if report.manifest.missing().any(|(_, why)| why.contains("from the bucket")) {
-        let hint = "repair the bucket and take another backup, or use --no-remote";
-        return Err(Failure::new(Exit::Warning, message).hint(hint));
-    }
-    if report.manifest.missing().all(|(_, why)| why.contains("are damaged on node")) {
-        let hint =
-            "`strandline cluster doctor` says what to do about the damaged records; then take another backup";
-        return Err(Failure::new(Exit::Warning, message).hint(hint));
+    let mut partitions = report.manifest.topics.iter().flat_map(|topic| &topic.partitions);
+    // A leader that has returned other offsets needs no election.
+    if partitions.all(|partition| partition.missing.is_none() || !partition.gaps.is_empty()) {
+        return Err(Failure::new(Exit::Warning, message).hint(
+            "it has their other offsets; `strandline cluster doctor` says what to do about the bucket or the damaged records. \
+             Then take another backup",
+        ));
     }
     Err(Failure::new(Exit::Warning, message).hint(
         "start the nodes that hold them and take another backup; if their data is lost, `strandline topic \
@@ -114,15 +113,24 @@ pub async fn restore(
     watch: &Watch,
 ) -> Result<(), Failure> {
     watch.changes_nothing();
-    if let Some(location) = &args.from_bucket {
+    let store = args.from_bucket.as_ref().map(|location| args.access.open(location)).transpose()?;
+    let Some(path) = args.directory.as_deref() else {
+        if args.parts.no_passwords {
+            return Err(Failure::usage("--no-passwords needs a backup; a bucket has no users"));
+        }
         let options = BucketOptions { topics: args.parts.topics.clone(), since_ms: args.since, patience };
-        return bucket::restore(&args.access.open(location)?, &options, client, out, watch).await;
-    }
-    let path = args.directory.as_deref().expect("clap requires it without --from-bucket");
+        let store = store.expect("clap requires it without a directory");
+        return bucket::restore(&store, &options, client, out, watch).await;
+    };
     let (directory, options) = (LocalDirectory(path), args.parts.options(false));
-    let report =
-        strandline_backup::restore(client, &directory, &options, &display(out, || watch.may_change()))
-            .await?;
+    let progress = &display(out, || watch.may_change());
+    let report = match &store {
+        Some(store) => {
+            strandline_backup::restore_with_bucket(client, &directory, store, &options, patience, progress)
+                .await?
+        }
+        None => strandline_backup::restore(client, &directory, &options, progress).await?,
+    };
     let (document, text) = summary(&report, path);
     out.show(&document, || format!("restored {text}"))?;
     if report.refused == 0 {

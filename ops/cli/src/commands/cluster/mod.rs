@@ -68,7 +68,7 @@ Examples:
     strandline cluster backup /backups/monday
     strandline cluster backup /backups/orders --topic orders --topic payments
 
-Exits with 8 if it lacks partitions that could not be read; the rest is complete.")]
+Exits with 8 if it lacks records that could not be read; the rest is complete.")]
     Backup(BackupArgs),
     /// Restore the topics, committed offsets, schemas, users, ACLs and settings of a backup
     ///
@@ -79,6 +79,7 @@ Exits with 8 if it lacks partitions that could not be read; the rest is complete
 Examples:
     strandline cluster restore /backups/monday
     strandline cluster restore /backups/monday --topic orders
+    strandline cluster restore /backups/monday --from-bucket /mnt/records
     strandline cluster restore --from-bucket /mnt/records --topic orders --since 30d
 
 Exits with 6 if one of the topics exists, one of the groups has members, or a schema's id belongs to another schema.

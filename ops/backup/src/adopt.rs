@@ -1,0 +1,192 @@
+//! The restore of a backup without its bucket, perhaps after `restore --from-bucket` has created the tiered topics.
+//!
+//! That restore gives its batches a producer id made of the ids of the old cluster and topic. So the records themselves
+//! show whether an existing topic is the backup's, and whether anything else has written to it.
+
+use crate::failure::{Cause, Failure};
+use crate::format::{Manifest, TopicBackup};
+use crate::plan::{Adopted, Plan};
+use crate::restore::SET_BY_CLUSTER;
+use crate::{RETENTION, is_refused, tiered};
+use sha2::{Digest, Sha256};
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use strandline_client::{Admin, Isolation, NewTopic, OffsetSpec, TopicDescription, TopicPartition};
+use strandline_metadata::configs::REMOTE_STORAGE_ENABLE as ENABLE;
+use strandline_record::BatchHeader;
+
+/// No cluster gives out producer ids from here on.
+const FIRST_MARK: i64 = 1 << 62;
+/// Time for a batch to arrive from the new cluster's bucket.
+const READ_WAIT: Duration = Duration::from_secs(5);
+
+/// Returns the producer id for the records of `CLUSTER/TOPICID`.
+pub(crate) fn mark(identity: &str) -> i64 {
+    Sha256::digest(identity.as_bytes()).iter().take(7).fold(0_i64, |sum, byte| (sum << 8) | i64::from(*byte))
+        | FIRST_MARK
+}
+
+/// Fits the manifest to the topics that exist: each log ends where it will after the restore, and no committed offset
+/// lies beyond that.
+pub(crate) async fn without_bucket<'a>(admin: &Admin, manifest: &mut Manifest) -> Result<Plan<'a>, Failure> {
+    // The bucket has older records of a topic whose uploads are disabled, too.
+    let may_exist = |topic: &TopicBackup| topic.in_bucket || tiered::is_paused(&topic.configs);
+    let (mut plan, admin) = (Plan::default(), &admin.with_isolation(Isolation::Uncommitted));
+    if !manifest.topics.iter().any(may_exist) {
+        return Ok(plan);
+    }
+    let known = admin.list_confirmed_topics().await?;
+    for topic in manifest.topics.iter_mut().filter(|topic| may_exist(topic)) {
+        let name = topic.name.clone();
+        let Some(known) = known.iter().find(|known| *known.name == *name) else {
+            plan.losses.extend(topic.needs_bucket().then(|| {
+                format!(
+                    "topic {name} is restored without records that only the bucket has, since the backup used \
+                     --no-remote; to get them, delete it, and repeat the command with --topic and --from-bucket"
+                )
+            }));
+            continue;
+        };
+        let producer_id = topic.id.as_ref().map(|id| mark(&format!("{}/{id}", manifest.cluster_id)));
+        if let Some(adopted) = adopt(admin, topic, known, producer_id, &mut plan).await? {
+            let offsets = manifest.groups.iter_mut().flat_map(|group| &mut group.offsets);
+            for offset in offsets.filter(|offset| offset.topic == name) {
+                let end =
+                    topic.partitions.get(offset.partition as usize).map_or(0, |partition| partition.end);
+                offset.offset = offset.offset.min(end);
+            }
+            plan.adopted.insert(name, adopted);
+        }
+    }
+    Ok(plan)
+}
+
+/// `None`: the topic is left to the rules for any other one that exists.
+async fn adopt(
+    admin: &Admin,
+    topic: &mut TopicBackup,
+    known: &TopicDescription,
+    producer_id: Option<i64>,
+    plan: &mut Plan<'_>,
+) -> Result<Option<Adopted>, Failure> {
+    let name = topic.name.clone();
+    let tp = |number: usize| TopicPartition::new(name.as_str(), number as i32);
+    let (mut logs, mut has_records, mut is_restored) = (Vec::new(), false, false);
+    for number in 0..known.partitions.len() {
+        let log = bounds(admin, &tp(number)).await?;
+        has_records |= !log.is_empty();
+        is_restored =
+            is_restored || !log.is_empty() && is_marked(admin, &tp(number), log.start, producer_id).await?;
+        logs.push(log);
+    }
+    let is_original = topic.id == Some(known.id.to_string());
+    if !is_restored && !topic.in_bucket {
+        return Ok(None);
+    } else if !is_restored && !is_original {
+        must_be_alike(admin, known, &topic.configs).await?;
+        if has_records && topic.id.is_some() {
+            let message =
+                format!("topic {name} exists with other records than the backup's; nothing was restored");
+            return Err(Failure::new(Cause::Refused, message).hint(
+                "delete it or choose other topics with --topic, and repeat the command with --from-bucket",
+            ));
+        }
+    }
+    plan.remarks.extend((topic.id.is_none() || !is_restored).then(|| {
+        format!("topic {name} exists, so it counts as restored from the bucket and gets its groups")
+    }));
+    for (number, partition) in topic.partitions.iter_mut().enumerate() {
+        let (tp, log) = (tp(number), logs.get(number).cloned().unwrap_or(0..0));
+        let last = log.end.min(partition.end) - 1;
+        let is_overwritten =
+            is_restored && last >= log.start && !is_marked(admin, &tp, last, producer_id).await?;
+        let may_append = !is_overwritten && !is_original;
+        let first = if topic.id.is_none() && topic.in_bucket { 0 } else { partition.first_offset() };
+        let lost = log.end.max(first)..if may_append { partition.start } else { partition.end };
+        if is_overwritten {
+            plan.losses.push(format!(
+                "{tp} lacks records of the backup, because a producer has taken their offsets"
+            ));
+        } else if !lost.is_empty() {
+            let (first, last) = (lost.start, lost.end - 1);
+            plan.losses.push(format!("{tp} lacks the offsets {first} to {last}, which it had at the backup"));
+        }
+        let appends = may_append && (lost.is_empty() || partition.records > 0);
+        partition.end = if appends { partition.end.max(log.end) } else { log.end };
+        // A start above 0 deletes the records below it.
+        partition.start = if log.end == 0 { partition.start.min(partition.end) } else { 0 };
+    }
+    let takes_settings = is_restored || !has_records && !is_original;
+    Ok(Some(Adopted { ends: logs.iter().map(|log| log.end).collect(), takes_settings, producer_id }))
+}
+
+async fn bounds(admin: &Admin, tp: &TopicPartition) -> Result<Range<i64>, Failure> {
+    let earliest = admin.list_offsets([(tp.clone(), OffsetSpec::Earliest)]).await?;
+    Ok(earliest[tp].offset.unwrap_or(0)..crate::copy::latest(admin, tp).await?)
+}
+
+/// Whether a restore from the bucket has written an offset; without `expected`, that of any topic.
+async fn is_marked(
+    admin: &Admin,
+    tp: &TopicPartition,
+    offset: i64,
+    expected: Option<i64>,
+) -> Result<bool, Failure> {
+    let stored = admin.read_batches(tp, offset, 1, READ_WAIT).await?;
+    let header = BatchHeader::parse(&stored.batches).map_err(|error| {
+        Failure::new(Cause::Unreachable, format_args!("cannot read {tp} at offset {offset}: {error}"))
+    })?;
+    let id = header.producer().map_or(0, |stamp| stamp.id.get());
+    Ok(expected.map_or(id >= FIRST_MARK, |expected| id == expected))
+}
+
+/// Refuses a topic that no restore from the bucket can have created, such as that of an early producer: the
+/// groups would skip its records.
+async fn must_be_alike(
+    admin: &Admin,
+    known: &TopicDescription,
+    saved: &BTreeMap<String, String>,
+) -> Result<(), Failure> {
+    let has_keys = saved.keys().all(|key| key == ENABLE || known.configs.contains_key(key));
+    // A restored topic is untiered only if the cluster refuses tiered ones.
+    let trial =
+        NewTopic::new(format!("{:.200}-restore-trial", known.name)).config(ENABLE, "true").validate_only();
+    if known.is_tiered() || has_keys && admin.create_topic(trial).await.is_err() {
+        return Ok(());
+    }
+    let message = format!("topic {} exists without the backup's settings; nothing was restored", known.name);
+    Err(Failure::new(Cause::Refused, message)
+        .hint("delete it and restore it with --from-bucket; if it is the restored one, set those keys on it"))
+}
+
+/// Replaces the settings from the bucket by those of the backup. Returns warnings about the refused ones.
+pub(crate) async fn apply_settings(
+    admin: &Admin,
+    topics: &[TopicBackup],
+    plan: &Plan<'_>,
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for topic in
+        topics.iter().filter(|topic| plan.adopted.get(&topic.name).is_some_and(|it| it.takes_settings))
+    {
+        let known = admin.describe_topic(&topic.name).await?.configs;
+        // An inherited limit is set too, because the default here may keep less.
+        let mut set = topic.retention.clone();
+        set.extend(topic.configs.clone());
+        let stays =
+            |key: &str| set.contains_key(key) || RETENTION.contains(&key) || SET_BY_CLUSTER.contains(&key);
+        let unset: Vec<String> = known.keys().filter(|key| !stays(key)).cloned().collect();
+        set.retain(|key, value| key != ENABLE && known.get(key) != Some(&*value));
+        if set.is_empty() && unset.is_empty() {
+            continue;
+        }
+        match admin.alter_topic(&topic.name, set, unset).await {
+            Err(error) if is_refused(&error) => {
+                warnings.push(format!("topic {} keeps the settings from the bucket: {error}", topic.name));
+            }
+            altered => altered?,
+        }
+    }
+    Ok(warnings)
+}

@@ -1,0 +1,238 @@
+//! The old cluster's bucket as a source of records. It is only read.
+
+use crate::Progress;
+use crate::failure::{Cause, Failure};
+use crate::fill::Appender;
+use crate::format::PartitionBackup;
+use crate::from_bucket::MissingRange;
+use bytes::Bytes;
+use futures::stream::{self, StreamExt};
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+use strandline_bucket::{
+    Bucket, BucketError, Header, Listed, PartitionDir, Piece, StoredObject, Survey, TopicDescription,
+};
+use strandline_record::{GAP_MAX, Offset, committed_in_log};
+use tokio::time::Instant;
+
+/// Blocks of one partition that are requested at the same time.
+const BLOCKS_AT_ONCE: usize = 8;
+/// Bounds the memory for a partition count from the bucket. The cluster checks its own limit.
+const PARTITIONS_MAX: u32 = 1_000_000;
+
+/// The directory of a topic.
+#[derive(Default)]
+pub(crate) struct FoundTopic {
+    pub path: String,
+    /// From the newest object. The name is empty if no object is readable.
+    pub description: TopicDescription,
+    pub newest_ms: i64,
+    /// Whether the topic was deleted, or its tiering disabled.
+    pub has_ended: bool,
+    /// The partitions that have a log start or records.
+    pub partitions: BTreeMap<u32, (PartitionDir, Survey)>,
+}
+
+impl FoundTopic {
+    /// `CLUSTER/TOPICID`.
+    pub fn identity(&self) -> &str {
+        self.path.rsplit_once('-').map_or("", |(identity, _)| identity)
+    }
+
+    pub fn partition_count(&self) -> usize {
+        let count =
+            self.partitions.keys().map(|number| number + 1).fold(self.description.partitions, u32::max);
+        count.min(PARTITIONS_MAX) as usize
+    }
+}
+
+/// The bucket, with retries.
+#[derive(Clone, Copy)]
+pub(crate) struct Source<'a> {
+    pub bucket: &'a dyn Bucket,
+    /// Time for which a failed call is repeated.
+    pub patience: Duration,
+    pub progress: &'a dyn Fn(Progress<'_>),
+    /// Whether a failed call has been reported. Many calls fail at the same time.
+    pub has_warned: &'a Cell<bool>,
+}
+
+impl<'a> Source<'a> {
+    /// Repeats a call during an outage.
+    async fn call<T>(self, call: impl AsyncFn() -> Result<T, BucketError>) -> Result<T, Failure> {
+        let began = Instant::now();
+        loop {
+            match call().await {
+                Err(BucketError::Unavailable(why)) if began.elapsed() < self.patience => {
+                    if !self.has_warned.replace(true) {
+                        let seconds = self.patience.as_secs();
+                        (self.progress)(Progress::Warning(&format!("retrying for {seconds} s: {why}")));
+                    }
+                    tokio::time::sleep(crate::copy::PAUSE).await;
+                }
+                result => return Ok(result?),
+            }
+        }
+    }
+
+    pub async fn directories(self, path: &str) -> Result<Vec<String>, Failure> {
+        let names = self.call(async || self.bucket.directories(path).await).await?;
+        Ok(names.iter().map(|name| format!("{path}/{name}").trim_start_matches('/').to_owned()).collect())
+    }
+
+    pub async fn list(self, dir: &PartitionDir) -> Result<Vec<Listed>, Failure> {
+        let path = dir.path();
+        self.call(async || self.bucket.list(&path).await).await
+    }
+
+    fn object(self, dir: &PartitionDir, piece: &Piece) -> StoredObject<'a> {
+        StoredObject {
+            bucket: self.bucket,
+            path: dir.object(piece.run, &piece.name),
+            name: piece.name,
+            bytes: piece.bytes,
+        }
+    }
+
+    /// Lists the partitions of a topic. Stops as soon as it has a name, if it is not wanted.
+    pub async fn survey(
+        self,
+        path: String,
+        wants: &dyn Fn(&FoundTopic) -> bool,
+    ) -> Result<FoundTopic, Failure> {
+        let mut topic = FoundTopic { path, ..FoundTopic::default() };
+        for path in self.directories(&topic.path).await? {
+            let Some(dir) = PartitionDir::of(&path) else { continue };
+            let (listing, ended) = (self.list(&dir).await?, dir.ended());
+            topic.has_ended |= listing.iter().any(|listed| listed.path == ended);
+            let survey = Survey::of(&dir, &listing);
+            for piece in survey.pieces.iter().rev() {
+                let object = self.object(&dir, piece);
+                let Ok(header) = self.call(async || object.header().await).await? else { continue };
+                // The number of partitions only grows, whatever the clocks say.
+                let known = (topic.description.partitions, topic.newest_ms);
+                if (header.topic.partitions, piece.name.age_time_ms) > known {
+                    (topic.description, topic.newest_ms) = (header.topic, piece.name.age_time_ms);
+                }
+                break;
+            }
+            if survey != Survey::default() {
+                topic.partitions.insert(dir.tp.partition.get() as u32, (dir, survey));
+            }
+            if !topic.description.name.is_empty() && !wants(&topic) {
+                break;
+            }
+        }
+        Ok(topic)
+    }
+}
+
+/// The copy of one partition's objects.
+pub(crate) struct PartitionCopy<'a> {
+    pub log: Appender<'a>,
+    /// Every offset from its start to its end is copied or in `missing`.
+    pub copied: PartitionBackup,
+    /// Set until the first wanted record is found.
+    since_ms: Option<i64>,
+    pub missing: Vec<MissingRange>,
+}
+
+impl<'a> PartitionCopy<'a> {
+    pub fn new(log: Appender<'a>, since_ms: Option<i64>) -> Self {
+        PartitionCopy { log, copied: PartitionBackup::default(), since_ms, missing: Vec::new() }
+    }
+
+    /// Copies `offsets` out of the `pieces` that overlap them.
+    pub async fn run(
+        &mut self,
+        source: Source<'_>,
+        dir: &PartitionDir,
+        pieces: &[Piece],
+        offsets: Range<i64>,
+    ) -> Result<(), Failure> {
+        let end = Offset(offsets.end);
+        self.begin_at(Offset(offsets.start));
+        // Empty offsets cost requests, so an absurd name would keep the restore busy forever.
+        if end.get() > GAP_MAX << 6 {
+            let message = format!("{} has an object with the impossible offset {end}; remove it", dir.path());
+            return Err(Failure::new(Cause::Other, message));
+        }
+        for piece in pieces {
+            self.lack(piece.name.base, &"no object has them");
+            let (object, until) = (&source.object(dir, piece), piece.end.min(end));
+            let header = match source.call(async || object.header().await).await? {
+                Ok(header) => header,
+                Err(error) => {
+                    self.lack(until, &error);
+                    continue;
+                }
+            };
+            let from = Offset(self.copied.end);
+            let blocks = header.blocks.iter().filter(|block| block.end > from && block.base < until);
+            let reads = stream::iter(blocks)
+                .map(|block| async move { (block, source.call(async || object.block(block).await).await) });
+            // Collected first: a request that waited for the cluster would run into its deadline.
+            let blocks: Vec<_> = reads.buffered(BLOCKS_AT_ONCE).collect().await;
+            for (block, bytes) in blocks {
+                match bytes? {
+                    Ok(bytes) => self.append(&header, &bytes, block.end.min(until)).await?,
+                    Err(error) => self.lack(block.end.min(until), &error),
+                }
+            }
+        }
+        self.lack(end, &"no object has them");
+        Ok(())
+    }
+
+    /// Appends the committed records of a block, up to `end`.
+    async fn append(&mut self, header: &Header, block: &Bytes, end: Offset) -> Result<(), Failure> {
+        let committed = |from| committed_in_log(block, Offset(from), &header.aborted);
+        if let Some(since_ms) = self.since_ms {
+            let batches = committed(self.copied.end).batches;
+            let first =
+                batches.records().find(|record| record.timestamp_ms >= since_ms && record.offset < end);
+            self.since_ms = first.is_none().then_some(since_ms);
+            self.begin_at(first.map_or(batches.end().min(end), |record| record.offset));
+        }
+        let conversion = committed(self.copied.end);
+        for (batch, bytes) in conversion.batches.batches() {
+            if batch.count() > 0 {
+                if batch.next_offset() > end {
+                    break;
+                }
+                self.log.push(&batch, &bytes).await?;
+                self.copied.records += batch.count() as u64;
+                self.copied.bytes += bytes.len() as u64;
+            }
+            self.copied.end = batch.next_offset().min(end).get();
+        }
+        match conversion.unreadable {
+            Some(batch) => self.lack(end, &batch),
+            None => self.lack(end, &"a later object replaces the rest of their batch"),
+        }
+        Ok(())
+    }
+
+    fn begin_at(&mut self, start: Offset) {
+        (self.copied.start, self.copied.end) = (start.get(), start.get());
+    }
+
+    /// Notes the offsets below `end` that are not copied yet as missing.
+    fn lack(&mut self, end: Offset, why: &dyn ToString) {
+        let offsets = self.copied.end..end.get();
+        if offsets.is_empty() {
+            return;
+        }
+        self.copied.end = offsets.end;
+        match self.missing.last_mut().filter(|last| last.offsets.end == offsets.start) {
+            Some(last) => last.offsets.end = offsets.end,
+            None => self.missing.push(MissingRange {
+                partition: self.log.tp.clone(),
+                offsets,
+                why: why.to_string(),
+            }),
+        }
+    }
+}
