@@ -50,6 +50,7 @@ mod short_replicas;
 mod streams;
 mod tier_admin;
 mod tier_edges;
+mod tier_holes;
 mod tier_leader;
 mod tier_links;
 mod tier_reads;

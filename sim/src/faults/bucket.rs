@@ -3,8 +3,10 @@
 use super::FaultKind;
 use super::inject::Injector;
 use super::links::FaultId;
+use crate::history::Tp;
 use crate::observe::NodeView;
 use crate::seeds::Seed;
+use crate::workload::tiers::ARCHIVE;
 use crate::world::World;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -15,6 +17,8 @@ use strandline_testbed::bucket::{Faults, SimBucket};
 const TICK_US: u64 = 100_000;
 /// Share of the late writes that land in a tick.
 const LANDING: f64 = 0.04;
+/// Share of the ticks after which the next object of [`ARCHIVE`] is lost for good.
+const VANISHING: f64 = 0.02;
 /// Share of the reads that return a flipped bit between faults. A single fault meets few reads of blocks.
 const CALM_FLIPS: f64 = 0.05;
 /// Duration of a slow put. A backlog grows meanwhile, and the puts of a node's partitions overlap.
@@ -50,6 +54,7 @@ impl BucketFaults {
         }
         self.tick_at_us = now_us + TICK_US;
         self.bucket.land_late_writes(LANDING);
+        self.lose_object(injector, world);
         if now_us >= self.change_at_us {
             self.change_at_us = now_us;
             match self.current {
@@ -58,12 +63,38 @@ impl BucketFaults {
             }
             self.change_at_us += self.rng.random_range(300_000..4_000_000);
         }
+        // An operator who accepts a loss on the disks would also give up the objects that only seem to be gone.
+        if matches!(self.current, Some((_, FaultKind::DamagedObjects, _)))
+            && !world.copies().lost().is_empty()
+        {
+            self.end(injector, world);
+        }
+    }
+
+    /// Loses an object while the disks still have its records. It comes back if they lose records too.
+    fn lose_object(&mut self, injector: &mut Injector, world: &World) {
+        let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else { return };
+        let tp = Tp::new(ARCHIVE, 0);
+        let is_clean = newest.image.partitions.get(&tp).is_some_and(|agreed| agreed.unclean_epoch == 0);
+        if !is_clean || world.views().values().any(|view| view.rotten) {
+            self.bucket.lose_next(None);
+            self.bucket.put_back();
+        } else if let Some(remote) = newest.image.remote.get(&tp).filter(|_| self.rng.random_bool(VANISHING))
+        {
+            self.bucket.lose_next(Some(&remote.dir));
+            injector.record_condition(
+                world,
+                FaultKind::DamagedObjects,
+                &format!("the next object of {tp} is lost"),
+            );
+        }
     }
 
     /// Ends the faults for good.
     pub fn heal(mut self, injector: &mut Injector, world: &mut World) {
         self.end(injector, world);
         self.bucket.set_faults(Faults { flips: 0.0, ..self.calm });
+        self.bucket.lose_next(None);
         self.bucket.land_late_writes(1.0);
     }
 

@@ -4,7 +4,7 @@
 //! I8 checks the ends of the replicas. This checks that:
 //! * the agreed objects have all offsets from the log start to the remote end, and only committed ones;
 //! * no object has uncommitted offsets, even if it is never agreed, because a restore may choose it;
-//! * no replica starts above the remote end;
+//! * no replica starts above the remote end, or above an offset whose object is lost;
 //! * the leader's log reaches the remote end, also after an unclean election;
 //! * at the end, a batch that is in both tiers has the same bytes there.
 //!
@@ -45,12 +45,18 @@ impl Invariant for TwoTiers {
                     partition.ceiling
                 ));
             }
+            let lacking = ledger.tiers.first_lacking(tiered).filter(|_| partition.is_clean());
             let leading = partition.agreed.as_ref().map(|agreed| Role::Leader { epoch: agreed.leader_epoch });
             for (node, seen) in partition.live().filter(|(_, seen)| !seen.view.damaged) {
                 let local = seen.view.log_start..seen.view.log_end;
                 if local.start > end.max(tiered.kept_from) {
                     return violated(format!(
                         "{tp} on node {node} has {local:?}, above the remote end {end}"
+                    ));
+                }
+                if let Some(offset) = lacking.filter(|offset| local.start > *offset) {
+                    return violated(format!(
+                        "{tp} on node {node} has {local:?}, and the bucket has lost offset {offset}"
                     ));
                 }
                 if Some(seen.view.role) == leading && local.end < end {

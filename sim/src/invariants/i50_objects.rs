@@ -1,6 +1,8 @@
 //! I50: no name gets two contents, the objects of a run do not overlap, and no delete hits an agreed object
 //! that ends above the log start. Source: hazard 67 in hazards.md.
 //!
+//! Only the replacement of a lost or damaged object may do the first two. It must have the same batches.
+//!
 //! A write counts when it takes effect, which may be long after its node has died.
 
 use super::ledger::Shared;
@@ -19,6 +21,21 @@ impl Invariant for Objects {
     fn observe(&mut self, _: &Observation<'_>) -> Check {
         let tiers = &self.0.borrow().tiers;
         for Write { path, content } in &tiers.writes {
+            if let Some(new) = tiers.replacements.get(path) {
+                let owner =
+                    tiers.partitions.values().find(|it| path.starts_with(&format!("{}/", it.view.dir)));
+                let mut agreed = owner.into_iter().flat_map(|tiered| tiered.batches());
+                let is_kept = |bytes: &[u8]| new.batches().any(|(_, other)| other == bytes);
+                if let Some((batch, _)) =
+                    agreed.find(|(it, bytes)| new.offsets.contains(&it.last) && !is_kept(bytes))
+                {
+                    return violated(format!(
+                        "{path} was written again with other bytes at offset {}",
+                        batch.base
+                    ));
+                }
+                continue;
+            }
             let (Some(object), Some(content)) = (tiers.objects.get(path), content) else { continue };
             if object.content != *content {
                 return violated(format!("{path} was written again with other bytes"));
@@ -30,7 +47,9 @@ impl Invariant for Objects {
             }
         }
         for (tp, tiered) in tiers.touched() {
-            if let Some(object) = tiered.objects.iter().find(|object| !tiers.exists(object)) {
+            if let Some(object) =
+                tiered.objects.iter().find(|object| !tiers.exists(object) && !tiers.is_lost(object))
+            {
                 let (start, path) = (tiered.view.log_start, &object.path);
                 return violated(format!("{tp} starts at {start}, but its agreed object {path} was deleted"));
             }

@@ -3,7 +3,7 @@
 //!
 //! After each change, the restore's own [`Survey`] chooses objects from the listing, and their batches are
 //! compared with the agreed ones. It may choose more: records below the log start that are not deleted yet,
-//! and uploads that are not agreed.
+//! and uploads that are not agreed. A lost object counts in place of its replacements, which I49 and I50 judge.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, Observation, named};
@@ -23,7 +23,11 @@ impl Invariant for Restorable {
         let Some(bucket) = &tiers.bucket else { return Ok(()) };
         for (tp, tiered) in tiers.touched() {
             let dir = PartitionDir::of(&tiered.view.dir).expect("it is the path of a partition");
-            let Survey { start, pieces } = Survey::of(&dir, &bucket.listing(&tiered.view.dir));
+            let mut listing = [bucket.listing(&tiered.view.dir), bucket.lost()].concat();
+            listing.retain(|it| {
+                tiers.objects.contains_key(&it.path) || !tiers.replacements.contains_key(&it.path)
+            });
+            let Survey { start, pieces } = Survey::of(&dir, &listing);
             if let Some((_, start)) = start.filter(|(_, start)| start.0 > tiered.kept_from) {
                 let agreed = tiered.view.log_start;
                 return violated(format!("{tp} starts at {agreed}, but a restore would begin at {start}"));

@@ -71,6 +71,7 @@ struct Route {
     elsewhere: Option<Arc<Mutex<Store>>>,
     /// Puts of records that are under way.
     uploads: usize,
+    refuses_listings: bool,
 }
 
 struct Store {
@@ -80,6 +81,11 @@ struct Store {
     /// Writes whose callers have failed, died or given up.
     late: Vec<Write>,
     overlooked: BTreeSet<String>,
+    /// The directory whose next new object vanishes.
+    doomed: Option<String>,
+    /// The objects that have vanished, and were not written again under their name.
+    lost: BTreeMap<String, Bytes>,
+    deleted: BTreeMap<String, Bytes>,
     counts: Counts,
     uploads_max: usize,
     rng: StdRng,
@@ -97,6 +103,9 @@ impl SimBucket {
             writes: Vec::new(),
             late: Vec::new(),
             overlooked: BTreeSet::new(),
+            doomed: None,
+            lost: BTreeMap::new(),
+            deleted: BTreeMap::new(),
             counts: Counts::default(),
             uploads_max: 0,
             rng: StdRng::seed_from_u64(seed),
@@ -119,6 +128,23 @@ impl SimBucket {
 
     pub fn set_delay(&self, delay: Duration) {
         self.own.lock().faults.delay = delay;
+    }
+
+    /// Takes the permission to list from this handle, or gives it back.
+    pub fn refuse_listings(&self, refuses: bool) {
+        self.own.lock().refuses_listings = refuses;
+    }
+
+    /// Lets the next new object with records below a directory vanish for good, although its put succeeds.
+    pub fn lose_next(&self, dir: Option<&str>) {
+        self.store.lock().doomed = dir.map(|dir| format!("{dir}/"));
+    }
+
+    /// Brings back the objects that [`Self::lose_next`] has taken, as an operator with a copy would.
+    pub fn put_back(&self) {
+        let store = &mut *self.store.lock();
+        store.overlooked.extend(store.lost.keys().cloned());
+        store.objects.append(&mut store.lost);
     }
 
     /// Sends all calls to another bucket, or with `None` to this one again.
@@ -177,6 +203,21 @@ impl SimBucket {
     /// Flips a bit of the byte at `position`. A second call repairs the object.
     pub fn flip_bit(&self, path: &str, position: usize) {
         self.insert(path, flipped(&self.object(path).expect("the object exists"), position));
+    }
+
+    /// The objects that [`Self::lose_next`] has taken.
+    pub fn lost(&self) -> Vec<Listed> {
+        let listed =
+            |(path, content): (&String, &Bytes)| Listed { path: path.clone(), bytes: content.len() as u64 };
+        self.store.lock().lost.iter().map(listed).collect()
+    }
+
+    /// Returns a separate bucket with the same objects, and with the deleted ones that `revives` chooses.
+    pub fn copy(&self, revives: impl Fn(&str) -> bool) -> SimBucket {
+        let (copy, store) = (SimBucket::default(), self.store.lock());
+        let all = store.deleted.iter().filter(|(path, _)| revives(path)).chain(&store.objects);
+        copy.store.lock().objects = all.map(|(path, content)| (path.clone(), content.clone())).collect();
+        copy
     }
 
     pub fn counts(&self) -> Counts {
@@ -249,6 +290,9 @@ impl Bucket for SimBucket {
             // The listing is from the start of the call, so it lacks the writes that end meanwhile.
             let mut listing = call.store.lock().listing(prefix);
             call.travel().await?;
+            if self.own.lock().refuses_listings {
+                return Err(BucketError::Unavailable(format!("cannot list {prefix}: AccessDenied")));
+            }
             let mut store = call.store.lock();
             store.overlooked.extend(listing.extract_if(.., |it| call.misses(&it.path)).map(|it| it.path));
             listing.shuffle(&mut store.rng);
@@ -271,10 +315,19 @@ impl Store {
         if write.content.is_some() && self.is_below_start(&write.path) {
             self.overlooked.insert(write.path.clone());
         }
-        match write.content {
-            Some(content) => self.objects.insert(write.path, content),
-            None => self.objects.remove(&write.path),
+        let Write { path, content } = write;
+        let Some(content) = content else {
+            let content = self.objects.remove(&path)?;
+            self.deleted.insert(path, content.clone());
+            return Some(content);
+        };
+        let is_new = has_records(&path) && !self.objects.contains_key(&path);
+        if self.doomed.take_if(|dir| is_new && path.starts_with(dir.as_str())).is_some() {
+            self.lost.insert(path, content);
+            return None;
         }
+        self.lost.remove(&path);
+        self.objects.insert(path, content)
     }
 
     /// Whether an object with records ends at or below a `.start` object of its partition.

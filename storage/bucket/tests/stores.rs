@@ -60,6 +60,35 @@ async fn a_directory_keeps_the_contract_and_no_empty_runs() {
     contract(&store).await;
     assert!(root.join("a/1").exists() && !root.join("a/1/r").exists());
     store.put("../outside", Bytes::new()).await.unwrap_err();
+    for object in store.list("").await.unwrap() {
+        store.delete(&object.path).await.unwrap();
+    }
+    assert!(root.exists() && !root.join("a").exists(), "the location itself stays");
+}
+
+#[tokio::test]
+async fn a_read_without_a_response_is_repeated() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let store = Store::open(&config("s3://records", &listener.local_addr().unwrap().to_string())).unwrap();
+    let (has_arrived, arrival) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        let accept = || {
+            let (stream, _) = listener.accept().unwrap();
+            BufReader::new(&stream).lines().map(Result::unwrap).find(String::is_empty).unwrap();
+            stream
+        };
+        let _silent = accept();
+        has_arrived.send(()).unwrap();
+        accept().write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").unwrap();
+    });
+    let pass_time = async {
+        arrival.await.unwrap();
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(11)).await;
+        tokio::time::resume();
+    };
+    let (read, ()) = tokio::join!(store.get_range("x", 0..1), pass_time);
+    assert_eq!(read, Err(BucketError::NotFound("x".to_owned())));
 }
 
 struct Server(Child);

@@ -151,8 +151,8 @@ impl TierLeader {
             let (batches, aborted, _) =
                 read.await.map_err(|error| partition.read_error(error).to_string())?;
             for (header, batch) in batches.into_iter().flat_map(SharedBatchIter::new).flatten() {
-                if header.count() == 0 && !header.is_control() {
-                    // Those of another replica may have had other bounds.
+                if header.count() == 0 && (header.base_offset() < draft.end || header.next_offset() > end) {
+                    // The empty batches of the replica that uploaded may have had other bounds.
                     draft.skip_to(header.next_offset().min(end), &view.remote);
                 } else if draft.end < end {
                     draft.skip_to(header.base_offset(), &view.remote);

@@ -1,6 +1,6 @@
 //! The knowledge about tiered storage: every object that the bucket has had, and which of them are agreed.
 //!
-//! The faults of the bucket change what nodes get from it, never what it stores. Of an object's header the
+//! The faults of the bucket change what nodes get from it, or lose a new object. Of an object's header the
 //! oracle reads only the size, at byte 12.
 
 use super::batch::{self, Batch};
@@ -42,6 +42,11 @@ impl Object {
         }
     }
 
+    /// The path of its run.
+    pub fn run(&self) -> &str {
+        self.path.rsplit_once('/').map_or("", |(run, _)| run)
+    }
+
     /// The batches, each with its bytes.
     pub fn batches(&self) -> impl Iterator<Item = (&Batch, &[u8])> {
         self.batches.iter().map(|batch| (batch, &self.body[batch.bytes.clone()]))
@@ -79,6 +84,10 @@ pub struct TierLedger {
     pub bucket: Option<SimBucket>,
     /// By path, deleted ones too.
     pub objects: BTreeMap<String, Rc<Object>>,
+    /// The objects that were written later for agreed offsets, by path, each with its newest content.
+    pub replacements: BTreeMap<String, Rc<Object>>,
+    /// The last agreed end of each run.
+    agreed_ends: BTreeMap<String, i64>,
     /// The writes of this step.
     pub writes: Vec<Write>,
     pub partitions: BTreeMap<Tp, TieredPartition>,
@@ -94,9 +103,22 @@ impl TierLedger {
         let Some(bucket) = &self.bucket else { return };
         self.writes = bucket.take_writes();
         self.changed.clear();
+        for (tp, view) in newer.iter().flat_map(|image| &image.remote) {
+            if self.partitions.get(tp).is_none_or(|known| known.view != *view) {
+                self.agreed_ends.extend(view.runs.iter().cloned());
+            }
+        }
         for Write { path, content } in self.writes.iter().filter(|write| has_records(&write.path)) {
-            if let Some(content) = content {
-                self.objects.entry(path.clone()).or_insert_with(|| Rc::new(Object::new(path, content)));
+            let Some(object) = content.as_ref().map(|content| Rc::new(Object::new(path, content))) else {
+                continue;
+            };
+            let is_agreed = self.agreed_ends.get(object.run()).is_some_and(|end| object.offsets.end <= *end);
+            if is_agreed
+                && self.below(object.run()).any(|first| first.offsets.contains(&object.offsets.start))
+            {
+                self.replacements.insert(path.clone(), object);
+            } else {
+                self.objects.entry(path.clone()).or_insert(object);
             }
         }
         let Some(image) = newer else { return };
@@ -141,6 +163,22 @@ impl TierLedger {
     pub fn touched(&self) -> impl Iterator<Item = (&Tp, &TieredPartition)> {
         self.partitions.iter().filter(|(tp, partition)| {
             self.changed.contains(tp) || self.writes.iter().any(|it| it.path.starts_with(&partition.view.dir))
+        })
+    }
+
+    /// Whether a fault has taken the object.
+    pub fn is_lost(&self, object: &Object) -> bool {
+        self.bucket.iter().flat_map(SimBucket::lost).any(|lost| lost.path == object.path)
+    }
+
+    /// The first agreed offset whose object was lost and has no replacement.
+    pub fn first_lacking(&self, tiered: &TieredPartition) -> Option<i64> {
+        let lost = self.bucket.as_ref()?.lost();
+        tiered.objects.iter().filter(|it| lost.iter().any(|lost| lost.path == it.path)).find_map(|object| {
+            let others = self.replacements.values().filter(|it| it.run() == object.run() && self.exists(it));
+            let others: Vec<_> = others.collect();
+            let mut offsets = object.offsets.start.max(tiered.kept_from)..object.offsets.end;
+            offsets.find(|offset| !others.iter().any(|other| other.offsets.contains(offset)))
         })
     }
 
