@@ -1,9 +1,11 @@
 //! An operator takes backups while the usual faults happen, and interrupts some. After the run's own checks all
 //! disks are lost, and one of the backups is restored into a new cluster on the same machines: with faults, with
 //! nodes that are down or join later, interrupted and repeated. I28 compares the two clusters.
+//!
+//! With tiered topics, most backups leave out the uploaded records, and the restore reads the bucket too.
 
-use super::Condition;
 use super::shell::{self, SETTLING, Shell, Terms, calmly, read_logs, run_calm, settle};
+use super::{Condition, backup_bucket};
 use crate::faults::FaultKind;
 use crate::faults::plan::{self, Scope};
 use crate::harness::Harness;
@@ -14,6 +16,7 @@ use crate::invariants::i28_backup::{Log, Original, States, broken, promises};
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
 use crate::workload::access;
+use crate::workload::tiers::SWITCHED;
 use crate::world::Failure;
 use rand::RngExt;
 use rand::rngs::StdRng;
@@ -23,6 +26,7 @@ use std::time::Duration;
 use strandline_backup::format::Manifest;
 use strandline_backup::{Cause, MemoryDirectory, Options, Progress};
 use strandline_client::{Client, Error, ErrorKind, Quota, QuotaName};
+use strandline_testbed::bucket::{Faults, SimBucket};
 
 pub const BACKUP: Condition = Condition {
     name: "backup",
@@ -38,6 +42,8 @@ pub(super) struct Backup {
     directory: MemoryDirectory,
     manifest: Manifest,
     states: States,
+    /// The bucket at the end of the backup, in a run with tiering.
+    bucket: Option<SimBucket>,
 }
 
 impl Backup {
@@ -50,9 +56,13 @@ impl Backup {
     pub(super) fn bounds(&self, tp: &Tp) -> Option<Range<i64>> {
         let topic = self.manifest.topics.iter().find(|topic| *topic.name == *tp.topic);
         match topic.and_then(|topic| topic.partitions.get(tp.partition as usize)) {
-            Some(partition) => partition.missing.is_none().then_some(partition.start..partition.end),
+            Some(partition) => partition.missing.is_none().then_some(partition.first_offset()..partition.end),
             None => Some(0..0),
         }
+    }
+
+    fn is_tiered(&self, tp: &Tp) -> bool {
+        self.manifest.topics.iter().any(|topic| *topic.name == *tp.topic && topic.id.is_some())
     }
 
     /// The largest offset that a group has committed for a partition.
@@ -110,11 +120,11 @@ pub(super) fn back_up(
 ) -> Result<Option<Backup>, Failure> {
     let (begun_us, directory) = (harness.world.now_us(), MemoryDirectory::default());
     let files = directory.clone();
+    let options = Options { no_remote: Seed::new(begun_us).rng().random_bool(0.8), ..Options::default() };
     let command = async move |client: Client| {
         let is_copying = Cell::new(false);
         let progress = |progress: Progress<'_>| is_copying.set(!matches!(progress, Progress::Ended));
-        let result =
-            strandline_backup::create(&client, &files, &Options::default(), terms.patience, &progress).await;
+        let result = strandline_backup::create(&client, &files, &options, terms.patience, &progress).await;
         result.map_err(|failure| (failure, is_copying.get()))
     };
     states.restart();
@@ -124,7 +134,16 @@ pub(super) fn back_up(
             let details =
                 format!("{} partitions missing, {:?}", report.manifest.missing().count(), report.warnings);
             harness.injector.record_condition(&harness.world, FaultKind::Backup, &details);
+            let newest = harness.world.views().values().max_by_key(|view| view.image.index);
+            let live: Vec<String> =
+                newest.iter().flat_map(|view| view.image.remote.values()).map(|it| it.dir.clone()).collect();
+            let bucket = harness.world.bucket().map(|it| backup_bucket::freeze(it, &report.manifest, &live));
+            if let Some(bucket) = &bucket {
+                backup_bucket::check_complete(bucket, &report.manifest).map_err(Failure::Safety)?;
+                bucket.set_faults(Faults { errors: 0.02, ..Faults::default() });
+            }
             return Ok(Some(Backup {
+                bucket,
                 begun_us,
                 directory,
                 manifest: report.manifest,
@@ -185,6 +204,10 @@ fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, 
     let logs = read_logs(harness, shell)?;
     let (mut promises, topics) = (promises(&harness.history), harness.plan.all_topics());
     let original = |(tp, log): (Tp, Log)| {
+        // The end of tiering deletes the records that only the bucket has.
+        if *tp.topic == *SWITCHED {
+            promises.entry(tp.clone()).or_default().allow_deletion(log.bounds.start);
+        }
         let settings = topics.iter().find(|topic| *topic.name == *tp.topic)?.settings;
         let is_clean = harness.partition(&tp).unclean_epoch == 0;
         is_clean.then(|| Original { settings, promises: promises.remove(&tp).unwrap_or_default(), log, tp })
@@ -230,9 +253,23 @@ pub(super) fn restore(
     rng: &mut StdRng,
 ) -> Result<(), Failure> {
     let attempt = |harness: &mut Harness<'_>, terms: Terms| -> Result<Result<(), String>, Failure> {
-        let files = backup.directory.clone();
+        let (files, bucket) = (backup.directory.clone(), backup.bucket.clone());
         let command = async move |client: Client| {
-            strandline_backup::restore(&client, &files, &Options::default(), &|_| {}).await
+            let options = &Options::default();
+            match &bucket {
+                Some(bucket) => {
+                    strandline_backup::restore_with_bucket(
+                        &client,
+                        &files,
+                        bucket,
+                        options,
+                        terms.patience,
+                        &|_| {},
+                    )
+                    .await
+                }
+                None => strandline_backup::restore(&client, &files, options, &|_| {}).await,
+            }
         };
         harness.world.trace().note("restore", format_args!("a restore begins: {terms:?}"));
         let result = match shell.run(harness, terms, |_| {}, command)? {
@@ -289,9 +326,12 @@ fn compare(
         let original = originals.iter().find(|original| original.tp == *tp);
         let (Some(bounds), Some(original), 0) = (bounds, original, partition.unclean_epoch) else { continue };
         let may_start_lower = partition.leader_epoch > 0;
-        if log.bounds.end != bounds.end
+        // The bucket knows of the deletions during the backup, and its last object may reach further.
+        let latest = if backup.is_tiered(tp) { &original.log.bounds } else { &bounds };
+        if !(bounds.end..=latest.end).contains(&log.bounds.end)
             || log.bounds.start < bounds.start && !may_start_lower
-            || log.bounds.start > bounds.start && original.settings.retention_bytes.is_none()
+            || log.bounds.start > bounds.start.max(latest.start)
+                && original.settings.retention_bytes.is_none()
         {
             broken(format!("{tp} was restored with the offsets {:?} instead of {bounds:?}", log.bounds))
                 .map_err(Failure::Safety)?;

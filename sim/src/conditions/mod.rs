@@ -7,6 +7,7 @@
 
 mod applications;
 mod backup;
+mod backup_bucket;
 mod bounded;
 mod command_effects;
 mod commanding;

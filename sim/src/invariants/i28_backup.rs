@@ -5,13 +5,15 @@
 //!
 //! * Each backup ends beyond every record that was acknowledged with acks=all before it began, and not before a
 //!   committed offset in it. It starts no later than deletions allow.
+//! * The bucket has each offset that a backup has left to it.
 //! * A restored log has the bounds of the backup. Between them it has every record that was acknowledged or that
 //!   the first cluster still has, with the same offset, content and timestamp, and no other.
 //! * A [fact](Facts) that did not change during the backup is restored as it was. A number that changed lies
 //!   between its values.
 //!
 //! Exceptions that correct clusters need:
-//! * A partition that the backup names as missing has no records and no committed offsets.
+//! * A partition that the backup names as missing may lack records and committed offsets.
+//! * The bucket may know a later start and a later end of a tiered partition.
 //! * An unclean election, in either cluster, voids the promises about the records of its partition.
 //! * Retention may raise a log start in either cluster, and a new leader may have a lower one.
 //! * In a compacted topic, a later record of the same key replaces a record.
@@ -55,6 +57,11 @@ pub struct Promises {
 }
 
 impl Promises {
+    /// Notes that the records below an offset were deleted on purpose, by other means than DeleteRecords.
+    pub fn allow_deletion(&mut self, below: i64) {
+        self.deletable_below = self.deletable_below.max(below);
+    }
+
     /// The first acknowledged record that a log does not have at its offset.
     pub fn first_missing(&self, log: &Log) -> Option<(i64, Attempt)> {
         let mut all = self.acknowledged.iter().map(|(offset, (attempt, _))| (*offset, *attempt));

@@ -70,6 +70,19 @@ fn only_committed_records_in_agreed_objects_may_leave_a_replica() {
 }
 
 #[test]
+fn the_records_of_a_lost_object_stay_on_the_disks_until_it_is_replaced() {
+    let (mut bench, bucket) = tiered(TwoTiers);
+    bucket.lose_next(Some(&dir()));
+    put(&bucket, RUN, 4..6, 1);
+    agree(&mut bench, 0..6).unwrap();
+    put(&bucket, RUN, 4..5, 1);
+    bench.replica(2).log_start = 5;
+    bench.step().unwrap();
+    bench.replica(2).log_start = 6;
+    assert_violation(bench.step(), "the bucket has lost offset 5");
+}
+
+#[test]
 fn the_bucket_stands_in_for_a_disk_only_below_the_local_start() {
     let (mut bench, _) = tiered(Candidates::new);
     bench.replica(1).flushed_end = 0;
