@@ -112,6 +112,8 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
+# For a cloud's workload identity, such as eks.amazonaws.com/role-arn.
+serviceAccountAnnotations: {}
 podAnnotations: {}
 podLabels: {}
 extraEnv: []
