@@ -13,7 +13,7 @@ use strandline_client::{Admin, TopicPartition};
 ///
 /// Every replica, and the bucket of a tiered topic, is asked for a copy first. The offsets that all of them lack
 /// become a gap, and the damaged files are kept in `orphaned`. A transaction whose marker may have been among them
-/// counts as aborted. Without `--yes`, it only shows the offsets.
+/// counts as aborted. Lost objects of the bucket become a gap too. Without `--yes`, it only shows the offsets.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
