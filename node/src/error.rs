@@ -194,9 +194,9 @@ pub enum ServeError {
     /// A partition admits no record until some of its open ones are finished.
     #[error("{0}")]
     QueueFull(String),
-    /// The header `deliver-at` of a record is malformed or too late; nothing was appended.
-    #[error("{0}")]
-    InvalidTimestamp(String),
+    /// The timestamp or the header `deliver-at` of these records is not acceptable; nothing was appended.
+    #[error("invalid batch: {}", InvalidRecord::describe(.0))]
+    InvalidTimestamp(Vec<InvalidRecord>),
 }
 
 /// The refusals of the metadata, such as `Image::check_writable`'s, are the same whether or not Raft was asked.

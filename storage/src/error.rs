@@ -75,9 +75,9 @@ pub enum AppendError {
     /// The batch is intact, but these of its records are not acceptable (KIP-467).
     #[error("invalid batch: {}", InvalidRecord::describe(.0))]
     InvalidRecords(Vec<InvalidRecord>),
-    /// The header `deliver-at` of these records is malformed, or beyond `delivery.delay.max.ms`.
+    /// The timestamp or the header `deliver-at` of these records is beyond the topic's limits, or malformed.
     #[error("invalid batch: {}", InvalidRecord::describe(.0))]
-    InvalidDeliveryTimes(Vec<InvalidRecord>),
+    InvalidTimes(Vec<InvalidRecord>),
     /// The batches from the leader do not continue this log.
     #[error("batch starts at offset {found}, the log ends at {expected}")]
     NotContiguous { expected: Offset, found: Offset },

@@ -53,7 +53,7 @@ fn delayed(delays_ms: impl IntoIterator<Item = Option<i64>>) -> Bytes {
 
 fn refusal(log: &Arc<PartitionLog>, batch: &Bytes) -> String {
     match log.check_and_append(batch, EPOCH, NOW) {
-        Err(error @ AppendError::InvalidDeliveryTimes(_)) => error.to_string(),
+        Err(error @ AppendError::InvalidTimes(_)) => error.to_string(),
         other => panic!("{other:?}"),
     }
 }

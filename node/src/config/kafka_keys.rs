@@ -91,13 +91,10 @@ const TABLE: &[(&str, WithoutEquivalent)] = &[
         "unclean.leader.election.enable",
         NotSupported("set it on each topic that may lose records to stay available"),
     ),
-    (
-        "compression.type",
-        NotSupported("batches are stored as they were sent; set compression.type in the producers"),
-    ),
+    ("compression.type", NotSupported("set compression.type on each topic, or in the producers")),
     (
         "log.message.timestamp.*.max.ms",
-        NotSupported("every timestamp is accepted; check them in the producers"),
+        NotSupported("set message.timestamp.after.max.ms or message.timestamp.before.max.ms on each topic"),
     ),
     // Features.
     (

@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(of("flush").node, Some(("log.flush.mode", "os".into())));
         assert_eq!(found("min.insync.replicas"), ("1", ValueSource::BuiltIn), "one replica");
         assert_eq!(found("segment.jitter.ms"), ("0", ValueSource::BuiltIn));
-        assert!(of("compression.type").documentation().starts_with(STORED_ONLY));
+        assert!(!of("compression.type").documentation().starts_with(STORED_ONLY));
         assert!(of("preallocate").documentation().starts_with(STORED_ONLY));
         assert!(!of("segment.ms").documentation().starts_with(STORED_ONLY));
     }

@@ -18,6 +18,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
+use crate::env::pool::Pool;
 use crate::env::problems::Problems;
 use crate::error::{Claim, Place, ServeError, Twin};
 use crate::net::peers::Peers;
@@ -63,6 +64,8 @@ pub struct Context {
     pub tls: NodeTls,
     /// Runs everything that may wait for the disk.
     pub reads: Arc<DiskReads>,
+    /// Threads for topics with `compression.type`, which start with the first such batch.
+    pub compressors: std::sync::OnceLock<Pool>,
     /// Limits for copying partitions to new replicas.
     pub copying: CopyLimits,
     /// Logins and rights of clients.
@@ -148,6 +151,7 @@ impl Context {
             disk: NodeDisk::new(&config, &store),
             access,
             reads,
+            compressors: std::sync::OnceLock::new(),
             clock,
             metadata,
             config,

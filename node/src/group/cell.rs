@@ -102,7 +102,10 @@ impl Coordinated {
 
     pub fn consumer(name: &Arc<str>, image: &Image, limits: &Limits, now: Now) -> Self {
         let agreed = image.consumer_groups.get(name).cloned();
-        Self::Consumer(ConsumerGroupState::adopt(name.clone(), agreed, limits.consumer.clone(), now))
+        Self::Consumer(
+            ConsumerGroupState::adopt(name.clone(), agreed, limits.consumer.clone(), now)
+                .with_settings(image, now),
+        )
     }
 
     pub fn is_idle(&self) -> bool {

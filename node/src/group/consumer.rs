@@ -2,6 +2,7 @@
 
 use super::Groups;
 use super::cell::{Coordinated, Effects, Waiter};
+use crate::config::NodeConfig;
 use crate::error::ServeError;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -11,6 +12,7 @@ use strandline_core::group::consumer::{
     ConsumerGroupDescription, HeartbeatAnswer, HeartbeatRequest, HeartbeatResult, JOIN_EPOCH,
 };
 use strandline_core::group::{GroupError, GroupPhase, ReplyId};
+use strandline_metadata::share::ConsumerTimeouts;
 use strandline_metadata::{ConsumerMember, Image, Partitions};
 use strandline_record::Generation;
 use strandline_wire::assign::{Assignment, Subscription};
@@ -19,6 +21,17 @@ use tokio::sync::oneshot;
 /// Time limit for a heartbeat. Clients give up after 30 s (Kafka's `request.timeout.ms`), so they get an
 /// answer before.
 pub(super) const HEARTBEAT_WAIT: Duration = Duration::from_secs(10);
+
+impl NodeConfig {
+    /// The times of members whose group has no settings of its own.
+    pub(crate) fn consumer_timeouts(&self) -> ConsumerTimeouts {
+        let ms = |duration: Duration| u32::try_from(duration.as_millis()).unwrap_or(u32::MAX);
+        ConsumerTimeouts {
+            session_ms: ms(self.group_consumer_session_timeout),
+            heartbeat_ms: ms(self.group_consumer_heartbeat_interval),
+        }
+    }
+}
 
 impl Groups {
     /// Handles ConsumerGroupHeartbeat. The first member that joins with the consumer protocol converts a

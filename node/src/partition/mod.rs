@@ -22,6 +22,7 @@ mod fence;
 mod flush;
 mod follower_reads;
 mod following;
+mod intake;
 mod invariants;
 mod leading;
 mod lookup;
@@ -102,6 +103,8 @@ pub struct Partition {
     deduplicates: AtomicBool,
     /// Whether the topic checks the schema ids of keys or values.
     checks_schema_ids: AtomicBool,
+    /// Whether the topic compresses batches or limits timestamps.
+    has_intake_rules: AtomicBool,
     accepted_ids: Mutex<AcceptedIds>,
     meters: Arc<TopicMeters>,
     this: Weak<Partition>,
@@ -170,6 +173,7 @@ impl Partition {
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
         let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
+        let has_intake_rules = AtomicBool::new(settings.has_intake_rules());
         let deduplicates = AtomicBool::new(settings.log.dedup.is_some());
         let meters = context.meters.topic(&topic.name);
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
@@ -199,6 +203,7 @@ impl Partition {
             context,
             log,
             deduplicates,
+            has_intake_rules,
             checks_schema_ids: AtomicBool::new(schema_ids::checks_any(topic)),
             accepted_ids: Mutex::default(),
             meters,
@@ -353,6 +358,7 @@ impl Partition {
         if settings != state.settings {
             self.log.set_config(tier::log_config(&settings));
             self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
+            self.has_intake_rules.store(settings.has_intake_rules(), Ordering::Relaxed);
             state.settings = settings;
         }
         self.checks_schema_ids.store(schema_ids::checks_any(topic), Ordering::Relaxed);

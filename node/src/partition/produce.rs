@@ -39,12 +39,18 @@ pub struct ProduceScope {
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
     is_dead_letter: bool,
+    allows_any_timestamp: bool,
 }
 
 impl ProduceScope {
     /// A scope in which schema ids are not checked: a wrong id may be the reason why a record is dead.
     pub fn for_dead_letters() -> Self {
-        ProduceScope { is_dead_letter: true, ..ProduceScope::default() }
+        ProduceScope { is_dead_letter: true, ..ProduceScope::for_accepted_records() }
+    }
+
+    /// A scope without limits of timestamps, for records that a cluster has accepted earlier.
+    pub fn for_accepted_records() -> Self {
+        ProduceScope { allows_any_timestamp: true, ..ProduceScope::default() }
     }
 }
 
@@ -57,8 +63,8 @@ struct Offered<'a> {
 
 impl Partition {
     /// Appends one batch and reports the result through `completion`, now or when the batch is durable.
-    /// It waits only for a schema id that this node does not know. Until it returns, the caller must not begin a
-    /// later batch of the same connection.
+    /// It waits only for a schema id that this node does not know, and for compression. Until it returns, the caller
+    /// must not begin a later batch of the same connection.
     pub async fn produce(
         &self,
         batch: Bytes,
@@ -73,6 +79,13 @@ impl Partition {
             self.check_with_schema_ids(&batch, leader_epoch, &mut scope.catch_up).await
         } else {
             (self.check_batch(&batch, None), None)
+        };
+        let checked = match checked {
+            // Boxed, so that the usual request does not carry this future.
+            Ok(checked) if self.has_intake_rules.load(Ordering::Relaxed) => {
+                Box::pin(self.apply_intake_rules(checked, !scope.allows_any_timestamp)).await
+            }
+            checked => checked,
         };
         let mut deferred = DeferredActions::default();
         {
@@ -179,7 +192,7 @@ impl Partition {
             AppendError::Corrupt(error) => ServeError::CorruptRecord(error.to_string()),
             AppendError::Invalid(why) => ServeError::InvalidRecord(why),
             AppendError::InvalidRecords(records) => ServeError::InvalidRecords(records),
-            error @ AppendError::InvalidDeliveryTimes(_) => ServeError::InvalidTimestamp(error.to_string()),
+            AppendError::InvalidTimes(records) => ServeError::InvalidTimestamp(records),
             error @ AppendError::OutOfOrderSequence { .. } => {
                 ServeError::OutOfOrderSequence(error.to_string())
             }

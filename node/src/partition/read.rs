@@ -92,6 +92,12 @@ impl Fetched {
         matches!(self.tier, Tier::Remote) && !self.batches.is_empty()
     }
 
+    /// Whether a limit of size ended the read before the visible end. Waiting for new records would not add to it.
+    pub fn is_cut_short(&self, isolation: Isolation) -> bool {
+        let end = if isolation == Isolation::Committed { self.stable_end } else { self.high_watermark };
+        self.next_offset < end && !matches!(self.tier, Tier::Missed(_))
+    }
+
     /// The load from the bucket after which the read should be repeated. The result has no batches then.
     pub fn load(&self) -> Option<Load> {
         if let Tier::Missed(Miss::Loading(load)) = &self.tier { Some(load.clone()) } else { None }

@@ -11,7 +11,7 @@ use strandline_metadata::AclOperation::{self, AlterConfigs, Delete, Describe, De
 use strandline_metadata::configs::ConfigKind;
 use strandline_metadata::machine::check_group_id;
 use strandline_metadata::share::{
-    GROUP_CONFIGS, GroupConfigs, GroupKey, ShareGroup, SharePosition, altered_group_configs,
+    CONSUMER_CONFIGS, GROUP_CONFIGS, GroupConfigs, GroupKey, ShareGroup, SharePosition, altered_group_configs,
 };
 use strandline_metadata::{Command, Image, Rejection};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
@@ -160,15 +160,18 @@ impl Caller {
     pub async fn group_configs(&self, group: &str) -> Result<Vec<GroupValue>, ServeError> {
         let own = own_configs(&*self.image_for(DescribeConfigs, group).await?, group);
         let given = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+        let of_node = BTreeMap::from(self.context().config.consumer_timeouts().values());
+        let default =
+            |key: &GroupKey| of_node.get(key.name).map(u32::to_string).or_else(|| given(key.default));
         let value = |key: &GroupKey| GroupValue {
             name: key.name,
             kind: key.kind,
-            value: given(own.get(key.name).map_or(key.default, |value| value)),
-            default: given(key.default),
+            value: own.get(key.name).map_or_else(|| default(key), |value| given(value)),
+            default: default(key),
             is_set: own.contains_key(key.name),
             doc: key.documentation,
         };
-        Ok(GROUP_CONFIGS.iter().map(value).collect())
+        Ok(CONSUMER_CONFIGS.iter().chain(GROUP_CONFIGS).map(value).collect())
     }
 
     /// Changes settings of a group atomically. The group need not exist.
@@ -181,7 +184,10 @@ impl Caller {
     ) -> Result<(), ServeError> {
         let image = self.image_for(AlterConfigs, group).await?;
         let (set, unset) = (shared(set), unset.into_iter().map(Arc::from).collect());
-        altered_group_configs(&own_configs(&image, group), &set, &unset).map_err(ServeError::Rejected)?;
+        altered_group_configs(&own_configs(&image, group), &set, &unset)
+            .and_then(|next| self.context().config.consumer_timeouts().check(&next))
+            .map_err(ServeError::Rejected)?;
+        image.check_group_keys(set.keys().chain(&unset)).map_err(ServeError::Rejected)?;
         if validate_only {
             return self.service.queues_ready();
         }

@@ -14,6 +14,9 @@ use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
 /// Maximum topics that one request may create implicitly.
 const MAX_AUTO_CREATED: usize = 100;
+/// The topics with the state of Kafka's brokers. A tool that reads one would wait forever on an empty topic.
+const KAFKA_INTERNAL: [&str; 4] =
+    ["__cluster_metadata", "__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 impl Caller {
     /// Whether a list may contain this topic.
@@ -60,7 +63,7 @@ impl Caller {
             return denied;
         }
         for name in missing {
-            if !self.sees_topic(name) {
+            if !self.sees_topic(name) || KAFKA_INTERNAL.contains(&name.as_str()) {
                 continue;
             }
             let new = NewTopic {

@@ -29,6 +29,7 @@ pub mod links;
 pub mod machine;
 pub mod node_configs;
 pub mod offset_clock;
+mod positions;
 pub mod quotas;
 pub mod registry;
 pub mod rejection;

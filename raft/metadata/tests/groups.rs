@@ -200,7 +200,7 @@ fn bad_offsets_are_refused_and_unknown_partitions_skipped() {
 }
 
 #[test]
-fn a_negative_offset_removes_the_committed_one_from_version_4_on() {
+fn a_negative_offset_removes_the_committed_one_from_version_4_on_and_is_stored_from_13_on() {
     let mut world = stable();
     let by = Some((1, "a"));
     world.done(commit(by, 5));
@@ -216,6 +216,9 @@ fn a_negative_offset_removes_the_committed_one_from_version_4_on() {
     assert!(world.delta.offsets.is_empty(), "there was none");
     world.done(commit(by, 7));
     assert_eq!(committed(&world), Some(7));
+    world.image.metadata_version = MetadataVersion::V13;
+    world.done(commit(by, -2));
+    assert_eq!((committed(&world), world.image.positions(&"g".into()).count()), (Some(-2), 0));
 }
 
 #[test]

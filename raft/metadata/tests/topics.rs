@@ -147,7 +147,7 @@ fn configuration_values_are_checked() {
         (
             "cleanup.policy",
             &["delete", "compact", "compact,delete", "delete,compact"][..],
-            &["", "Compact", "compact,", "none"][..],
+            &["Compact", "compact,", "none"][..],
         ),
         (
             "dedup.key",
@@ -205,7 +205,7 @@ fn every_default_is_a_value_that_its_key_accepts_and_the_table_is_sorted() {
     assert!(configs::TOPIC_CONFIGS.is_sorted_by(|a, b| a.name < b.name));
     assert!(configs::STORED_CONFIGS.is_sorted_by(|a, b| a.name < b.name));
     assert!(configs::has_effect("retention.ms", "1") && configs::has_effect("compression.type", "producer"));
-    assert!(!configs::has_effect("preallocate", "true") && !configs::has_effect("compression.type", "zstd"));
+    assert!(!configs::has_effect("preallocate", "true") && configs::has_effect("compression.type", "zstd"));
     assert!(configs::is_optional("segment.jitter.ms", "5") && !configs::is_optional("segment.ms", "5"));
 }
 
@@ -231,6 +231,7 @@ fn settings_combine_defaults_and_configured_values() {
         defaults,
         TopicSettings {
             log,
+            intake: Default::default(),
             deletes: true,
             min_insync_replicas: 2,
             unclean_leader_election: false,
@@ -291,9 +292,12 @@ fn retention_applies_with_the_delete_policy_and_compaction_with_the_compact_poli
         delete_retention_ms: 86_400_000,
         min_dirty_ppm: 10_000,
     };
-    for (policy, compacts, deletes) in
-        [("delete", false, true), ("compact", true, false), ("compact,delete", true, true)]
-    {
+    for (policy, compacts, deletes) in [
+        ("delete", false, true),
+        ("compact", true, false),
+        ("compact,delete", true, true),
+        ("", false, false),
+    ] {
         let settings = settings(policy);
         assert_eq!(settings.log.compaction, compacts.then_some(compaction), "{policy}");
         assert_eq!(settings.log.retention_bytes, deletes.then_some(5000), "{policy}");
@@ -382,6 +386,7 @@ fn an_older_version_rejects_a_whole_command_that_names_a_newer_setting() {
     use MetadataVersion as V;
     let stored = [
         (("compression.type", "gzip"), V::V1, V::V2),
+        (("cleanup.policy", ""), V::V12, V::V13),
         (("segment.jitter.ms", "5"), V::V1, V::V2),
         (("errors.deadletterqueue.group.enable", "true"), V::V3, V::V4),
         (("max.decompressed.message.bytes", "5"), V::V3, V::V4),

@@ -453,9 +453,10 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         let view = ConsumerGroupView { epoch: group.epoch.0, members: members.collect() };
         (name.clone(), Arc::new(view))
     });
-    let offsets = image.offsets.iter().filter_map(|((group, tp), committed)| {
-        Some(((group.clone(), named(image, *tp)?), committed.offset.0))
-    });
+    let offsets =
+        image.offsets.iter().filter(|(_, it)| it.is_position()).filter_map(|((group, tp), committed)| {
+            Some(((group.clone(), named(image, *tp)?), committed.offset.0))
+        });
     let allows = |topic: &&Arc<Topic>| {
         topic.configs.get(UNCLEAN_LEADER_ELECTION_ENABLE).is_some_and(|value| &**value == "true")
     };

@@ -93,7 +93,7 @@ thread_local! {
 /// producer, and checks that there are exactly as many as the header says, with consecutive offsets and
 /// lengths that fit.
 pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, RecordsError> {
-    check_batch::<false>(batch, rules, |_, _| {})
+    check_batch::<false>(batch, rules, |_, _, _| {})
 }
 
 /// Like [`check_records`], for a batch from a log. Compaction may have removed some of its records, and they need no
@@ -123,16 +123,16 @@ pub fn check_records_and_schema_ids(
     judge: &mut dyn SchemaIdJudge,
 ) -> Result<(RecordFacts, Vec<InvalidRecord>), RecordsError> {
     let mut ids = SchemaIdCheck::new(judge);
-    let facts = check_batch::<true>(batch, rules, |index, schemas| ids.record(index, schemas))?;
+    let facts = check_batch::<true>(batch, rules, |index, _, schemas| ids.record(index, schemas))?;
     Ok((facts, ids.refused))
 }
 
-/// With `IDS`, `see` gets each record's index and schema ids. It is a constant, so that other topics do not pay
-/// for them.
-fn check_batch<const IDS: bool>(
+/// `see` gets each record's index and timestamp delta, and with `IDS` its schema ids. That is a constant, so that other
+/// topics do not pay for them.
+pub(crate) fn check_batch<const IDS: bool>(
     batch: &Bytes,
     rules: RecordRules,
-    see: impl FnMut(usize, &[PartSchema; 2]),
+    see: impl FnMut(usize, i64, &[PartSchema; 2]),
 ) -> Result<RecordFacts, RecordsError> {
     let header = BatchHeader::parse(batch).map_err(RecordsError::Unreadable)?;
     let size = header.size_in_bytes();
@@ -169,7 +169,7 @@ fn check<const IDS: bool>(
     records: &mut impl RecordInput,
     header: &BatchHeader,
     rules: RecordRules,
-    mut see: impl FnMut(usize, &[PartSchema; 2]),
+    mut see: impl FnMut(usize, i64, &[PartSchema; 2]),
 ) -> Result<RecordFacts, RecordsError> {
     let mut invalid = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
@@ -178,7 +178,7 @@ fn check<const IDS: bool>(
         let mut schemas = [PartSchema::default(); 2];
         match check_record::<IDS>(records, index, &mut schemas) {
             Ok(record) => {
-                see(index as usize, &schemas);
+                see(index as usize, record.timestamp_delta, &schemas);
                 max_timestamp =
                     max_timestamp.max(header.base_timestamp().wrapping_add(record.timestamp_delta));
                 if rules.keys_required && !record.has_key && invalid.len() < INVALID_RECORDS_MAX {

@@ -28,8 +28,10 @@ pub(super) const SPAN_MAX: i64 = i32::MAX as i64;
 /// Producer batches whose headers match their records, ready for [`PartitionLog::append_as_leader`].
 #[derive(Clone, Debug)]
 pub struct CheckedBatches {
-    bytes: Bytes,
-    headers: Vec<BatchHeader>,
+    pub(super) bytes: Bytes,
+    pub(super) headers: Vec<BatchHeader>,
+    /// Records outside the topic's limits of timestamps. A retry passes, as with `refused`.
+    pub(super) mistimed: Vec<InvalidRecord>,
     /// Largest timestamp of each batch's records. It replaces a different one in the header, as in Kafka.
     max_timestamps: Vec<i64>,
     /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
@@ -191,7 +193,14 @@ impl PartitionLog {
                 delays.read(&decode_verified_batch(batch, limits).map_err(rejected)?);
             }
         }
-        Ok(CheckedBatches { bytes: batches.clone(), headers, max_timestamps, refused, delays })
+        Ok(CheckedBatches {
+            bytes: batches.clone(),
+            headers,
+            mistimed: Vec::new(),
+            max_timestamps,
+            refused,
+            delays,
+        })
     }
 
     /// Appends producer batches as the leader of `epoch`: assigns offsets and epoch, and caches the resulting
@@ -208,10 +217,12 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let CheckedBatches { bytes: batches, mut headers, max_timestamps, refused, delays } = checked;
-        let mistimed = delays.map(|delays| delays.refused(now_ms)).filter(|records| !records.is_empty());
+        let CheckedBatches { bytes: batches, mut headers, mistimed, max_timestamps, refused, delays } =
+            checked;
+        let mistimed =
+            delays.filter(|_| mistimed.is_empty()).map_or(mistimed, |delays| delays.refused(now_ms));
         let refused = if refused.is_empty() {
-            mistimed.map(AppendError::InvalidDeliveryTimes)
+            (!mistimed.is_empty()).then_some(AppendError::InvalidTimes(mistimed))
         } else {
             Some(AppendError::InvalidRecords(refused))
         };

@@ -11,6 +11,7 @@
 mod aborted;
 mod append;
 mod doubt;
+mod intake;
 mod invariants;
 mod mirror;
 mod read;

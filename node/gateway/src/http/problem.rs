@@ -294,7 +294,10 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("invalid-topic", "400: a topic name must have 1 to 249 letters, digits, '.', '_' and '-'"),
     ("invalid-idempotency-key", "400: a key must have 1 to 255 printable ASCII characters"),
     ("invalid-receipt", "400: the receipt is malformed, or belongs to another topic or group"),
-    ("invalid-delivery-time", "400: the header `deliver-at` is malformed, or beyond delivery.delay.max.ms"),
+    (
+        "invalid-delivery-time",
+        "400: `deliver-at` is malformed, or it or the timestamp is beyond the topic's limits",
+    ),
     ("not-logged-in", "401: the request has no valid credentials; send the header Authorization"),
     ("access-denied", "403: the user may not do this; `strandline acl add` allows it"),
     ("no-such-path", "404: no route has this path; GET /docs lists them"),

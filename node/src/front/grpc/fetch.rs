@@ -237,6 +237,7 @@ async fn read_all(broker: &Broker, request: &v1::FetchRequest, memory: &Reservat
                 let index = (first + partitions.len()) % request.partitions.len();
                 loads.extend(fetched.load().map(|load| (index, load)));
                 is_enough |= fetched.is_remote();
+                is_enough |= total + fetched.batches.len() > 0 && fetched.is_cut_short(isolation);
                 filled(blank(wanted), fetched, isolation)
             }
             Err(error) => failed(broker, blank(wanted), &error),

@@ -143,7 +143,8 @@ pub async fn committed(
     caller: &Caller,
     request: OffsetFetchRequest,
 ) -> Result<OffsetFetchResponse, ServeError> {
-    let (image, all) = caller.committed_offsets(&request.group).await?;
+    let (image, mut all) = caller.committed_offsets(&request.group).await?;
+    all.retain(|_, committed| committed.is_position());
     let mut wanted: Vec<_> =
         if request.all { all.keys().copied().collect() } else { partitions(&request.topics)? };
     if !request.all {

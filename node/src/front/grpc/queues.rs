@@ -191,7 +191,11 @@ impl Queues for QueuesFront {
         request: Request<QueueRequest>,
     ) -> Answer<DescribeGroupConfigsResponse> {
         let (caller, request) = split(request);
-        self.answer(caller.group_configs(&request.group).await.map(|values| {
+        self.answer(caller.group_configs(&request.group).await.map(|mut values| {
+            // Clients show these as the settings of a queue, and backups need all that are set.
+            values.retain(|value| {
+                value.is_set || !value.name.starts_with(strandline_metadata::share::CONSUMER_PREFIX)
+            });
             let configs = values.into_iter().map(|value| GroupConfig {
                 name: value.name.to_owned(),
                 value: value.value,

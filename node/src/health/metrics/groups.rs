@@ -20,7 +20,7 @@ pub(super) fn gather(context: &Context, partitions: &[PartitionMetrics], limit: 
         .map(|partition| (partition.tp, partition.high_watermark))
         .collect();
     let mut lag: BTreeMap<(&Arc<str>, TopicId), i64> = BTreeMap::new();
-    for ((group, tp), committed) in image.offsets.iter() {
+    for ((group, tp), committed) in image.offsets.iter().filter(|(_, committed)| committed.is_position()) {
         if let Some(end) = led.get(tp) {
             *lag.entry((group, tp.topic)).or_default() += (end.0 - committed.offset.0).max(0);
         }

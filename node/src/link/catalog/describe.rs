@@ -30,6 +30,8 @@ const BROKER: i8 = 4;
 pub const GROUP: i8 = 32;
 /// The sources of values that are set on the topic (KIP-226) or the group (KIP-848) itself.
 const OWN_SOURCES: [i8; 2] = [1, 8];
+/// The source of a built-in value.
+const DEFAULT_SOURCE: i8 = 5;
 /// Most topics in one request for settings. Each takes about 2 KiB of the response.
 const TOPICS_PER_REQUEST: usize = 500;
 
@@ -73,7 +75,9 @@ pub(super) async fn topics_at(
         for result in response.results.iter().filter(|result| names.contains(&result.resource_name.as_str()))
         {
             let place = result.unknown_tagged_fields.get(&TAG).map(|place| tags::decode_place(place));
-            let one = settings_of(result).map(|settings| Described { settings, place });
+            let settings =
+                settings_of(result).map(|settings| settings.for_version(context.image().metadata_version));
+            let one = settings.map(|settings| Described { settings, place });
             described.insert(result.resource_name.to_string(), one);
         }
     }
@@ -100,6 +104,9 @@ pub fn settings_of(result: &DescribeConfigsResult) -> Result<SettingsThere, Remo
     for config in &result.configs {
         let Some(value) = &config.value else { continue };
         settings.values.insert(config.name.to_string(), value.to_string());
+        if config.config_source != DEFAULT_SOURCE {
+            settings.configured.insert(config.name.to_string());
+        }
         if OWN_SOURCES.contains(&config.config_source) {
             settings.own.insert(config.name.to_string());
         }

@@ -51,6 +51,7 @@ impl Survey<'_> {
         let answers =
             futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
         let (mut copied, mut others, mut shares) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut consumers = Vec::new();
         let answers: Vec<_> = answers.buffered(BROKERS_AT_ONCE).collect().await;
         for (broker, answer) in brokers.into_iter().zip(answers) {
             let answer = answer?;
@@ -59,6 +60,10 @@ impl Survey<'_> {
                 let is_other = group.group_type.eq_ignore_ascii_case(STREAMS);
                 shares
                     .extend(group.group_type.eq_ignore_ascii_case(SHARE).then(|| group.group_id.to_string()));
+                // Brokers that list no types have no settings of groups. A classic group may change its protocol.
+                let has_timeouts =
+                    ["classic", "consumer"].iter().any(|kind| group.group_type.eq_ignore_ascii_case(kind));
+                consumers.extend(has_timeouts.then(|| group.group_id.to_string()));
                 by_broker.entry(broker).or_default().extend((!is_other).then(|| group.group_id.to_string()));
                 let set = if is_other { &mut others } else { &mut copied };
                 set.insert(group.group_id.escape_debug().to_string());
@@ -76,6 +81,11 @@ impl Survey<'_> {
         }
         if self.link.kind == LinkKind::Kafka && !shares.is_empty() {
             self.judge_share_groups(&shares).await?;
+        }
+        if self.link.kind == LinkKind::Kafka
+            && let Err(error) = self.judge_group_values(&consumers).await
+        {
+            self.remark("incomplete", format!("the settings of groups could not be checked: {error}"), "");
         }
         self.judge_groups(by_broker).await
     }
@@ -207,6 +217,9 @@ impl Survey<'_> {
     async fn logins(&mut self) -> Result<(), RemoteError> {
         let Some(id) = self.there.brokers.keys().next().copied() else { return Ok(()) };
         let broker = describe::broker(self.remote, id).await?;
+        if self.link.kind == LinkKind::Kafka {
+            self.judge_broker_values(&broker);
+        }
         // GSSAPI is the default of the mechanisms, also in a broker without any SASL listener.
         let listeners = broker.get("listeners").unwrap_or_default().split(',');
         let protocols = broker.get("listener.security.protocol.map").unwrap_or_default();

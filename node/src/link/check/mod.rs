@@ -5,10 +5,12 @@
 //! * `topics`: sizes, settings and rights of topics, and names that exist here
 //! * `access`: groups, rules, quotas, users and the brokers' logins
 //! * `rights`: the rights for groups, `--hold-deletes` and the way back
+//! * `values`: settings that will act differently here
 
 mod access;
 mod rights;
 mod topics;
+mod values;
 
 pub use rights::Rights;
 

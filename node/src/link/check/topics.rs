@@ -46,6 +46,9 @@ impl Survey<'_> {
         compacted.retain(|name| matches!(described.get(*name), Some(Ok(it)) if it.settings.is_compacted()));
         self.measure(&names, &compacted).await;
         self.judge_settings(&described);
+        if self.link.kind == LinkKind::Kafka {
+            self.judge_topic_values(&described);
+        }
         if let Err(error) = self.judge_rights(&names, &compacted).await {
             self.incomplete("the permissions on topics", error);
         }
@@ -201,11 +204,11 @@ impl Survey<'_> {
         }
         if self.link.kind == LinkKind::Kafka && !timed.is_empty() {
             let message = format!(
-                "only the other cluster limits timestamps, so a producer's wrong clock can stop reverse replication of {}",
+                "the other cluster limits timestamps, so a wrong clock or a long backlog can stop reverse replication of {}",
                 some_of(&timed)
             );
-            let remedy =
-                "raise message.timestamp.after.max.ms and the like on these topics there, before the cutover";
+            let remedy = "raise message.timestamp.after.max.ms and the like on these topics there, before the cutover; \
+                 copies get only the limits that are set on the topics themselves";
             self.remark("timestamp-limits", message, remedy);
         }
         if !dropped.is_empty() {

@@ -101,8 +101,7 @@ pub async fn needed_there(links: &Arc<Links>, image: &Arc<Image>, link: &Arc<Lin
     let mut reasons: Vec<_> = here.map(|lack| lack.message).collect();
     for group in status::gather(links, image, &link.name).await.pop().unwrap_or_default().groups {
         let name: Arc<str> = group.name.into();
-        let reads =
-            image.group_offsets(&name).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic));
+        let reads = image.positions(&name).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic));
         if reads && !group.runs_here && group.members_there > Some(0) {
             reasons.push(format!("group '{name}' still has members on the other cluster"));
         }

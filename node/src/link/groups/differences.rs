@@ -95,7 +95,7 @@ async fn lacks(exchange: &Exchange<'_>, compared: &Comparison, topics: &[String]
         for ((tp, wanted), end) in offsets.into_iter().zip(exchange.ends_there(&partitions).await) {
             // An offset beyond the end of the log is copied as that end.
             let offset = end.map_or(wanted.offset, |end| wanted.offset.min(end));
-            if image.committed_offset(group, tp).is_none_or(|here| here.offset != offset) {
+            if image.position(group, tp).is_none_or(|here| here.offset != offset) {
                 all.push((tp, offset, "on the other cluster, but not on this one"));
             }
         }

@@ -310,7 +310,7 @@ async fn compare(exchange: &Exchange<'_>, group: &Arc<str>, purpose: Purpose) ->
 /// `auto.offset.reset` says. Other groups may start, so that new ones do not depend on the other cluster.
 async fn is_unread(exchange: &Exchange<'_>, group: &Arc<str>, why: &Unequal) -> bool {
     let Exchange { links, image, link, remote } = exchange;
-    if image.group_offsets(group).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic)) {
+    if image.positions(group).any(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic)) {
         return false;
     }
     let answers = matches!(why, Unequal::Remote(RemoteError::Code(_)));

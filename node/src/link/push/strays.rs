@@ -122,7 +122,14 @@ async fn append(links: &Links, partition: &Partition, batch: Bytes) -> Result<()
     let deadline_ms = links.context.now_ms() + APPEND_TIMEOUT_MS;
     partition.prepare_append().await;
     partition
-        .produce(batch, Acks::All, None, deadline_ms, &mut ProduceScope::default(), call.completion(0))
+        .produce(
+            batch,
+            Acks::All,
+            None,
+            deadline_ms,
+            &mut ProduceScope::for_accepted_records(),
+            call.completion(0),
+        )
         .await;
     match answered.await.ok().flatten().unwrap_or(Err(ServeError::Deposed)) {
         // An earlier call has got further than the log remembers its batches.

@@ -18,7 +18,7 @@ use crate::version::MetadataVersion;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use strandline_record::{DedupKey, LogConfig};
+use strandline_record::{Compression, DedupKey, IntakeRules, LogConfig};
 
 pub use cluster_defaults::{CLUSTER_DEFAULTS_SINCE, with_node_default};
 pub use queues::check_dead_letters;
@@ -98,18 +98,20 @@ impl fmt::Display for ConfigKind {
 /// default is limited.
 pub const MIN_INSYNC_LIMITED_SINCE: MetadataVersion = MetadataVersion::V2;
 
+/// The first version in which leaders apply [`TopicSettings::intake`], so that a batch's fate does not depend on the
+/// release of its leader.
+pub const INTAKE_SINCE: MetadataVersion = MetadataVersion::V13;
+
 /// Whether a key with this value has an effect, or is only stored.
-pub fn has_effect(key: &str, value: &str) -> bool {
-    match key {
-        COMPRESSION_TYPE => value == "producer",
-        key => TOPIC_CONFIGS.iter().any(|row| row.name == key),
-    }
+pub fn has_effect(key: &str, _value: &str) -> bool {
+    TOPIC_CONFIGS.iter().any(|row| row.name == key)
 }
 
 /// Whether a request succeeds without this setting while the cluster's metadata version is too old for it.
 pub fn is_optional(key: &str, value: &str) -> bool {
     match key {
         REMOTE_STORAGE_ENABLE => value != "true",
+        COMPRESSION_TYPE => value != "producer",
         key => !has_effect(key, value) || row(key).is_some_and(|row| row.is_optional),
     }
 }
@@ -119,9 +121,10 @@ pub fn is_optional(key: &str, value: &str) -> bool {
 pub fn since(key: &str, value: Option<&str>) -> MetadataVersion {
     match row(key) {
         // The first release accepts one value only.
-        Some(row) if row.name == COMPRESSION_TYPE && value.is_some_and(|value| !has_effect(key, value)) => {
+        Some(row) if row.name == COMPRESSION_TYPE && value.is_some_and(|value| value != "producer") => {
             MetadataVersion::V2
         }
+        Some(row) if row.name == CLEANUP_POLICY && value == Some("") => MetadataVersion::V13,
         Some(row) if row.name == REMOTE_STORAGE_ENABLE && value == Some("true") => TIERS_SINCE,
         Some(row) => row.since,
         None => MetadataVersion::V1,
@@ -203,7 +206,7 @@ pub fn normalize(key: &str, value: &str) -> Arc<str> {
 impl ConfigKey {
     /// Checks whether `value` is valid for this key.
     pub fn check(&self, value: &str) -> Result<(), Rejection> {
-        self.kind.check(self.name, value)
+        if self.is_list && value.is_empty() { Ok(()) } else { self.kind.check(self.name, value) }
     }
 }
 
@@ -255,6 +258,7 @@ pub(crate) fn invalid(key: &str, reason: String) -> Rejection {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopicSettings {
     pub log: LogConfig,
+    pub intake: IntakeRules,
     /// Whether `cleanup.policy` contains `delete`. Otherwise the log has no retention limits.
     pub deletes: bool,
     /// The effective minimum, which is at most the number of replicas.
@@ -267,6 +271,11 @@ pub struct TopicSettings {
 }
 
 impl TopicSettings {
+    /// Whether new batches are compressed, or their timestamps limited.
+    pub fn has_intake_rules(&self) -> bool {
+        self.intake != IntakeRules::default()
+    }
+
     /// Reads agreed, and therefore valid, configurations. `replication` is the number of replicas of the
     /// partition, see [`Partition::target_replication`](crate::image::Partition::target_replication).
     ///
@@ -302,6 +311,14 @@ impl TopicSettings {
             let value = configs.get(row.name).or_else(|| defaults.get(row.name));
             (row.fill)(&mut settings, value.map_or(row.default, |value| value));
         }
+        // The row of gzip's level comes before that of the codec.
+        settings.intake.level = match settings.intake.codec {
+            Some(Compression::Gzip) => {
+                configs.get(GZIP_LEVEL).and_then(|level| level.parse::<u8>().ok()).map(i32::from)
+            }
+            Some(Compression::Zstd) => configs.get(ZSTD_LEVEL).and_then(|level| level.parse().ok()),
+            _ => None,
+        };
         settings.min_insync_replicas = settings.min_insync_replicas.min(replication.max(1));
         settings
     }

@@ -10,7 +10,7 @@ use super::schema_ids::{
 use super::{ConfigKey, NodeDefault, TopicSettings, dedup_key, millionths};
 use crate::version::MetadataVersion as V;
 use std::time::Duration;
-use strandline_record::{CompactionConfig, DedupConfig, FlushMode, TimestampType};
+use strandline_record::{CompactionConfig, Compression, DedupConfig, FlushMode, TimestampType};
 
 // Keys that other code refers to.
 pub const CLEANUP_POLICY: &str = "cleanup.policy";
@@ -19,6 +19,7 @@ pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 pub const DEDUP_KEY: &str = "dedup.key";
 pub const DELIVERY_DELAY_MAX_MS: &str = "delivery.delay.max.ms";
 pub const FLUSH: &str = "flush";
+pub const GZIP_LEVEL: &str = "compression.gzip.level";
 pub const LOCAL_RETENTION_BYTES: &str = "local.retention.bytes";
 pub const LOCAL_RETENTION_MS: &str = "local.retention.ms";
 pub const MAX_COMPACTION_LAG_MS: &str = "max.compaction.lag.ms";
@@ -31,6 +32,7 @@ pub const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
 pub const RETENTION_BYTES: &str = "retention.bytes";
 pub const RETENTION_MS: &str = "retention.ms";
 pub const UNCLEAN_LEADER_ELECTION_ENABLE: &str = "unclean.leader.election.enable";
+pub const ZSTD_LEVEL: &str = "compression.zstd.level";
 
 const TEN_YEARS_MS: i64 = 3650 * 86_400_000;
 const CODECS: &[&str] = &["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"];
@@ -42,7 +44,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .doc(
             "Cleanup policy for old segments. delete: removed once they exceed the retention time or \
             size. compact: only the last record of each key is kept; records without a key are refused. \
-            Both can be combined.",
+            Both can be combined. An empty value keeps all records, and needs metadata version 13.",
         )
         .list()
         .synonym("log.cleanup.policy")
@@ -50,10 +52,22 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             s.deletes = v.contains("delete");
             s.log.compaction = v.contains("compact").then(CompactionConfig::default);
         }),
-    key(COMPRESSION_TYPE, V::V1, Choice(CODECS), "producer").doc(
-        "Batches are stored as the producer compressed them. Values other than producer are \
-            stored without effect.",
-    ),
+    key(GZIP_LEVEL, V::V2, between(-1, 9), "-1")
+        .doc("Level with which compression.type=gzip compresses, from 1 (fastest) to 9; -1: level 6.")
+        .optional(),
+    key(COMPRESSION_TYPE, V::V1, Choice(CODECS), "producer")
+        .doc(
+            "Codec in which new batches are stored and served, so consumers must support it. producer: as \
+            they were sent. A batch also stays as it was sent if its records exceed 16 MiB, or if it would \
+            exceed max.message.bytes. Acts from metadata version 13 on.",
+        )
+        .fill(|s, v| s.intake.codec = if v == "uncompressed" { Some(Compression::None) } else { v.parse().ok() }),
+    key(ZSTD_LEVEL, V::V2, between(-131_072, 22), "3")
+        .doc(
+            "Level with which compression.type=zstd compresses; higher ones are slower. Batches of more \
+            than 2 MiB get at most level 9.",
+        )
+        .optional(),
     key(KEY_SCHEMA_VALIDATION, V::V5, Boolean, "false").doc(
         "Whether records are refused unless their key is null or has the id of a schema that is \
             registered under the subject of confluent.key.subject.name.strategy. Only the id is checked, \
@@ -175,6 +189,36 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .kafka_min(0)
         .node_default(Local, "message.max.bytes")
         .fill(|s, v| s.log.max_message_bytes = number(v) as usize),
+    // Kafka 4 has an hour, which would refuse records that earlier releases accept.
+    key("message.timestamp.after.max.ms", V::V2, at_least(0), "9223372036854775807")
+        .doc(
+            "Milliseconds by which a record's timestamp may be ahead of the leader's clock. A batch with a \
+            later one is refused, unless message.timestamp.type is LogAppendTime. Acts from metadata version \
+            13 on.",
+        )
+        .optional()
+        .synonym("log.message.timestamp.after.max.ms")
+        .fill(|s, v| s.intake.after_max_ms = limit(v)),
+    key("message.timestamp.before.max.ms", V::V2, at_least(0), "9223372036854775807")
+        .doc(
+            "Milliseconds by which a record's timestamp may be behind the leader's clock. A batch with an \
+            earlier one is refused, unless message.timestamp.type is LogAppendTime. Acts from metadata version \
+            13 on.",
+        )
+        .optional()
+        .synonym("log.message.timestamp.before.max.ms")
+        .fill(|s, v| s.intake.before_max_ms = limit(v)),
+    key("message.timestamp.difference.max.ms", V::V2, at_least(0), "9223372036854775807")
+        .doc(
+            "Kafka 3's limit of timestamps in both directions. It applies where \
+            message.timestamp.after.max.ms or message.timestamp.before.max.ms has its default.",
+        )
+        .optional()
+        .synonym("log.message.timestamp.difference.max.ms")
+        .fill(|s, v| {
+            s.intake.after_max_ms = s.intake.after_max_ms.or(limit(v));
+            s.intake.before_max_ms = s.intake.before_max_ms.or(limit(v));
+        }),
     key("message.timestamp.type", V::V1, Choice(&["CreateTime", "LogAppendTime"]), "CreateTime")
         .doc(
             "Whether records keep the producer's timestamp (CreateTime) or get the leader's when \
@@ -186,6 +230,9 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
                 "CreateTime" => TimestampType::CreateTime,
                 "LogAppendTime" => TimestampType::LogAppendTime,
                 other => unreachable!("message.timestamp.type={other}"),
+            };
+            if s.log.message_timestamp_type == TimestampType::LogAppendTime {
+                (s.intake.before_max_ms, s.intake.after_max_ms) = (None, None);
             }
         }),
     key("min.cleanable.dirty.ratio", V::V1, Ratio, "0.5")
@@ -275,9 +322,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
 
 /// Keys that Kafka has (or had until version 4) and that have no effect here, in alphabetical order.
 pub const STORED_CONFIGS: &[ConfigKey] = &[
-    key("compression.gzip.level", V::V2, between(-1, 9), "-1"),
     key("compression.lz4.level", V::V2, between(1, 17), "9"),
-    key("compression.zstd.level", V::V2, between(-131_072, 22), "3"),
     key("file.delete.delay.ms", V::V2, at_least(0), "60000").synonym("log.segment.delete.delay.ms"),
     key("flush.messages", V::V2, at_least(1), "9223372036854775807").synonym("log.flush.interval.messages"),
     key("follower.replication.throttled.replicas", V::V2, Text, "").list(),
@@ -285,13 +330,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("max.decompressed.message.bytes", V::V4, between(1, i32::MAX), "2147483639"),
     key("message.downconversion.enable", V::V2, Boolean, "true"),
     key("message.format.version", V::V2, Text, "3.0-IV1"),
-    // Kafka 4 has an hour. No timestamp is refused here, and the default says so.
-    key("message.timestamp.after.max.ms", V::V2, at_least(0), "9223372036854775807")
-        .synonym("log.message.timestamp.after.max.ms"),
-    key("message.timestamp.before.max.ms", V::V2, at_least(0), "9223372036854775807")
-        .synonym("log.message.timestamp.before.max.ms"),
-    key("message.timestamp.difference.max.ms", V::V2, at_least(0), "9223372036854775807")
-        .synonym("log.message.timestamp.difference.max.ms"),
     key("preallocate", V::V2, Boolean, "false").synonym("log.preallocate"),
     key("remote.copy.lag.bytes", V::V4, at_least(-1), "-1").synonym("log.remote.copy.lag.bytes"),
     key("remote.copy.lag.ms", V::V4, at_least(-1), "0").synonym("log.remote.copy.lag.ms"),
@@ -351,6 +389,11 @@ const fn at_least(min: i64) -> ConfigKind {
 
 const fn between(min: i32, max: i32) -> ConfigKind {
     ConfigKind::Number { min: min as i64, max: max as i64 }
+}
+
+/// Reads a limit, for which the largest number means none.
+fn limit(value: &str) -> Option<i64> {
+    value.parse().ok().filter(|limit| (0..i64::MAX).contains(limit))
 }
 
 fn number(value: &str) -> i64 {

@@ -26,9 +26,8 @@ pub const MAX_OFFSET_BYTES: u64 = 512 << 20;
 /// Partitions that do not exist, or no longer exist, are skipped, as if the topic had been deleted just after
 /// the commit, so that the commit's other partitions are not affected.
 ///
-/// A negative offset removes the committed one, from metadata version 4 on. kafkajs commits -2 or -1 to begin again at
-/// the start or the end, and takes any negative offset for none. A late commit may then set an older offset: records
-/// are read again, and none is missed.
+/// A negative offset is stored like any other: kafkajs commits -2 or -1 for the start or the end, and reads the number
+/// back. It is no [`Image::position`]. In metadata versions 4 to 12 it removes the committed offset.
 ///
 /// A late commit never replaces a newer one. If the newer one has the same proposer, the late
 /// commit succeeds without effect for that partition, as if it had been applied first. If it has
@@ -87,7 +86,14 @@ pub(super) fn replaced_by_newer(
     Ok(replaced)
 }
 
-/// Sets a committed offset, or removes it if the new one is negative.
+/// Whether a commit of this offset is stored, or removes the committed one.
+fn is_stored(image: &Image, offset: &CommittedOffset) -> bool {
+    // A link copies the absence of an offset as a negative one.
+    offset.offset >= Offset::ZERO
+        || image.metadata_version >= MetadataVersion::V13 && !offset.origin.is_copied()
+}
+
+/// Sets or removes a committed offset.
 pub(super) fn store(
     image: &mut Image,
     group: &Arc<str>,
@@ -95,7 +101,7 @@ pub(super) fn store(
     offset: CommittedOffset,
     delta: &mut Delta,
 ) {
-    if offset.offset >= Offset::ZERO {
+    if is_stored(image, &offset) {
         image.put_offset(group.clone(), tp, offset);
     } else if !image.remove_offset(group, tp) {
         return;
@@ -145,7 +151,7 @@ pub(super) fn check_capacity(
 ) -> Result<(), Rejection> {
     let new = offsets
         .iter()
-        .filter(|(tp, new)| new.offset >= Offset::ZERO && image.committed_offset(group, *tp).is_none());
+        .filter(|(tp, new)| is_stored(image, new) && image.committed_offset(group, *tp).is_none());
     let more: u64 = new.map(|(_, offset)| offset_cost(group, offset)).sum();
     let is_full = more > 0 && image.offset_bytes + more > MAX_OFFSET_BYTES;
     if !is_full || image.metadata_version < MetadataVersion::V2 {

@@ -4,11 +4,13 @@
 //! id. Progress exists only together with its group and its partition. Settings are independent of both: as
 //! in Kafka, they can be set before the group exists, and they outlast it.
 
+mod consumers;
 mod open;
 mod progress;
 mod settings;
 mod table;
 
+pub use consumers::{CONSUMER_CONFIGS, CONSUMER_PREFIX, ConsumerTimeouts};
 pub use open::{OpenState, SavedLock};
 pub use progress::{Due, ShareCopy, ShareCursor, SharePosition, ShareProgress, ShareSave};
 pub use settings::*;

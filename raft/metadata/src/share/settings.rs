@@ -73,7 +73,7 @@ pub struct GroupKey {
     fill: fn(&mut ShareSettings, &str),
 }
 
-/// Every group key, in alphabetical order.
+/// Every key of share groups, in alphabetical order.
 pub const GROUP_CONFIGS: &[GroupKey] = &[
     key(DEAD_LETTER_COPY, Boolean, "false", |s, v| s.dead_letter_copy = v == "true")
         .doc("Whether a dead letter has the key, the value and the headers of its record."),
@@ -170,8 +170,12 @@ pub fn queue_defaults() -> GroupConfigs {
 
 /// Returns the definition of a key. The error for an unknown key suggests the most similar one.
 pub fn find_group_key(name: &str) -> Result<&'static GroupKey, Rejection> {
-    let row = GROUP_CONFIGS.iter().find(|row| row.name == name);
-    row.ok_or_else(|| unknown_key(name, GROUP_CONFIGS.iter().map(|row| row.name)))
+    if name.starts_with("streams.") {
+        return Err(invalid(name, "streams groups are not supported; use group.protocol=classic".to_owned()));
+    }
+    let rows = if name.starts_with(super::CONSUMER_PREFIX) { super::CONSUMER_CONFIGS } else { GROUP_CONFIGS };
+    let row = rows.iter().find(|row| row.name == name);
+    row.ok_or_else(|| unknown_key(name, rows.iter().map(|row| row.name)))
 }
 
 /// Returns a group's configuration after a change, with values in their stored form, or `InvalidConfig`.
@@ -232,7 +236,7 @@ impl GroupKey {
         }
     }
 
-    const fn doc(self, documentation: &'static str) -> Self {
+    pub(super) const fn doc(self, documentation: &'static str) -> Self {
         Self { documentation, ..self }
     }
 
@@ -241,7 +245,7 @@ impl GroupKey {
     }
 }
 
-const fn key(
+pub(super) const fn key(
     name: &'static str,
     kind: ConfigKind,
     default: &'static str,
@@ -250,7 +254,7 @@ const fn key(
     GroupKey { name, kind, default, documentation: "", is_kafka: true, fill }
 }
 
-const fn between(min: u64, max: u64) -> ConfigKind {
+pub(super) const fn between(min: u64, max: u64) -> ConfigKind {
     Number { min: min as i64, max: max as i64 }
 }
 

@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::{
-    self, CLEANUP_POLICY, ConfigKind, LOCAL_RETENTION_BYTES, LOCAL_RETENTION_MS, MAX_COMPACTION_LAG_MS,
-    MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, RETENTION_BYTES,
-    RETENTION_MS,
+    self, CLEANUP_POLICY, COMPRESSION_TYPE, ConfigKind, GZIP_LEVEL, INTAKE_SINCE, LOCAL_RETENTION_BYTES,
+    LOCAL_RETENTION_MS, MAX_COMPACTION_LAG_MS, MAX_MESSAGE_BYTES, MIN_COMPACTION_LAG_MS, MIN_INSYNC_REPLICAS,
+    REMOTE_COPY_DISABLE, REMOTE_STORAGE_ENABLE, RETENTION_BYTES, RETENTION_MS, ZSTD_LEVEL,
 };
+use strandline_metadata::{MetadataVersion, TopicConfigs, TopicSettings};
 
 pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
 
 /// Keys whose default there is taken if it keeps more than the default here. A negative value means no limit.
 const KEEPING: [&str; 4] = [RETENTION_MS, RETENTION_BYTES, DELETE_RETENTION_MS, MIN_COMPACTION_LAG_MS];
 /// Keys whose default there is taken if it differs. A larger batch than there could not go back.
-const EQUAL: [&str; 3] = [CLEANUP_POLICY, "message.timestamp.type", MAX_MESSAGE_BYTES];
+const EQUAL: [&str; 6] =
+    [CLEANUP_POLICY, COMPRESSION_TYPE, GZIP_LEVEL, ZSTD_LEVEL, "message.timestamp.type", MAX_MESSAGE_BYTES];
 /// Keys for which Redpanda has -1, which means never, and Kafka and this cluster have no such value.
 const ENDLESS: [&str; 2] = [DELETE_RETENTION_MS, "segment.ms"];
 /// A hundred years.
@@ -34,6 +35,8 @@ pub struct SettingsThere {
     pub values: BTreeMap<String, String>,
     /// The keys that are set on the topic itself.
     pub own: BTreeSet<String>,
+    /// The keys whose values are not built in: those of `own`, and those from the brokers' configuration.
+    pub configured: BTreeSet<String>,
 }
 
 /// The settings for a copy.
@@ -53,6 +56,54 @@ impl SettingsThere {
     /// The value of a key that is set on the topic itself.
     pub fn own_value(&self, key: &str) -> Option<&str> {
         self.get(key).filter(|_| self.own.contains(key))
+    }
+
+    /// The value of a key, unless it is the built-in default.
+    pub fn configured_value(&self, key: &str) -> Option<&str> {
+        self.get(key).filter(|_| self.configured.contains(key))
+    }
+
+    /// Marks a policy that needs a later metadata version as unknown, so that the copy gets an endless retention.
+    pub fn for_version(mut self, version: MetadataVersion) -> Self {
+        if configs::since(CLEANUP_POLICY, self.get(CLEANUP_POLICY)) > version {
+            self.values.insert(CLEANUP_POLICY.to_owned(), "none".to_owned());
+        }
+        self
+    }
+
+    /// Says for each configured value how it acts differently on a copy with the values `here` in force.
+    pub fn differences(&self, here: &TopicConfigs, replicas: usize, version: MetadataVersion) -> Vec<String> {
+        let difference = |key: &str| {
+            let value = self.get(key).filter(|_| !OF_BROKERS.contains(&key))?;
+            let Some(usable) = usable(key, value) else {
+                // [`Wanted::dropped`] has the topic's own.
+                return (!self.own.contains(key)).then(|| format!("{key}={value} has no equivalent"));
+            };
+            let in_force = configs::effective(here, key)?;
+            let is_same = match key {
+                MIN_INSYNC_REPLICAS => {
+                    let limited =
+                        |value: &str| value.parse::<usize>().ok().map(|minimum| minimum.min(replicas));
+                    limited(value) == limited(in_force)
+                }
+                _ if key.starts_with(OF_BUCKET) || LOCAL_RETENTION.contains(&key) => {
+                    !self.is_tiered() || value == in_force
+                }
+                _ => *configs::normalize(key, value) == *in_force || in_force == ENDLESS_MS,
+            };
+            let is_intake =
+                || TopicSettings::from_configs(&[(key.into(), usable.clone())].into(), 1).has_intake_rules();
+            let is_unused = key == "flush.ms" && configs::effective(here, configs::FLUSH) != Some("interval");
+            if !configs::has_effect(key, value) || is_unused {
+                (value != configs::find(key).ok()?.default).then(|| format!("{key}={value} has no effect"))
+            } else if !is_same {
+                Some(format!("{key}={value} becomes {in_force}"))
+            } else {
+                (version < INTAKE_SINCE && is_intake())
+                    .then(|| format!("{key}={value} has no effect before metadata version {INTAKE_SINCE}"))
+            }
+        };
+        self.configured.iter().filter_map(|key| difference(key)).collect()
     }
 
     pub fn is_compacted(&self) -> bool {
@@ -112,7 +163,7 @@ impl SettingsThere {
                 wanted.configs.insert(key.as_str().into(), value);
             }
         }
-        // Kafka neither deletes nor compacts under an empty policy. An unknown one must not cost records either.
+        // An unknown policy must not cost records.
         if self.get(CLEANUP_POLICY).is_some_and(|policy| usable(CLEANUP_POLICY, policy).is_none()) {
             wanted.configs.extend([RETENTION_MS, RETENTION_BYTES].map(|key| (key.into(), "-1".into())));
         }

@@ -33,6 +33,7 @@ fn there(id: Option<Uuid>, partitions: usize) -> Option<TopicThere> {
 
 fn settings(own: &[(&str, &str)], defaults: &[(&str, &str)]) -> SettingsThere {
     SettingsThere {
+        configured: own.iter().chain(defaults).map(|(key, _)| (*key).to_owned()).collect(),
         values: own.iter().chain(defaults).map(|(key, value)| (key.to_string(), value.to_string())).collect(),
         own: own.iter().map(|(key, _)| key.to_string()).collect(),
     }
@@ -132,7 +133,31 @@ fn an_empty_cleanup_policy_keeps_everything() {
     let there = settings(&[("cleanup.policy", ""), ("retention.ms", "1")], &[]);
     assert_eq!(
         there.wanted(&TopicConfigs::new()).configs,
+        configs(&[("cleanup.policy", ""), ("retention.ms", "1")])
+    );
+    assert_eq!(
+        there.for_version(strandline_metadata::MetadataVersion::V12).wanted(&TopicConfigs::new()).configs,
         configs(&[("retention.ms", "-1"), ("retention.bytes", "-1")])
+    );
+}
+
+#[test]
+fn each_value_that_acts_differently_on_a_copy_is_named() {
+    use strandline_metadata::MetadataVersion as V;
+    let own = [("preallocate", "true"), ("max.message.bytes", "99999999"), ("segment.ms", "5")];
+    let there =
+        settings(&own, &[("compression.type", "zstd"), ("retention.ms", "7"), ("min.insync.replicas", "1")]);
+    let here = there.wanted(&TopicConfigs::new()).configs;
+    let named = [
+        "max.message.bytes=99999999 becomes 62914560",
+        "preallocate=true has no effect",
+        "retention.ms=7 becomes 604800000",
+    ];
+    assert_eq!(there.differences(&here, 1, V::V13), named);
+    assert_eq!(there.differences(&here, 3, V::V13)[1], "min.insync.replicas=1 becomes 2");
+    assert_eq!(
+        there.differences(&here, 1, V::V12)[0],
+        "compression.type=zstd has no effect before metadata version 13"
     );
 }
 

@@ -102,7 +102,7 @@ impl Merge {
             return merge;
         }
         let none = Position { offset: NO_OFFSET, metadata: None };
-        let mut all: BTreeMap<_, _> = image.group_offsets(name).map(|(tp, _)| (tp, Some(&none))).collect();
+        let mut all: BTreeMap<_, _> = image.positions(name).map(|(tp, _)| (tp, Some(&none))).collect();
         all.extend(there.iter().filter_map(|((topic, number), position)| {
             let tp =
                 TopicPartition { topic: image.topic_by_name(topic)?.id, partition: PartitionId(*number) };
@@ -110,7 +110,7 @@ impl Merge {
         }));
         for (tp, there) in all.into_iter().filter(|(tp, _)| image.links.shares_offsets(&link.name, tp.topic))
         {
-            merge.add(&group, tp, image.committed_offset(name, tp), there);
+            merge.add(&group, tp, image.position(name, tp), there);
         }
         let is_delivered = merge.sends.is_empty() && merge.held.is_empty();
         let runs_there = !merge.newer_there.is_empty() || circumstances.has_members_there && is_delivered;
@@ -288,7 +288,7 @@ pub fn arrival_notes(image: &Image, link: &Link, name: &Arc<str>) -> NoteChanges
     let mut notes = Notes::read(image, link, name);
     let group = Group::new(image, link, &notes, Circumstances::default());
     let mut stored = std::mem::take(&mut notes.stored);
-    for (tp, committed) in image.group_offsets(name) {
+    for (tp, committed) in image.positions(name) {
         if image.links.shares_offsets(&link.name, tp.topic) && !group.is_own(tp, committed) {
             let offset = committed.offset.min(common_end(image, tp));
             notes.stored.extend(stored.remove_entry(&tp));

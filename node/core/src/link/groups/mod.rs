@@ -88,17 +88,15 @@ impl OffsetCopy {
             }
             let Some(position) = position.clone().filter(|_| image.partition(tp).is_some()) else {
                 copy.is_complete = false;
-                copy.lacks_offset |=
-                    image.partition(tp).is_some() && image.committed_offset(group, tp).is_none();
+                copy.lacks_offset |= image.partition(tp).is_some() && image.position(group, tp).is_none();
                 continue;
             };
-            let (position, here) =
-                (position.at_most(common_end(image, tp)), image.committed_offset(group, tp));
+            let (position, here) = (position.at_most(common_end(image, tp)), image.position(group, tp));
             if here.is_none_or(|here| Position::of(here) != position || adopts && !here.origin.is_copied()) {
                 copy.changes.insert(tp, (position, here.map(|here| here.offset)));
             }
         }
-        for (tp, here) in image.group_offsets(group).filter(|(_, here)| here.origin.is_copied()) {
+        for (tp, here) in image.positions(group).filter(|(_, here)| here.origin.is_copied()) {
             let name = image.topics.get(&tp.topic).map(|topic| topic.name.to_string()).unwrap_or_default();
             if image.links.shares_offsets(&link.name, tp.topic)
                 && !there.contains_key(&(name, tp.partition.0))

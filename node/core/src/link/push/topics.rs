@@ -8,8 +8,9 @@ use strandline_metadata::{Image, Topic, TopicConfigs};
 
 /// The settings that such a topic gets there. Every version of Kafka has them, and they decide which records it accepts
 /// and keeps.
-const SETTINGS: [&str; 7] = [
+const SETTINGS: [&str; 8] = [
     "cleanup.policy",
+    "compression.type",
     "delete.retention.ms",
     "max.message.bytes",
     "message.timestamp.type",

@@ -9,6 +9,14 @@ use strandline_client::{Error, ErrorCode, ErrorKind};
 
 pub(super) type Result<T> = std::result::Result<T, RegistryError>;
 
+/// Codes whose messages programs match: our opening words, and those of Confluent's registry, which replace them.
+const OPENINGS: [(u32, &str, &str); 4] = [
+    (40901, "the schema is incompatible", "Schema being registered is incompatible"),
+    (42201, "invalid schema", "Invalid schema"),
+    (42202, "invalid version", "The specified version is not a valid version id"),
+    (42203, "invalid compatibilityLevel", "Invalid compatibility level"),
+];
+
 /// A refused or failed request.
 #[derive(Debug)]
 pub(super) struct RegistryError {
@@ -20,7 +28,14 @@ pub(super) struct RegistryError {
 
 impl RegistryError {
     pub fn new(code: u32, message: impl Into<String>) -> RegistryError {
-        RegistryError { code, message: message.into(), retry_after: None }
+        let mut message: String = message.into();
+        if let Some((_, ours, theirs)) = OPENINGS.iter().find(|(known, ..)| *known == code) {
+            message = match message.strip_prefix(ours) {
+                Some(rest) => format!("{theirs}{rest}"),
+                None => format!("{theirs}: {message}"),
+            };
+        }
+        RegistryError { code, message, retry_after: None }
     }
 
     /// A malformed request.

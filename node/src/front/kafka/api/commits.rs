@@ -68,7 +68,7 @@ pub fn check_offset<'a>(
     if metadata.len() > MAX_METADATA {
         return Err(OffsetMetadataTooLarge.code());
     }
-    // Removes the committed offset, once all nodes know that.
+    // Nodes of earlier releases reject the whole commit.
     if offset.offset < 0 && change.image.metadata_version < MetadataVersion::V4 {
         return Err(InvalidRequest.code());
     }

@@ -1,4 +1,4 @@
-//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics and share groups have
+//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics and groups have
 //! Kafka's keys and defaults. A broker's configuration can be read here; [`settings`] has the keys that can
 //! be changed.
 
@@ -30,7 +30,6 @@ use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
 use strandline_metadata::machine::check_group_id;
-use strandline_metadata::share::GROUP_CONFIGS;
 use strandline_metadata::{AclOperation, Image, Rejection, Topic};
 use strandline_record::BrokerId;
 
@@ -428,7 +427,7 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
                 let sets: Vec<Operation<'_>> = sets.collect();
                 plain_changes(&sets).map(|(set, _)| {
                     let keys: Vec<&str> = match resource.resource_type {
-                        GROUP => GROUP_CONFIGS.iter().map(|key| key.name).collect(),
+                        GROUP => image.group_keys().collect(),
                         _ => settings::changeable().collect(),
                     };
                     let unset = keys.into_iter().filter(|key| !set.contains_key(*key));

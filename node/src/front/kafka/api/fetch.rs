@@ -57,20 +57,23 @@ struct Read {
     is_news: bool,
     /// Whether another read would have the same result until the partition wakes its waiters.
     is_lasting: bool,
-    bucket: BucketUse,
+    end: ReadEnd,
 }
 
-/// The part of the bucket in the result of one partition.
+/// The way in which the read of one partition ended.
 #[derive(Default)]
-struct BucketUse {
-    has_served: bool,
-    /// Also set for a damaged range, whose repair wakes the fetch.
+struct ReadEnd {
+    /// More records are visible than the response has room for.
+    is_cut_short: bool,
+    /// The batches come from the bucket.
+    is_remote: bool,
+    /// The bucket has failed, or the range is damaged and its repair wakes the fetch.
     has_failed: bool,
     load: Option<Load>,
 }
 
 impl Read {
-    fn new(entry: &Entry, answer: PartitionAnswer, bucket: BucketUse, request: &FetchRequest) -> Self {
+    fn new(entry: &Entry, answer: PartitionAnswer, end: ReadEnd, request: &FetchRequest) -> Self {
         let is_urgent = answer.code != NONE || answer.diverging.is_some() || answer.preferred_replica >= 0;
         let has_batches = !answer.records.is_empty() || !answer.skipped.is_empty();
         let is_news = is_urgent || has_batches || entry.sent != Some(answer.offsets());
@@ -79,8 +82,8 @@ impl Read {
         let is_at_end = [answer.high_watermark, answer.stable_end] == [entry.wanted.offset; 2];
         let is_lasting = is_at_end && !is_urgent && request.rack_id.is_empty();
         // Clients may ask again at once after a storage error, and no other leader would serve them better.
-        let is_urgent = is_urgent && !bucket.has_failed || bucket.has_served;
-        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting, bucket }
+        let is_urgent = is_urgent && !end.has_failed || end.is_remote;
+        Read { number: entry.number, key: entry.key.clone(), answer, is_urgent, is_news, is_lasting, end }
     }
 }
 
@@ -223,8 +226,9 @@ async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> 
         };
         drop((due, image));
         let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
-        let loads = read.iter().filter_map(|read| read.bucket.load.clone()).collect();
-        let has_bytes = !wait.missed(loads, bytes == 0) && bytes >= min_bytes;
+        let loads = read.iter().filter_map(|read| read.end.load.clone()).collect();
+        let is_full = bytes > 0 && read.iter().any(|read| read.end.is_cut_short);
+        let has_bytes = !wait.missed(loads, bytes == 0) && (bytes >= min_bytes || is_full);
         let is_enough = partitions.is_empty() || has_bytes || read.iter().any(|read| read.is_urgent);
         if is_enough || memory.is_short() || wait.is_over() {
             return (read, memory);
@@ -256,9 +260,9 @@ async fn read_all(
     let limit =
         usize::try_from(request.max_bytes).unwrap_or(0).min(call.context().config.fetch_max_bytes as usize);
     let read = |at: usize, room| async move {
-        let mut bucket = BucketUse::default();
-        let answer = read_one(call, image, request, due[at], room, memory, &mut bucket).await;
-        Read::new(due[at], answer.unwrap_or_else(|failed| failed), bucket, request)
+        let mut end = ReadEnd::default();
+        let answer = read_one(call, image, request, due[at], room, memory, &mut end).await;
+        Read::new(due[at], answer.unwrap_or_else(|failed| failed), end, request)
     };
     let most = |at: usize| usize::try_from(due[at].wanted.max_bytes).unwrap_or(0);
     let (mut total, mut all) = (0, Vec::with_capacity(due.len()));
@@ -314,7 +318,7 @@ async fn read_one(
     entry: &Entry,
     (room, first): (usize, bool),
     memory: &Reservation,
-    bucket: &mut BucketUse,
+    end: &mut ReadEnd,
 ) -> Result<PartitionAnswer, PartitionAnswer> {
     let Entry { key, wanted, waiter, .. } = entry;
     let failed = |code| PartitionAnswer::error(key.partition, code);
@@ -363,10 +367,11 @@ async fn read_one(
         redirects.note(tp, whole.from);
     }
     match &read {
-        Ok(fetched) => (bucket.has_served, bucket.load) = (fetched.is_remote(), fetched.load()),
-        Err(error) => {
-            bucket.has_failed = matches!(error, ServeError::Bucket(_) | ServeError::DamagedRange(_))
+        Ok(fetched) => {
+            (end.is_remote, end.load) = (fetched.is_remote(), fetched.load());
+            end.is_cut_short = fetched.is_cut_short(whole.isolation);
         }
+        Err(error) => end.has_failed = matches!(error, ServeError::Bucket(_) | ServeError::DamagedRange(_)),
     }
     match read {
         Ok(fetched) if call.version < KNOWS_ZSTD && has_zstd(&fetched) => {

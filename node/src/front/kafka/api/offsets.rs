@@ -1,4 +1,6 @@
 //! ListOffsets, OffsetForLeaderEpoch, DeleteRecords.
+//!
+//! Every sender is answered as a consumer. Followers use another protocol, and many programs leave the replica id at 0.
 
 use super::fetch::isolation_of;
 use super::{Code, NONE, epoch_of};
@@ -8,9 +10,7 @@ use crate::front::kafka::codes::code;
 use crate::link::pull::rewind::{CONFIRM_TAG, confirm};
 use crate::service::{Replicas, TopicRef};
 use futures::{StreamExt, stream};
-use kafka_protocol::error::ResponseError::{
-    ClusterAuthorizationFailed, LeaderNotAvailable, PolicyViolation, UnsupportedVersion,
-};
+use kafka_protocol::error::ResponseError::{LeaderNotAvailable, PolicyViolation, UnsupportedVersion};
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
@@ -33,8 +33,6 @@ use strandline_record::{Isolation, Offset};
 const LATEST_TIERED: i64 = -5;
 
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
-    // Followers use another listener (CVE-2018-1288).
-    let follower = request.replica_id.0 >= 0;
     // The other cluster of a link asks with this field before it cuts its copy.
     let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
     let mut topics = Vec::with_capacity(request.topics.len());
@@ -49,7 +47,6 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
         let look_up = |index: usize| async move {
             let asked = &all[index];
             let refusal = match tag.zip(newest) {
-                _ if follower => Some(ClusterAuthorizationFailed.code()),
                 None => None,
                 Some((_, Err(error))) => Some(code(error)),
                 Some((tag, Ok(image))) => {
@@ -120,12 +117,8 @@ pub fn offset_for_leader_epoch(
     call: &Call,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
-    let follower = request.replica_id.0 >= 0;
     let topics = request.topics.into_iter().map(|topic| {
-        let replicas = match follower {
-            true => Err(ClusterAuthorizationFailed.code()),
-            false => call.replicas(Describe, TopicRef::Name(&topic.topic)).map_err(|error| code(&error)),
-        };
+        let replicas = call.replicas(Describe, TopicRef::Name(&topic.topic)).map_err(|error| code(&error));
         let partitions = topic.partitions.iter().map(|asked| {
             let blank = EpochEndOffset::default()
                 .with_partition(asked.partition)

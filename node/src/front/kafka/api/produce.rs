@@ -261,7 +261,7 @@ fn of_partition(
         }
         // Clients report the other records as part of a batch with invalid records, so that an application
         // can send them again.
-        ServeError::InvalidRecords(records) => {
+        ServeError::InvalidRecords(records) | ServeError::InvalidTimestamp(records) => {
             answer.with_record_errors(records.iter().map(record_error).collect())
         }
         _ => answer,

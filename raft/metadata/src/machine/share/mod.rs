@@ -29,6 +29,7 @@ pub(super) fn alter_configs(
     groups::check_group_id(id).map_err(Rejection::InvalidName)?;
     let before = image.group_configs.get(id).cloned().unwrap_or_default();
     let next = altered_group_configs(&before, set, unset)?;
+    image.check_group_keys(set.keys().chain(unset))?;
     if next == *before {
         return Ok(Response::Done);
     }

@@ -14,6 +14,7 @@ use super::types::*;
 use crate::group::*;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_metadata::share::ConsumerTimeouts;
 use strandline_metadata::{
     Command, CommitMember, ConsumerGroup, ConsumerMember, GroupEpoch, Image, Rejection,
 };
@@ -22,7 +23,10 @@ use strandline_record::Generation;
 /// The coordinator's state of one group of the consumer protocol.
 pub struct ConsumerGroupState {
     name: Arc<str>,
+    /// Has the times that are in force for this group.
     limits: ConsumerGroupLimits,
+    /// The times for a group without settings.
+    defaults: ConsumerTimeouts,
     /// The group in the last image.
     agreed: Option<Arc<ConsumerGroup>>,
     sessions: BTreeMap<Arc<str>, Session>,
@@ -78,6 +82,10 @@ impl ConsumerGroupState {
     ) -> Self {
         let mut state = Self {
             name,
+            defaults: ConsumerTimeouts {
+                session_ms: limits.session_timeout_ms,
+                heartbeat_ms: limits.heartbeat_interval_ms,
+            },
             limits,
             agreed: None,
             sessions: BTreeMap::new(),
@@ -90,6 +98,20 @@ impl ConsumerGroupState {
         state.adopt_agreed(agreed, now);
         state.recompute_deadline();
         state
+    }
+
+    /// Gives the members of a group that was just adopted the session timeout of the group's settings.
+    pub fn with_settings(mut self, image: &Image, now: Now) -> Self {
+        self.read_settings(image);
+        self.adopt_agreed(self.agreed.clone(), now);
+        self.recompute_deadline();
+        self
+    }
+
+    /// A running session keeps its deadline, because its member learns the new interval only with its next heartbeat.
+    fn read_settings(&mut self, image: &Image) {
+        let ConsumerTimeouts { session_ms, heartbeat_ms } = self.defaults.of_group(image, &self.name);
+        (self.limits.session_timeout_ms, self.limits.heartbeat_interval_ms) = (session_ms, heartbeat_ms);
     }
 
     /// Time (`Now::mono_ms`) at which [`Self::tick`] is due. It may be early, never late.
@@ -119,6 +141,7 @@ impl ConsumerGroupState {
         image: &Image,
         now: Now,
     ) -> Vec<Effect<HeartbeatAnswer>> {
+        self.read_settings(image);
         if let Err(error) = self.try_heartbeat(request, reply, image, now) {
             self.outbox.refuse(reply, error);
         }
@@ -233,6 +256,7 @@ impl ConsumerGroupState {
         if self.deadline.is_none_or(|deadline| deadline > now.mono_ms) {
             return Vec::new();
         }
+        self.read_settings(image);
         let retry_at = self.retry_at(now);
         match &mut self.proposed {
             Some(proposed) if proposed.retry_at <= now.mono_ms => {

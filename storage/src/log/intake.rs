@@ -1,0 +1,44 @@
+//! Applies a topic's [`IntakeRules`] to batches between their check and their append.
+
+use super::append::{CheckedBatches, rejected};
+use crate::error::AppendError;
+use bytes::Bytes;
+use strandline_record::{BatchHeader, IntakeRules};
+
+impl CheckedBatches {
+    /// Notes the records whose timestamps are too far from `now_ms`. The append refuses them, unless their batch is
+    /// a retry of one that was accepted in time.
+    pub fn limit_timestamps(&mut self, rules: &IntakeRules, now_ms: i64) -> Result<(), AppendError> {
+        for batch in self.split() {
+            self.mistimed =
+                rules.mistimed(&batch, now_ms).map_err(|error| AppendError::Invalid(error.to_string()))?;
+            if !self.mistimed.is_empty() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether [`CheckedBatches::recoded`] has work to do.
+    pub fn needs_recoding(&self, rules: &IntakeRules) -> bool {
+        self.headers.iter().any(|header| rules.recodes(header))
+    }
+
+    /// Gives the batches the topic's codec, as far as each stays within `max_bytes`.
+    pub fn recoded(mut self, rules: &IntakeRules, max_bytes: usize) -> Result<Self, AppendError> {
+        let mut batches = self.split();
+        for (batch, header) in batches.iter_mut().zip(&mut self.headers) {
+            if let Some(recoded) = rules.recode(batch, max_bytes) {
+                *header = BatchHeader::parse(&recoded).map_err(rejected)?;
+                *batch = recoded;
+            }
+        }
+        self.bytes = batches.concat().into();
+        Ok(self)
+    }
+
+    fn split(&self) -> Vec<Bytes> {
+        let mut rest = self.bytes.clone();
+        self.headers.iter().map(|header| rest.split_to(header.size_in_bytes())).collect()
+    }
+}
