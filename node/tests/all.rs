@@ -9,6 +9,7 @@ mod kafka_access;
 mod kafka_answers;
 mod kafka_committed;
 mod kafka_consumer_groups;
+mod kafka_edges;
 mod kafka_fetch;
 mod kafka_groups;
 mod kafka_replicas;

@@ -302,3 +302,47 @@ fn invalid_requests_are_refused_with_the_codes_of_the_protocol() {
         assert_eq!(wire.ask(1, &named("s2")).await.error_code, UnreleasedInstanceId.code());
     });
 }
+
+#[test]
+fn a_group_has_its_own_heartbeat_interval_and_session_timeout() {
+    use kafka_protocol::messages::incremental_alter_configs_request::{
+        AlterConfigsResource, AlterableConfig,
+    };
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        wire.create_topic("t", 1, &[]).await;
+        let epoch = wire.ask(1, &join("m")).await.member_epoch;
+        for (key, value, code) in [
+            ("consumer.session.timeout.ms", "3000", InvalidConfig.code()),
+            ("consumer.heartbeat.interval.ms", "700", 0),
+            ("consumer.session.timeout.ms", "3000", 0),
+        ] {
+            let config = AlterableConfig::default().with_name(text(key)).with_value(Some(text(value)));
+            let resource =
+                AlterConfigsResource::default().with_resource_type(32).with_resource_name(text("g"));
+            let request = IncrementalAlterConfigsRequest::default()
+                .with_resources(vec![resource.with_configs(vec![config])]);
+            assert_eq!(wire.ask(1, &request).await.responses[0].error_code, code, "{key}");
+        }
+        // The member still uses the old interval.
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        assert_eq!(wire.ask(1, &beat("m", epoch)).await.heartbeat_interval_ms, 700);
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
+        assert_eq!(wire.ask(1, &beat("m", epoch)).await.error_code, UnknownMemberId.code());
+    });
+}
+
+#[test]
+fn a_negative_commit_is_returned_as_it_was_sent() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        wire.create_topic("t", 1, &[]).await;
+        for offset in [40, -2, -1] {
+            let mut request = commit("", -1);
+            request.topics[0].partitions[0].committed_offset = offset;
+            assert_eq!(wire.ask(9, &request).await.topics[0].partitions[0].error_code, 0);
+            let fetched = wire.ask(9, &offsets(None, -1)).await;
+            assert_eq!(fetched.groups[0].topics[0].partitions[0].committed_offset, offset);
+        }
+    });
+}

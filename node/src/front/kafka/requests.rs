@@ -14,8 +14,8 @@
 //! Other requests are neither advertised nor answered.
 
 use super::api::{
-    acls, admin, cluster, commits, configs, consumer_group, groups, links, offsets, quorum, quotas, replicas,
-    scram, share, transaction_admin, transactions,
+    acls, admin, cluster, commits, config_changes, configs, consumer_group, groups, links, offsets, quorum,
+    quotas, replicas, scram, share, transaction_admin, transactions,
 };
 use super::call::{Call, Decode, IntoAnswer, Refusal};
 use super::frame::Answer;
@@ -235,7 +235,7 @@ requests! { |call|
         needs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
         note "the cluster for brokers",
         shape { [{ int8, string, [{ string, string }] }], bool }
-        => configs::alter(call, call.decode()?).await;
+        => config_changes::alter(call, call.decode()?).await;
     DescribeLogDirs(DescribeLogDirsRequest), versions 1..=4, flexible 2, needs [Describe Cluster],
         shape { [{ string, [int32] }] }
         => replicas::describe_log_dirs(call, &call.decode()?);
@@ -256,7 +256,7 @@ requests! { |call|
         needs [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster],
         note "the cluster for brokers",
         shape { [{ int8, string, [{ string, int8, string }] }], bool }
-        => configs::incremental_alter(call, call.decode()?).await;
+        => config_changes::incremental_alter(call, call.decode()?).await;
     AlterPartitionReassignments(AlterPartitionReassignmentsRequest), versions 0..=1, flexible 0,
         needs [Alter Cluster],
         shape { int32, bool(1+), [{ string, [{ int32, [int32] }] }] }

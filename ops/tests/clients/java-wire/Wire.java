@@ -89,6 +89,9 @@ public final class Wire {
         RequestHeaderData header = new RequestHeaderData().setRequestApiKey(key.id).setRequestApiVersion(version)
             .setCorrelationId(1).setClientId("beside");
         socket.getOutputStream().write(frame(header, key.requestHeaderVersion(version), body, version));
+        if (key == ApiKeys.PRODUCE && request.get("body").get("acks").asInt() == 0) {
+            return JSON.createObjectNode();
+        }
 
         DataInputStream input = new DataInputStream(socket.getInputStream());
         byte[] bytes = new byte[input.readInt()];

@@ -2,7 +2,7 @@
 from collections.abc import Callable
 
 from ..side import Side
-from . import administration, classic_groups, consumer_groups, fetches, records, topic_configs
+from . import administration, classic_groups, consumer_groups, edges, fetches, records, topic_configs
 
 Case = Callable[[Side], None]
 CASES: dict[str, Case] = {
@@ -11,6 +11,8 @@ CASES: dict[str, Case] = {
     "consumer group": consumer_groups.consumer_group,
     "migration": consumer_groups.migration,
     "records": records.records,
+    "topic rules": records.topic_rules,
+    "negative commits": consumer_groups.negative_commits,
     "offsets by time": records.offsets_by_time,
     "fetches": fetches.fetches,
     "fetch sessions": fetches.fetch_sessions,
@@ -21,4 +23,6 @@ CASES: dict[str, Case] = {
     "topic configurations": topic_configs.alterations,
     "listed configurations": topic_configs.listed,
     "other configurations": topic_configs.others,
+    "group configurations": topic_configs.of_groups,
+    "edges": edges.edges,
 }

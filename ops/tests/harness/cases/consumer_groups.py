@@ -114,3 +114,10 @@ def migration(side: Side) -> None:
     back = group.enter("c")
     note("a classic group again", back["errorCode"])
     note("with its offsets", group.commit(7, back["memberId"], back["generationId"], connection="c"))
+
+
+def negative_commits(side: Side) -> None:
+    """kafkajs commits -2 for the start of a partition and -1 for its end, and reads them back."""
+    group = opened(side)
+    for offset in (40, -2, -1, -7):
+        side.note(f"commit {offset}", [group.commit(offset, metadata="m"), group.committed([0]), group.committed()])

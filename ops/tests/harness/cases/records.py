@@ -1,4 +1,6 @@
 """Validation of produced batches, and lookup of offsets by time."""
+import time
+
 from ..batches import batch
 from ..side import Json, Side
 
@@ -45,6 +47,31 @@ def records(side: Side) -> None:
         note(label, {**answer, "logAppendTimeMs": answer["logAppendTimeMs"] > THEN})
     compacted, port = opened(side, "compacted", cleanup_policy="compact")
     note("a record without a key in a compacted topic", side.produce(compacted, batch([A, (b"k", b"v")], THEN), port))
+
+
+def topic_rules(side: Side) -> None:
+    """Settings that change or refuse a producer's batches."""
+    now, hour = int(time.time() * 1000), 3_600_000
+    limits = {"message_timestamp_before_max_ms": str(hour), "message_timestamp_after_max_ms": str(hour)}
+    for kind in ("CreateTime", "LogAppendTime"):
+        topic, port = opened(side, kind, message_timestamp_type=kind, **limits)
+        for label, timestamp in {"now": now, "too old": now - 2 * hour, "too new": now + 2 * hour, "none": -1}.items():
+            answer = side.produce(topic, batch([A, A], timestamp), port)
+            side.note(f"{kind}: {label}", [answer["errorCode"], answer["recordErrors"]])
+    for codec in ("producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"):
+        topic, port = opened(side, codec, compression_type=codec)
+        side.produce(topic, batch([(None, bytes(1000))] * 50), port)
+        asked = {"partition": 0, "currentLeaderEpoch": -1, "fetchOffset": 0, "logStartOffset": -1, "partitionMaxBytes": 1 << 20}
+        body = {"replicaId": -1, "maxWaitMs": 5000, "minBytes": 1, "maxBytes": 1 << 20, "isolationLevel": 0, "sessionId": 0,
+                "sessionEpoch": -1, "topics": [{"topic": topic, "partitions": [asked]}], "forgottenTopicsData": []}
+        size = side.ask("Fetch", 10, body, port=port)["responses"][0]["partitions"][0]["recordsSizeInBytes"]
+        side.note(f"compressed with {codec}", 0 < size < 10_000)
+    topic = f"{side.prefix}kept"
+    if side.note("an empty cleanup policy", side.create(topic, cleanup_policy="")["errorCode"]) == 0:
+        port = side.leader(topic)
+        side.produce(topic, batch([A, A]), port)
+        body = {"topics": [{"name": topic, "partitions": [{"partitionIndex": 0, "offset": 1}]}], "timeoutMs": 5000}
+        side.note("a deletion under an empty policy", side.ask("DeleteRecords", 2, body, port=port))
 
 
 def offset_at(side: Side, topic: str, port: int, timestamp: int, version: int = 7, isolation: int = 0) -> Json:

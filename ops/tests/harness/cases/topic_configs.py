@@ -71,3 +71,13 @@ def others(side: Side) -> None:
     note("loggers", describe(side, "1", LOGGER)["errorCode"])
     note("an unknown broker", describe(side, "7", BROKER)["errorCode"])
     note("all brokers", describe(side, "", BROKER)["errorCode"])
+
+
+def of_groups(side: Side) -> None:
+    group = f"{side.prefix}group"
+    for each in describe(side, group, GROUP)["configs"]:
+        if each["name"].startswith("consumer."):
+            side.note(each["name"], [each["value"], each["configSource"], each["configType"]])
+    for key, value in [("session.timeout.ms", "50000"), ("heartbeat.interval.ms", "6000"), ("heartbeat.interval.ms", "55000"),
+                       ("session.timeout.ms", "0"), ("assignment.interval.ms", "0"), ("assignor.offload.enable", "false")]:
+        side.note(f"consumer.{key}={value}", alter(side, group, (f"consumer.{key}", SET, value), kind=GROUP))

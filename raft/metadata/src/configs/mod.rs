@@ -140,6 +140,9 @@ pub fn find(key: &str) -> Result<&'static ConfigKey, Rejection> {
     row(key).ok_or_else(|| unknown_key(key, TOPIC_CONFIGS.iter().chain(STORED_CONFIGS).map(|row| row.name)))
 }
 
+/// The first words of the reason for which a key that does not exist is rejected.
+pub const UNKNOWN_KEY: &str = "unknown configuration key";
+
 pub(crate) fn unknown_key(key: &str, known: impl Iterator<Item = &'static str>) -> Rejection {
     let nearest = known
         .map(|name| (strsim::osa_distance(key, name), name))
@@ -147,7 +150,7 @@ pub(crate) fn unknown_key(key: &str, known: impl Iterator<Item = &'static str>) 
         .filter(|(distance, _)| *distance <= key.chars().count().max(6) / 2);
     let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));
     let hint = hint.unwrap_or_default();
-    invalid(key, format!("unknown configuration key{hint}"))
+    invalid(key, format!("{UNKNOWN_KEY}{hint}"))
 }
 
 /// Names the unit of a suggested key. Renaming `retention.hours=168` alone would keep records for 168 ms.

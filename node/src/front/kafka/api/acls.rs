@@ -35,6 +35,9 @@ const ANY: i8 = 1;
 /// In filters: every pattern that applies to the named resource.
 const MATCH: i8 = 2;
 
+/// Most rules that a response to DeleteAcls lists again, because an earlier filter has matched them too.
+const MAX_REPEATED_RULES: usize = 10_000;
+
 type Failure = (Code, Option<StrBytes>);
 
 /// Reads the filter of a request. The numbers are resource type, pattern type, operation and permission.
@@ -192,6 +195,7 @@ pub async fn delete(call: &Call, request: &DeleteAclsRequest) -> DeleteAclsRespo
         Ok(()) => writable(call).await,
         Err(failure) => Err(failure),
     };
+    let (mut all, mut repeated) = (BTreeSet::new(), 0);
     let matching = |filter: &DeleteAclsFilter| -> Result<Vec<Acl>, Failure> {
         let image = newest.as_ref().map_err(Clone::clone)?;
         let DeleteAclsFilter {
@@ -204,10 +208,14 @@ pub async fn delete(call: &Call, request: &DeleteAclsRequest) -> DeleteAclsRespo
             &filter.principal_filter,
             &filter.host_filter,
         )?;
-        Ok(image.acls.iter().filter(|acl| filter.matches(acl)).cloned().collect())
+        let is_listed = |acl: &&Acl| {
+            let is_new = all.insert(Acl::clone(acl));
+            repeated += usize::from(!is_new);
+            is_new || repeated <= MAX_REPEATED_RULES
+        };
+        Ok(image.acls.iter().filter(|acl| filter.matches(acl)).filter(is_listed).cloned().collect())
     };
     let found: Vec<_> = request.filters.iter().map(matching).collect();
-    let all: BTreeSet<Acl> = found.iter().flatten().flatten().cloned().collect();
     let deleted = call.remove_rules(&Vec::from_iter(all)).await;
     let results = found.into_iter().map(|found| {
         let result = DeleteAclsFilterResult::default().with_error_message(None);

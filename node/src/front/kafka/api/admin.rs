@@ -1,7 +1,9 @@
 //! CreateTopics, DeleteTopics, CreatePartitions.
 
 use super::cluster::{refused, topic_ref, twice};
-use super::configs::{source_of, supported_value};
+use super::config_changes::supported_value;
+use super::configs::source_of;
+use super::repeats::once;
 use super::{Code, NONE, broker_ids, text, topic_name};
 use crate::access::Resource;
 use crate::controller::{Created, NewTopic};
@@ -44,8 +46,9 @@ pub async fn create_topics(call: &Call, request: CreateTopicsRequest) -> CreateT
     let repeated = repeated(request.topics.iter().map(|topic| &**topic.name));
     let too_many = too_many(request.topics.len());
     let mut response = CreateTopicsResponse::default();
-    for topic in request.topics {
+    for topic in once(request.topics, |topic| topic.name.clone()) {
         let result = CreatableTopicResult::default()
+            .with_error_message(None)
             .with_name(topic.name.clone())
             .with_num_partitions(-1)
             .with_replication_factor(-1);
@@ -53,9 +56,7 @@ pub async fn create_topics(call: &Call, request: CreateTopicsRequest) -> CreateT
             result.clone().with_error_code(code).with_error_message(message)
         };
         if repeated.contains(&**topic.name) {
-            if !response.topics.iter().any(|done| done.name == topic.name) {
-                response.topics.push(fail(twice("the topic")));
-            }
+            response.topics.push(fail(twice("the topic")));
             continue;
         }
         let created = match (&too_many, new_topic(&topic, request.validate_only)) {
@@ -144,7 +145,7 @@ pub async fn delete_topics(call: &Call, request: DeleteTopicsRequest) -> DeleteT
     let wanted: Vec<(Option<String>, Uuid)> = by_name.chain(by_state).collect();
     let too_many = too_many(wanted.len());
     let mut response = DeleteTopicsResponse::default();
-    for (name, id) in wanted {
+    for (name, id) in once(wanted, Clone::clone) {
         let deleted = match &too_many {
             Some(error) => Err(error.clone()),
             None if name.is_some() != id.is_nil() => {
@@ -179,7 +180,7 @@ pub async fn create_partitions(call: &Call, request: CreatePartitionsRequest) ->
     let repeated = repeated(request.topics.iter().map(|topic| &**topic.name));
     let too_many = too_many(request.topics.len());
     let mut response = CreatePartitionsResponse::default();
-    for topic in request.topics {
+    for topic in once(request.topics, |topic| topic.name.clone()) {
         let (code, message) = if repeated.contains(&**topic.name) {
             twice("the topic")
         } else {

@@ -1,5 +1,6 @@
 //! Metadata, DescribeCluster, DescribeTopicPartitions, answered from this node's image.
 
+use super::repeats::once;
 use super::{
     Code, NO_OPERATIONS, NONE, Node, cluster_operations, controller_of, live_nodes, node_of, operations,
     text, topic_name, wire_id, wire_ids,
@@ -27,6 +28,7 @@ use kafka_protocol::messages::{
 };
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::AclOperation::Describe;
+use strandline_metadata::configs::UNKNOWN_KEY;
 use strandline_metadata::machine::check_topic_name;
 use strandline_metadata::{Image, Partition, Rejection, Topic};
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
@@ -40,6 +42,8 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
     let on_cluster = cluster_operations(call, request.include_cluster_authorized_operations);
     // Version 0 has no null, so an empty list stands for all topics.
     let wanted = request.topics.filter(|topics| call.version > 0 || !topics.is_empty());
+    let wanted =
+        wanted.map(|all| once(all, |it| (it.topic_id, it.name.clone().filter(|_| it.topic_id.is_nil()))));
     let mut denied = BTreeSet::new();
     if let Some(topics) = &wanted
         && request.allow_auto_topic_creation
@@ -287,6 +291,9 @@ pub fn refused(error: &ServeError) -> (Code, Option<kafka_protocol::protocol::St
     let message = match error {
         // In Kafka's words, for which scripts search.
         ServeError::Rejected(Rejection::TopicExists(name)) => format!("Topic '{name}' already exists."),
+        ServeError::Rejected(Rejection::InvalidConfig { key, reason }) if reason.starts_with(UNKNOWN_KEY) => {
+            format!("Unknown topic config name: {key}{}", &reason[UNKNOWN_KEY.len()..])
+        }
         error => error.to_string(),
     };
     (code(error), Some(text(&message)))

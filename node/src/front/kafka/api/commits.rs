@@ -1,6 +1,7 @@
 //! OffsetCommit, OffsetFetch, OffsetDelete. Committed offsets are part of the cluster's metadata, so both
 //! protocols and all brokers see the same ones.
 
+use super::repeats::{merged, partitions_once, widen};
 use super::{Code, NONE, epoch_of, partition_of, text, topic_name};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -80,7 +81,7 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
     let image = call.context().image();
     let mut known = Vec::new();
     let mut checked: Vec<(TopicName, Vec<Checked>)> = Vec::new();
-    for topic in &request.topics {
+    for topic in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
         // Once for each topic, and as a code, because the error holds a name of any length.
         let allowed = change.as_ref().map_err(code).and_then(|change| {
             Ok((change, change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error))?))
@@ -168,7 +169,7 @@ async fn committed(
         }
         return Ok(by_topic.into_iter().collect());
     };
-    let fetched = wanted.into_iter().map(|(name, partitions)| {
+    let fetched = partitions_once(wanted).into_iter().map(|(name, partitions)| {
         let find = |number| partition_of(&image, &name, number).map_or(Ok(None), find);
         let offsets = partitions.into_iter().map(|number| (number, find(number))).collect();
         (name, offsets)
@@ -193,7 +194,12 @@ fn wire(found: &Found, code: Code) -> (i64, i32, String, Code) {
 pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
     if call.version >= SEVERAL_GROUPS {
         let mut response = OffsetFetchResponse::default();
-        for group in request.groups {
+        let groups = merged(
+            request.groups,
+            |group| group.group_id.clone(),
+            |first, later| widen(&mut first.topics, later.topics),
+        );
+        for group in groups {
             let wanted = group.topics.map(|topics| {
                 topics.into_iter().map(|t| (t.name.to_string(), t.partition_indexes)).collect()
             });
@@ -298,7 +304,7 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
         Subscription::Unknown => are_consumers,
     };
     let (mut known, mut topics) = (Vec::new(), Vec::new());
-    for topic in request.topics {
+    for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let allowed = change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error));
         let partitions = topic.partitions.iter().map(|partition| {
             let found = allowed

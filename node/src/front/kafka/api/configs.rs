@@ -1,44 +1,42 @@
-//! DescribeConfigs, AlterConfigs, IncrementalAlterConfigs, ListConfigResources. Topics and groups have
-//! Kafka's keys and defaults. A broker's configuration can be read here; [`settings`] has the keys that can
-//! be changed.
+//! DescribeConfigs and ListConfigResources. Topics and groups have Kafka's keys and defaults.
 
 use super::cluster::refused;
-use super::{Code, NONE, text, wire_id};
+use super::repeats::{merged, widen};
+use super::{Code, text, wire_id};
 use crate::access::Resource;
 use crate::config::{ALIASES, without_secrets};
 use crate::config::{HostPort, KEYS, Listener, ListenerProtocol, NodeConfig, TopicValue, ValueSource};
-use crate::controller::settings::{self, SettingSource, Settings, SettingsChange, TEMPORARY};
-use crate::error::ServeError;
+use crate::controller::settings::{self, SettingSource, Settings, TEMPORARY};
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
 use crate::front::kafka::versions::METADATA_VERSION;
 use crate::link::catalog::tags;
-use crate::service::cluster::{ALTER_SETTINGS, READ_SETTINGS};
+use crate::service::cluster::READ_SETTINGS;
 use kafka_protocol::error::ResponseError::{InvalidRequest, UnsupportedVersion};
-use kafka_protocol::messages::alter_configs_response::AlterConfigsResourceResponse as Altered;
+use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult, DescribeConfigsSynonym,
 };
-use kafka_protocol::messages::incremental_alter_configs_response::AlterConfigsResourceResponse as IncrementallyAltered;
 use kafka_protocol::messages::list_config_resources_response::ConfigResource;
 use kafka_protocol::messages::{
-    AlterConfigsRequest, AlterConfigsResponse, DescribeConfigsRequest, DescribeConfigsResponse,
-    IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, ListConfigResourcesRequest,
-    ListConfigResourcesResponse,
+    DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
+use std::collections::BTreeSet;
+use strandline_metadata::Image;
+use strandline_metadata::configs::{ConfigKey, ConfigKind};
 use strandline_metadata::machine::check_group_id;
-use strandline_metadata::{AclOperation, Image, Rejection, Topic};
 use strandline_record::BrokerId;
 
 /// Resource types.
-const TOPIC: i8 = 2;
-const BROKER: i8 = 4;
+pub const TOPIC: i8 = 2;
+pub const BROKER: i8 = 4;
 const BROKER_LOGGER: i8 = 8;
 const CLIENT_METRICS: i8 = 16;
-const GROUP: i8 = 32;
+pub const GROUP: i8 = 32;
+
+/// Any name gets the defaults of a group, which are hundreds of times its size.
+const MAX_UNKNOWN_GROUPS: usize = 1_000;
 
 /// Sources of a value (KIP-226).
 const DYNAMIC_TOPIC_CONFIG: i8 = 1;
@@ -109,17 +107,23 @@ pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeC
         documentation: call.version >= 3 && request.include_documentation,
     };
     let asker = request.unknown_tagged_fields.get(&tags::TAG);
-    let mut results = Vec::new();
-    for resource in request.resources {
+    let (image, mut results, mut unknown_groups) = (call.context().image(), Vec::new(), 0);
+    for resource in resources_once(request.resources) {
         let wanted = |name: &str| {
             let keys = resource.configuration_keys.as_ref();
-            keys.is_none_or(|keys| keys.is_empty() || keys.iter().any(|key| **key == *name))
+            keys.is_none_or(|keys| keys.iter().any(|key| **key == *name))
         };
         let kind = resource.resource_type;
+        let is_unknown_group = kind == GROUP && !is_known_group(&image, &resource.resource_name);
+        unknown_groups += usize::from(is_unknown_group);
         let allowed =
             if matches!(kind, TOPIC | GROUP) { Ok(()) } else { call.may(READ_SETTINGS, Resource::Cluster) };
         let described = match allowed.map(|()| kind) {
             Err(error) => Err(refused(&error)),
+            Ok(GROUP) if is_unknown_group && unknown_groups > MAX_UNKNOWN_GROUPS => {
+                let why = format!("a request may name at most {MAX_UNKNOWN_GROUPS} groups that do not exist");
+                Err((InvalidRequest.code(), Some(text(&why))))
+            }
             Ok(GROUP) => describe_group(call, &resource.resource_name, &detail, wanted).await,
             Ok(TOPIC) => describe_topic(call, &resource.resource_name, &detail, wanted),
             Ok(BROKER) => describe_broker(call, &resource.resource_name, &detail, wanted),
@@ -139,12 +143,33 @@ pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeC
                     asker.map(|id| tags::encode_place(&call.context().image(), id, &resource.resource_name));
                 let tagged =
                     place.filter(|_| kind == TOPIC).map(|place| (tags::TAG, place)).into_iter().collect();
-                result.with_error_code(NONE).with_configs(configs).with_unknown_tagged_fields(tagged)
+                result.with_error_message(None).with_configs(configs).with_unknown_tagged_fields(tagged)
             }
             Err((code, message)) => result.with_error_code(code).with_error_message(message),
         });
     }
     DescribeConfigsResponse::default().with_results(results)
+}
+
+/// Returns each resource once, with all keys that its entries ask for.
+fn resources_once(mut resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfigsResource> {
+    for resource in &mut resources {
+        resource.configuration_keys.take_if(|keys| keys.is_empty());
+    }
+    // A broker's number has many spellings.
+    let key = |it: &DescribeConfigsResource| match it.resource_name.parse::<BrokerId>() {
+        Ok(id) if it.resource_type == BROKER => (BROKER, text(&id.to_string())),
+        _ => (it.resource_type, it.resource_name.clone()),
+    };
+    merged(resources, key, |first, later| widen(&mut first.configuration_keys, later.configuration_keys))
+}
+
+fn is_known_group(image: &Image, name: &str) -> bool {
+    image.group_configs.contains_key(name)
+        || image.share_groups.contains_key(name)
+        || image.consumer_groups.contains_key(name)
+        || image.groups.contains_key(name)
+        || image.group_offsets(&name.into()).next().is_some()
 }
 
 /// Details of each value that the client asks for.
@@ -332,250 +357,10 @@ pub fn list_resources(call: &Call, request: &ListConfigResourcesRequest) -> List
     response.with_config_resources(found)
 }
 
-/// Returns the value to store for one that Kafka accepts. If Kafka allows a wider range of numbers than this
-/// broker supports, the nearest supported number is stored, and shown to clients, instead of failing the
-/// request.
-pub fn supported_value(key: &str, value: &str) -> String {
-    let Ok(&ConfigKey { kind: ConfigKind::Number { min, max }, kafka_min, .. }) = configs::find(key) else {
-        return value.to_owned();
-    };
-    let lowest = kafka_min.unwrap_or(min);
-    let highest = if max <= i64::from(i32::MAX) { i64::from(i32::MAX) } else { max };
-    match value.trim().parse::<i64>() {
-        Ok(number) if (lowest..=highest).contains(&number) => number.clamp(min, max).to_string(),
-        _ => value.to_owned(),
-    }
-}
-
-/// Keys to set, and keys to reset.
-type Change = (BTreeMap<String, String>, Vec<String>);
-
-async fn apply(
-    call: &Call,
-    kind: i8,
-    name: &str,
-    change: Result<Change, ServeError>,
-    validate_only: bool,
-) -> (Code, Option<StrBytes>) {
-    if !matches!(kind, TOPIC | GROUP)
-        && let Err(error) = call.may(ALTER_SETTINGS, Resource::Cluster)
-    {
-        return refused(&error);
-    }
-    let altered = match (kind, change) {
-        (TOPIC, Ok((set, unset))) => call.alter_topic(name, set, unset, validate_only).await,
-        // The error may reveal whether the topic exists.
-        (TOPIC, Err(error)) => call.may(AclOperation::AlterConfigs, Resource::Topic(name)).and(Err(error)),
-        (BROKER, Ok((set, unset))) => match broker(name) {
-            Ok(node) => call.alter_settings(SettingsChange { node, set, unset, validate_only }).await,
-            Err(error) => Err(error),
-        },
-        (GROUP, Ok((set, unset))) => call.alter_group_configs(name, set, unset, validate_only).await,
-        (BROKER | GROUP, Err(error)) => Err(error),
-        _ => {
-            return (
-                InvalidRequest.code(),
-                Some(text(&format!("resource type {kind} has no configuration"))),
-            );
-        }
-    };
-    altered.err().map_or((NONE, None), |error| refused(&error))
-}
-
-/// The broker with this resource name; `None` stands for all of them.
-fn broker(name: &str) -> Result<Option<BrokerId>, ServeError> {
-    match name {
-        "" => Ok(None),
-        id => {
-            id.parse().map(Some).map_err(|_| ServeError::InvalidRequest(format!("there is no broker '{id}'")))
-        }
-    }
-}
-
-/// Reads the changes of a broker's or a group's settings, none of which is a list.
-fn plain_changes(operations: &[Operation<'_>]) -> Result<Change, ServeError> {
-    let (mut set, mut unset): Change = Default::default();
-    for (key, operation, value) in operations {
-        match *operation {
-            SET => drop(set.insert((*key).to_owned(), value.ok_or_else(|| without_value(key))?.to_owned())),
-            DELETE => unset.push((*key).to_owned()),
-            APPEND | SUBTRACT => return Err(invalid(key, "it is not a list")),
-            other => return Err(ServeError::InvalidRequest(format!("operation {other} does not exist"))),
-        }
-    }
-    Ok((set, unset))
-}
-
-fn without_value(key: &str) -> ServeError {
-    ServeError::InvalidRequest(format!("configuration {key} needs a value"))
-}
-
-fn invalid(key: &str, reason: &str) -> ServeError {
-    ServeError::Rejected(Rejection::InvalidConfig { key: key.to_owned(), reason: reason.to_owned() })
-}
-
-/// Replaces a resource's whole configuration. Keys that are not named return to their defaults.
-pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
-    let mut response = AlterConfigsResponse::default();
-    for resource in request.resources {
-        let image = call.context().image();
-        let topic = image.topic_by_name(&resource.resource_name);
-        let change = match topic {
-            _ if matches!(resource.resource_type, BROKER | GROUP) => {
-                let sets =
-                    resource.configs.iter().map(|config| (&*config.name, SET, config.value.as_deref()));
-                let sets: Vec<Operation<'_>> = sets.collect();
-                plain_changes(&sets).map(|(set, _)| {
-                    let keys: Vec<&str> = match resource.resource_type {
-                        GROUP => image.group_keys().collect(),
-                        _ => settings::changeable().collect(),
-                    };
-                    let unset = keys.into_iter().filter(|key| !set.contains_key(*key));
-                    let unset = unset.map(str::to_owned).collect();
-                    (set, unset)
-                })
-            }
-            None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
-            Some(topic) => {
-                let set: Result<BTreeMap<String, String>, ServeError> = resource
-                    .configs
-                    .iter()
-                    .map(|config| match &config.value {
-                        Some(value) => Ok((config.name.to_string(), supported_value(&config.name, value))),
-                        None => Err(without_value(&config.name)),
-                    })
-                    .collect();
-                set.map(|set| {
-                    let unset = topic.configs.keys().filter(|key| !set.contains_key(&***key));
-                    let unset = unset.map(ToString::to_string).collect();
-                    (set, unset)
-                })
-            }
-        };
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let (code, message) = apply(call, kind, name, change, request.validate_only).await;
-        response.responses.push(
-            Altered::default()
-                .with_error_code(code)
-                .with_error_message(message)
-                .with_resource_type(resource.resource_type)
-                .with_resource_name(resource.resource_name),
-        );
-    }
-    response
-}
-
-/// Changes single values (KIP-339).
-pub async fn incremental_alter(
-    call: &Call,
-    request: IncrementalAlterConfigsRequest,
-) -> IncrementalAlterConfigsResponse {
-    let mut response = IncrementalAlterConfigsResponse::default();
-    for resource in request.resources {
-        let image = call.context().image();
-        let topic = image.topic_by_name(&resource.resource_name).map(|topic| &**topic);
-        let operations: Vec<Operation<'_>> = resource
-            .configs
-            .iter()
-            .map(|config| (&*config.name, config.config_operation, config.value.as_deref()))
-            .collect();
-        let change = match topic {
-            _ if matches!(resource.resource_type, BROKER | GROUP) => plain_changes(&operations),
-            None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
-            Some(topic) => changes(topic, &operations),
-        };
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let (code, message) = apply(call, kind, name, change, request.validate_only).await;
-        response.responses.push(
-            IncrementallyAltered::default()
-                .with_error_code(code)
-                .with_error_message(message)
-                .with_resource_type(resource.resource_type)
-                .with_resource_name(resource.resource_name),
-        );
-    }
-    response
-}
-
-/// Key, operation, value.
-type Operation<'a> = (&'a str, i8, Option<&'a str>);
-
-const SET: i8 = 0;
-const DELETE: i8 = 1;
-const APPEND: i8 = 2;
-const SUBTRACT: i8 = 3;
-
-fn changes(topic: &Topic, operations: &[Operation<'_>]) -> Result<Change, ServeError> {
-    let (mut set, mut unset): Change = Default::default();
-    for (key, operation, value) in operations {
-        if set.contains_key(*key) || unset.iter().any(|known| known == key) {
-            return Err(ServeError::InvalidRequest(format!("configuration {key} is changed twice")));
-        }
-        let value = || value.ok_or_else(|| without_value(key));
-        match *operation {
-            SET => drop(set.insert((*key).to_owned(), supported_value(key, value()?))),
-            // An unknown key is never set, so there is nothing to delete.
-            DELETE if configs::find(key).is_err() => {}
-            DELETE => unset.push((*key).to_owned()),
-            APPEND | SUBTRACT if configs::find(key).is_ok_and(|row| row.is_list) => {
-                let now = configs::effective(&topic.configs, key).unwrap_or_default();
-                let list = edited(now, value()?, *operation == APPEND);
-                set.insert((*key).to_owned(), list);
-            }
-            APPEND | SUBTRACT => return Err(invalid(key, "it is not a list")),
-            other => return Err(ServeError::InvalidRequest(format!("operation {other} does not exist"))),
-        }
-    }
-    Ok((set, unset))
-}
-
-/// Adds words to a comma-separated list, or removes them.
-fn edited(list: &str, words: &str, append: bool) -> String {
-    let split = |text: &str| -> Vec<String> {
-        text.split(',').map(|word| word.trim().to_owned()).filter(|word| !word.is_empty()).collect()
-    };
-    let (mut list, words) = (split(list), split(words));
-    match append {
-        true => {
-            for word in words {
-                if !list.contains(&word) {
-                    list.push(word);
-                }
-            }
-        }
-        false => list.retain(|word| !words.contains(word)),
-    }
-    list.join(",")
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lists_are_edited_word_by_word() {
-        assert_eq!(edited("delete", "compact", true), "delete,compact");
-        assert_eq!(edited("delete", "delete, compact", true), "delete,compact");
-        assert_eq!(edited("compact,delete", "compact", false), "delete");
-        assert_eq!(edited("delete", "delete", false), "");
-    }
-
-    #[test]
-    fn numbers_outside_the_supported_range_become_the_nearest_supported_ones() {
-        for (key, asked, stored) in [
-            ("max.message.bytes", "104857600", "62914560"),
-            ("max.message.bytes", "0", "1024"),
-            ("max.message.bytes", "-1", "-1"),
-            ("segment.bytes", "100", "4096"),
-            ("retention.bytes", "-2", "-1"),
-            ("retention.ms", "-2", "-2"),
-            ("retention.ms", "5", "5"),
-            ("cleanup.policy", "compact", "compact"),
-            ("no.such.key", "1", "1"),
-        ] {
-            assert_eq!(supported_value(key, asked), stored, "{key}={asked}");
-        }
-    }
+    use strandline_metadata::configs;
 
     #[test]
     fn keys_have_the_same_types_as_in_kafka() {

@@ -2,6 +2,7 @@
 //! coordinator. Subscriptions and assignments, which members exchange, are passed on unchanged: the SDK
 //! writes Kafka's own format, so Kafka clients and SDK clients can share a group.
 
+use super::repeats::once;
 use super::{NO_OPERATIONS, NONE, Node, node_of, operations, share, text};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -108,9 +109,12 @@ async fn coordinator_of(
         *unavailable = Some(error.clone());
     }
     match found.map(|broker| broker.and_then(|broker| node_of(call, &call.context().image(), &broker))) {
-        Ok(Some(Node { id, host, port, .. })) => {
-            Coordinator::default().with_key(key.clone()).with_node_id(id).with_host(host).with_port(port)
-        }
+        Ok(Some(Node { id, host, port, .. })) => Coordinator::default()
+            .with_error_message(None)
+            .with_key(key.clone())
+            .with_node_id(id)
+            .with_host(host)
+            .with_port(port),
         Ok(None) => refused(CoordinatorNotAvailable.code(), "no broker is ready to be a coordinator"),
         Err(error) => refused(group_code(&error), &error.to_string()),
     }
@@ -232,7 +236,8 @@ pub fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
     response.with_members(members.collect())
 }
 
-pub async fn describe(call: &Call, request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+pub async fn describe(call: &Call, mut request: DescribeGroupsRequest) -> DescribeGroupsResponse {
+    request.groups = once(request.groups, Clone::clone);
     let names: Vec<&str> = request.groups.iter().map(|group| &***group).collect();
     let descriptions = call.describe_groups(&names).await;
     let groups = request.groups.into_iter().zip(descriptions).map(|(group, description)| {
@@ -322,7 +327,7 @@ pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsRespons
 
 pub async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
     let mut results = Vec::new();
-    for group in request.groups_names {
+    for group in once(request.groups_names, Clone::clone) {
         let code = call.delete_group(&group).await.err().map_or(NONE, |error| group_code(&error));
         results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(code));
     }

@@ -5,6 +5,7 @@ pub mod acls;
 pub mod admin;
 pub mod cluster;
 pub mod commits;
+pub mod config_changes;
 pub mod configs;
 pub mod consumer_group;
 pub mod fetch;
@@ -15,6 +16,7 @@ pub mod offsets;
 pub mod produce;
 pub mod quorum;
 pub mod quotas;
+mod repeats;
 pub mod replicas;
 pub mod scram;
 pub mod share;
@@ -27,7 +29,7 @@ use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use kafka_protocol::messages::{self, TopicName};
 use kafka_protocol::protocol::StrBytes;
-use strandline_metadata::{AclOperation, Broker, Image, Topic};
+use strandline_metadata::{AclOperation, Broker, Image, Rejection, Topic};
 use strandline_record::{BrokerId, LeaderEpoch, PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
@@ -97,7 +99,7 @@ pub fn broker_ids(ids: &[messages::BrokerId]) -> Result<Vec<BrokerId>, ServeErro
     ids.iter()
         .map(known)
         .collect::<Result<_, _>>()
-        .map_err(|_| ServeError::InvalidReplication("a broker id is negative".to_owned()))
+        .map_err(|_| ServeError::Rejected(Rejection::InvalidReplicas("a broker id is negative".to_owned())))
 }
 
 /// Converts a leader epoch; `-1` means "unknown".

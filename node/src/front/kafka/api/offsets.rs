@@ -3,6 +3,7 @@
 //! Every sender is answered as a consumer. Followers use another protocol, and many programs leave the replica id at 0.
 
 use super::fetch::isolation_of;
+use super::repeats::merged;
 use super::{Code, NONE, epoch_of};
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
@@ -36,7 +37,7 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
     // The other cluster of a link asks with this field before it cuts its copy.
     let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
     let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
+    for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         let tag = tag.filter(|_| replicas.is_ok());
         if tag.is_some() && newest.is_none() {
@@ -89,7 +90,8 @@ async fn list_offset(
         Ok(replicas) => replicas,
         Err(error) => return blank.with_error_code(code(error)),
     };
-    let epoch = epoch_of(asked.current_leader_epoch);
+    // Epochs begin at 1 here and at 0 in Kafka, which therefore answers a sender that has left the field at 0.
+    let epoch = epoch_of(asked.current_leader_epoch).filter(|epoch| epoch.0 > 0);
     match replicas.list_offset(asked.partition_index, timestamp, epoch, isolation).await {
         Ok(found) => {
             let epoch_at = |offset| found.partition.epoch_at(offset).unwrap_or(found.leader_epoch).0;
@@ -149,19 +151,24 @@ pub fn offset_for_leader_epoch(
 pub async fn delete_records(call: &Call, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let image = call.context().image();
     let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
+    let wanted = merged(
+        request.topics,
+        |topic| topic.name.clone(),
+        |first, later| first.partitions.extend(later.partitions),
+    );
+    for topic in wanted.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         // Topics with compaction only hold state, such as schemas, whose beginning must not be deleted by
         // accident. gRPC allows it, because restoring a backup needs it.
         let is_kept = image.topic_by_name(&topic.name).is_some_and(|topic| {
-            configs::effective(&topic.configs, configs::CLEANUP_POLICY)
-                .is_some_and(|it| !it.contains("delete"))
+            configs::effective(&topic.configs, configs::CLEANUP_POLICY) == Some("compact")
         });
         let replicas = match call.replicas(Delete, TopicRef::Name(&topic.name)) {
             Ok(_) if is_kept => Err(PolicyViolation.code()),
             found => found.map_err(|error| code(&error)),
         };
         let mut partitions = Vec::with_capacity(topic.partitions.len());
-        for asked in &topic.partitions {
+        // As in Kafka, only the last offset for a partition counts.
+        for asked in &merged(topic.partitions, |asked| asked.partition_index, |first, later| *first = later) {
             let result = DeleteRecordsPartitionResult::default()
                 .with_partition_index(asked.partition_index)
                 .with_low_watermark(-1);

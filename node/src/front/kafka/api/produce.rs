@@ -208,7 +208,9 @@ fn response(
     let mut topics: Vec<TopicProduceResponse> = Vec::new();
     let mut endpoints = BTreeMap::new();
     for (place, result) in places.into_iter().zip(results) {
-        let partition = of_partition(call, place.partition, result, &mut endpoints);
+        let log_start = log_start_of_refusal(call, &place, &result);
+        let mut partition = of_partition(call, place.partition, result, &mut endpoints);
+        partition.log_start_offset = log_start.unwrap_or(partition.log_start_offset);
         match topics.last_mut().filter(|last| last.name == place.topic && last.topic_id == place.id) {
             Some(last) => last.partition_responses.push(partition),
             None => topics.push(
@@ -223,6 +225,20 @@ fn response(
         .with_responses(topics)
         .with_throttle_time_ms(throttled.as_millis() as i32)
         .with_node_endpoints(endpoints.into_values().collect())
+}
+
+/// Returns the log start if the log has refused the batch. A producer can tell by it whether retention has removed its
+/// earlier batches (KIP-360).
+fn log_start_of_refusal(call: &Call, place: &Place, result: &PartitionOutcome) -> Option<i64> {
+    use ServeError::{InvalidRecords, InvalidTimestamp, OutOfOrderSequence, ProducerFenced};
+    let Ok(Err(OutOfOrderSequence(_) | ProducerFenced(_) | InvalidRecords(_) | InvalidTimestamp(_))) = result
+    else {
+        return None;
+    };
+    let topic = topic_of(&call.context().image(), &place.topic, place.id)?.id;
+    let partition =
+        call.service.broker.partition(TopicPartition { topic, partition: PartitionId(place.partition) })?;
+    Some(partition.offsets().log_start.0)
 }
 
 fn of_partition(

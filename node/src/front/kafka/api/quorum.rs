@@ -49,7 +49,15 @@ pub async fn describe(call: &Call, request: &DescribeQuorumRequest) -> DescribeQ
         _ => false,
     };
     if !asks_for_metadata {
-        return DescribeQuorumResponse::default().with_error_code(UnknownTopicOrPartition.code());
+        let unknown = PartitionData::default().with_error_code(UnknownTopicOrPartition.code());
+        let topics = request.topics.iter().map(|topic| {
+            let partitions =
+                topic.partitions.iter().map(|it| unknown.clone().with_partition_index(it.partition_index));
+            TopicData::default()
+                .with_topic_name(topic.topic_name.clone())
+                .with_partitions(partitions.collect())
+        });
+        return DescribeQuorumResponse::default().with_topics(topics.collect());
     }
     let context = call.context();
     let image = context.image();
@@ -156,12 +164,12 @@ pub fn update_features(call: &Call, request: &UpdateFeaturesRequest) -> UpdateFe
     let updates = request.feature_updates.iter();
     let results: Vec<_> =
         updates.map(|update| (&update.feature, wrong(&update.feature, update.max_version_level))).collect();
-    // From version 2 on, there is one answer for all of them.
+    let why = results.iter().find_map(|(_, wrong)| wrong.as_deref()).map(text);
+    let code = if why.is_some() { InvalidUpdateVersion.code() } else { NONE };
+    let response = UpdateFeaturesResponse::default().with_error_code(code).with_error_message(why);
+    // From version 2 on, there is only the answer for all of them.
     if call.version >= 2 {
-        let first = results.into_iter().find_map(|(_, wrong)| wrong);
-        let code = if first.is_some() { InvalidUpdateVersion.code() } else { NONE };
-        let why = first.as_deref().map(text);
-        return UpdateFeaturesResponse::default().with_error_code(code).with_error_message(why);
+        return response;
     }
     let results = results.into_iter().map(|(name, wrong)| {
         let code = if wrong.is_some() { InvalidUpdateVersion.code() } else { NONE };
@@ -170,5 +178,5 @@ pub fn update_features(call: &Call, request: &UpdateFeaturesRequest) -> UpdateFe
             .with_error_code(code)
             .with_error_message(wrong.as_deref().map(text))
     });
-    UpdateFeaturesResponse::default().with_error_message(None).with_results(results.collect())
+    response.with_results(results.collect())
 }

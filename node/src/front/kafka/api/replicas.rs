@@ -1,6 +1,7 @@
 //! ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments, DescribeLogDirs, DescribeProducers.
 
 use super::cluster::refused;
+use super::repeats::partitions_once;
 use super::{Code, NONE, broker_ids, partition_of, text, topic_name, wire_ids};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -69,9 +70,7 @@ pub async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> ElectLe
                 result.partition_result.push(answer.with_error_message(message));
             }
         }
-        if !result.partition_result.is_empty() {
-            response.replica_election_results.push(result);
-        }
+        response.replica_election_results.push(result);
     }
     response
 }
@@ -113,8 +112,9 @@ pub async fn alter_reassignments(
     request: AlterPartitionReassignmentsRequest,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = call.version == 0 || request.allow_replication_factor_change;
-    let mut response =
-        AlterPartitionReassignmentsResponse::default().with_allow_replication_factor_change(may_resize);
+    let mut response = AlterPartitionReassignmentsResponse::default()
+        .with_error_message(None)
+        .with_allow_replication_factor_change(may_resize);
     if let Err(error) = call.may(MOVE_PARTITIONS, Resource::Cluster) {
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
@@ -178,10 +178,12 @@ pub fn list_reassignments(
     }
     let image = call.context().image();
     let wanted = match &request.topics {
-        Some(topics) => topics.iter().map(|t| (t.name.to_string(), t.partition_indexes.clone())).collect(),
+        Some(topics) => {
+            partitions_once(topics.iter().map(|t| (t.name.to_string(), t.partition_indexes.clone())))
+        }
         None => everything(&image),
     };
-    let mut response = ListPartitionReassignmentsResponse::default();
+    let mut response = ListPartitionReassignmentsResponse::default().with_error_message(None);
     for (topic, partitions) in wanted {
         let ongoing: Vec<_> = partitions
             .into_iter()
@@ -275,13 +277,15 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
     let mut described = 0;
     let image = call.context().image();
     let mut topics = Vec::with_capacity(request.topics.len());
-    for topic in request.topics {
-        let mut partitions = Vec::with_capacity(topic.partition_indexes.len());
-        let allowed = call.may(Read, Resource::Topic(&topic.name));
-        for number in &topic.partition_indexes {
+    for (name, numbers) in
+        partitions_once(request.topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+    {
+        let mut partitions = Vec::with_capacity(numbers.len());
+        let allowed = call.may(Read, Resource::Topic(&name));
+        for number in &numbers {
             let known = async {
                 allowed.clone()?;
-                let tp = partition_of(&image, &topic.name, *number)?;
+                let tp = partition_of(&image, &name, *number)?;
                 if described >= MAX_DESCRIBED_PRODUCERS {
                     let why =
                         format!("the response has {described} producers already; ask for fewer partitions");
@@ -311,12 +315,16 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
                         })
                         .collect(),
                 ),
+                // The message would repeat the name, of any length, for each partition.
+                Err(error @ ServeError::Denied { .. }) if Some(number) != numbers.first() => {
+                    answer.with_error_code(code(&error))
+                }
                 Err(error) => {
                     answer.with_error_code(code(&error)).with_error_message(Some(text(&error.to_string())))
                 }
             });
         }
-        topics.push(TopicResponse::default().with_name(topic.name).with_partitions(partitions));
+        topics.push(TopicResponse::default().with_name(name).with_partitions(partitions));
     }
     DescribeProducersResponse::default().with_topics(topics)
 }

@@ -1,5 +1,6 @@
 //! The requests of `kafka-transactions` (KIP-664): ListTransactions, DescribeTransactions and WriteTxnMarkers.
 
+use super::repeats::once;
 use super::transactions::identity;
 use super::{Code, NONE, partition_of, text, topic_name};
 use crate::error::ServeError;
@@ -95,9 +96,7 @@ async fn matching(
 pub async fn describe(call: &Call, request: DescribeTransactionsRequest) -> DescribeTransactionsResponse {
     let ids: Vec<&str> = request.transactional_ids.iter().map(|id| id.as_str()).collect();
     let image = call.image_to_describe(&ids).await;
-    // Each id once, so that a small request cannot ask for many copies of a large transaction.
-    let mut seen = BTreeSet::new();
-    let states = request.transactional_ids.into_iter().filter(|id| seen.insert(id.clone())).map(|id| {
+    let states = once(request.transactional_ids, Clone::clone).into_iter().map(|id| {
         let state = match image.clone().and_then(|image| call.describe_transaction(&image, &id)) {
             Ok(description) => described(&description),
             Err(error) => describe_transactions_response::TransactionState::default()
@@ -130,7 +129,11 @@ fn described(description: &TransactionDescription) -> describe_transactions_resp
 pub async fn write_markers(call: &Call, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
     let deadline = Instant::now() + ABORT_DEADLINE;
     let mut markers = Vec::with_capacity(request.markers.len());
-    for marker in request.markers {
+    for marker in request
+        .markers
+        .into_iter()
+        .filter(|it| it.topics.iter().any(|topic| !topic.partition_indexes.is_empty()))
+    {
         markers.push(abort(call, marker, deadline).await);
     }
     WriteTxnMarkersResponse::default().with_markers(markers)

@@ -221,7 +221,7 @@ pub async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest) -> Tx
     let rest =
         added.err().map_or(NONE, |error| transaction_code(&error, ApiKey::TxnOffsetCommit, call.version));
     let mut refusals = refusals.into_iter();
-    let topics = request.topics.iter().map(|topic| {
+    let topics = request.topics.iter().filter(|topic| !topic.partitions.is_empty()).map(|topic| {
         let partitions = topic.partitions.iter().map(|partition| {
             TxnOffsetCommitResponsePartition::default()
                 .with_partition_index(partition.partition_index)
