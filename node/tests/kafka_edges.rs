@@ -102,7 +102,8 @@ fn a_topic_stores_batches_in_its_codec_and_recognizes_their_retries() {
                 assert_eq!(wire.produce_until_taken(9, &request).await.base_offset, 0);
             }
             let records = wire.ask(12, &fetch(name, 0, 0)).await.responses[0].partitions[0].records.clone();
-            let decoded = decode_batch(records.unwrap(), DecodeLimits::default()).unwrap();
+            let decoded =
+                decode_batch(records.unwrap(), DecodeLimits { max_decompressed_bytes: 1 << 20 }).unwrap();
             assert_eq!(decoded.header().compression(), stored);
             assert_eq!(decoded.iter().next().unwrap().unwrap().value.as_deref(), Some(value.as_bytes()));
         }

@@ -167,13 +167,13 @@ impl Partition {
         image: &Image,
     ) -> Result<Arc<Self>, ServeError> {
         let settings = TopicSettings::with_defaults(&topic.configs, &context.topic_defaults(image), 1);
+        let has_intake_rules = AtomicBool::new(settings.has_intake_rules());
         let log = context
             .store
             .open_log(tp, &tier::log_config(&settings))
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
         let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
-        let has_intake_rules = AtomicBool::new(settings.has_intake_rules());
         let deduplicates = AtomicBool::new(settings.log.dedup.is_some());
         let meters = context.meters.topic(&topic.name);
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
