@@ -9,7 +9,7 @@ use crate::table::{facts, list, table};
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 use strandline_client::shell;
-use strandline_client::{AclFilter, Admin};
+use strandline_client::{AclFilter, Admin, SubjectRuleFilter};
 
 /// Characters of generated passwords: letters and digits that are hard to confuse, and need no quotes
 /// in any format of client settings.
@@ -137,9 +137,9 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
                 Some(password) => format!("added user {name} with password {password}"),
                 None => format!("added user {name}"),
             })?;
-            if may_do_nothing(&admin).await {
+            if lacks_rules(&admin, &name).await {
                 out.remark(&format!(
-                    "{name} may do nothing yet; allow something with `strandline acl add {} --topic 'orders.*' \
+                    "{name} has no ACLs of its own yet; allow something with `strandline acl add {} --topic 'orders.*' \
                      --allow read,write`",
                     shell::option("--user", &name)
                 ));
@@ -205,9 +205,14 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
     }
 }
 
-/// Whether a user without rules has no rights. If the cluster does not say, nothing is claimed.
-async fn may_do_nothing(admin: &Admin) -> bool {
+/// Whether ACLs apply and none names the user. Only the nodes know what it may do without any.
+async fn lacks_rules(admin: &Admin, name: &str) -> bool {
+    let (mut general, mut subjects) = (AclFilter::default(), SubjectRuleFilter::default());
+    general.principal = Some(format!("User:{name}"));
+    subjects.principal.clone_from(&general.principal);
     admin.who_am_i().await.is_ok_and(|me| me.rules_apply)
+        && admin.list_acls(&general).await.is_ok_and(|rules| rules.is_empty())
+        && admin.list_subject_acls(&subjects).await.is_ok_and(|rules| rules.is_empty())
 }
 
 /// The exit code for a filter or name that matches nothing.

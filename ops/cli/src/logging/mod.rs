@@ -10,8 +10,8 @@ use crate::otlp::{SPANS, Traces};
 use std::io::IsTerminal;
 use std::sync::OnceLock;
 use strandline_node::config::LogFormat;
-use tracing::Dispatch;
-use tracing_subscriber::filter::filter_fn;
+use tracing::{Dispatch, Level};
+use tracing_subscriber::filter::{FilterExt, Targets, filter_fn};
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -31,15 +31,10 @@ pub fn for_node(level: &str, format: LogFormat, traces: Option<&Traces>) -> Resu
     Ok(())
 }
 
-/// Changes the level of a node's log; `None` returns to the one with which it was started. A changed level never hides
-/// the audit log, or the right to change settings would allow to act unseen.
+/// Changes the level of a node's log; `None` returns to the one with which it was started.
 pub fn change_level(level: Option<&str>) {
     let Some((handle, own)) = NODE_LOG.get() else { return };
-    let filter = filter("log.level", level.unwrap_or(own)).map(|filter| match level {
-        Some(_) => filter.add_directive("audit=info".parse().expect("the directive is constant")),
-        None => filter,
-    });
-    let changed = filter.map_err(|failure| failure.message);
+    let changed = filter("log.level", level.unwrap_or(own)).map_err(|failure| failure.message);
     if let Err(error) = changed.and_then(|filter| handle.reload(filter).map_err(|error| error.to_string())) {
         tracing::warn!(%error, "the log keeps its level");
     }
@@ -89,7 +84,10 @@ fn subscriber(
         LogFormat::Text => lines.with_ansi(wants_colour()).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
-    let log = tracing_subscriber::registry().with(lines.with_filter(filter));
+    // Only `audit.log` decides about audit lines, or the right to change the level would allow to act unseen.
+    let audit = Targets::new().with_target("audit", Level::INFO);
+    let log =
+        tracing_subscriber::registry().with(lines.with_filter(FilterExt::<Registry>::or(filter, audit)));
     // Not an `Option` as a layer: `None` has no filter, so each request's span would be built for nobody.
     let Some(traces) = traces else { return (Dispatch::new(log), handle) };
     let traces = traces.layer().with_filter(filter_fn(|metadata| metadata.target() == SPANS));
@@ -150,6 +148,18 @@ mod tests {
             assert!(tracing::info_span!(target: SPANS, "fetch").is_disabled());
             assert!(!tracing::info_span!("logged").is_disabled());
         });
+    }
+
+    #[test]
+    fn no_level_hides_the_audit_log() {
+        for level in ["warn", "error", "off", "info,audit=off", "strandline_raft=debug"] {
+            let filter = filter("log.level", level).map_err(|failure| failure.message).unwrap();
+            let (subscriber, _) =
+                subscriber(filter, LogFormat::Text, BoxMakeWriter::new(std::io::sink), None);
+            tracing::dispatcher::with_default(&subscriber, || {
+                assert!(!tracing::info_span!(target: "audit", "line").is_disabled(), "{level}");
+            });
+        }
     }
 
     #[test]

@@ -47,6 +47,7 @@ Examples:
     strandline acl add --user shop --producer --topic orders
     strandline acl add --user ci --subject 'orders-*' --allow write
     strandline acl add --user bob --cluster --allow describe
+    strandline acl add --user mallory --everything --deny all
     strandline acl add --user '*' --topic secret --deny all
     strandline acl add --user alice --topic orders --allow read --host 10.0.0.7
 
@@ -121,6 +122,9 @@ pub struct Things {
     /// The cluster as a whole: nodes, configuration, users and ACLs
     #[arg(long)]
     pub cluster: bool,
+    /// The cluster, and the pattern '*' for every other kind of resource
+    #[arg(long, conflicts_with_all = ["topics", "groups", "subjects", "transactional_ids", "users", "cluster"])]
+    pub everything: bool,
 }
 
 impl Things {
@@ -128,8 +132,24 @@ impl Things {
         self.each().is_empty() && self.subjects.is_empty()
     }
 
+    fn subject_patterns(&self) -> impl Iterator<Item = &str> {
+        self.subjects.iter().map(String::as_str).chain(self.everything.then_some("*"))
+    }
+
+    /// Whether these are the cluster and all topics, but not everything.
+    fn is_nearly_everything(&self) -> bool {
+        let all = |patterns: &Vec<String>| patterns.iter().any(|pattern| pattern == "*");
+        self.cluster
+            && all(&self.topics)
+            && ![&self.groups, &self.subjects, &self.transactional_ids].into_iter().all(all)
+    }
+
     /// Returns the things other than subjects.
     fn each(&self) -> Vec<(AclResource, &str)> {
+        if self.everything {
+            let name = |kind| if kind == AclResource::Cluster { CLUSTER_NAME } else { "*" };
+            return AclResource::ALL.iter().map(|kind| (*kind, name(*kind))).collect();
+        }
         let named = [
             (AclResource::Topic, &self.topics),
             (AclResource::Group, &self.groups),
@@ -241,7 +261,7 @@ fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
             rules.general.push(rule);
         }
     }
-    for name in &what.subjects {
+    for name in what.subject_patterns() {
         for (operation, allow) in rights.on(None) {
             let mut rule = SubjectRule::allow(user, operation, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
@@ -275,7 +295,7 @@ fn filters(who: &Who, what: &Things, applying: bool) -> Filters {
         let (name, matching) = select(pattern);
         AclFilter { resource: Some(kind), matching, name, ..base.clone() }
     });
-    let subjects = what.subjects.iter().map(|pattern| {
+    let subjects = what.subject_patterns().map(|pattern| {
         let mut filter = for_subjects.clone();
         (filter.name, filter.matching) = select(pattern);
         filter
@@ -300,6 +320,12 @@ pub async fn run(command: AclCommand, global: &Global, out: Output) -> Result<()
             let admin = connect(&global).await?.admin();
             rules.add(&admin).await?;
             show(rules, out)?;
+            if rights.deny.contains(&AclOperation::All) && what.is_nearly_everything() {
+                out.remark(
+                    "note: ACLs for other resources, such as subjects and transactional ids, still apply; lock a \
+                     user out with --everything --deny all",
+                );
+            }
             remark(&admin, &who, out).await;
             Ok(())
         }
@@ -406,6 +432,15 @@ mod tests {
             described("strandline acl add --user ci --subject orders-* --producer").unwrap(),
             ["User:ci allow write subject orders-*", "User:ci allow describe subject orders-*"]
         );
+    }
+
+    #[test]
+    fn everything_is_each_kind_of_resource() {
+        let rules = described("strandline acl add --user a --everything --deny all").unwrap();
+        assert_eq!(rules.len(), AclResource::ALL.len() + 1, "{rules:?}");
+        for thing in ["subject *", "transactional-id *", "cluster kafka-cluster"] {
+            assert!(rules.contains(&format!("User:a deny all {thing}")), "{rules:?}");
+        }
     }
 
     #[test]
