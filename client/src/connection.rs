@@ -52,6 +52,15 @@ pub(crate) struct Connection {
     pub(crate) channel: Channel,
 }
 
+impl Connection {
+    pub(crate) fn new(channel: Channel) -> Self {
+        let wire = StrandlineClient::new(channel.clone())
+            .max_decoding_message_size(MAX_MESSAGE_BYTES)
+            .max_encoding_message_size(MAX_MESSAGE_BYTES);
+        Connection { wire, channel }
+    }
+}
+
 /// Number of bytes that a broker may send on one stream before the client has read any. The answer to a fetch
 /// should fit.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
@@ -191,10 +200,7 @@ impl Pool {
         });
         let channel = endpoint.connect_with_connector_lazy(service);
         let channel = Channel::new(channel, self.login.clone(), self.cluster.clone(), finding);
-        let wire = StrandlineClient::new(channel.clone())
-            .max_decoding_message_size(MAX_MESSAGE_BYTES)
-            .max_encoding_message_size(MAX_MESSAGE_BYTES);
-        let connection = Connection { wire, channel };
+        let connection = Connection::new(channel);
         channels.by_address.insert(address.into(), connection.clone());
         Ok(connection)
     }

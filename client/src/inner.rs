@@ -4,6 +4,7 @@
 use crate::backoff::{Backoff, BackoffPolicy, fork};
 use crate::connection::{Connection, Pool, Wire};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::gateway::Behalf;
 use crate::health::Health;
 use crate::metadata::{Metadata, Route, TopicDescription};
 use crate::types::TopicId;
@@ -38,7 +39,21 @@ pub(crate) struct Options {
     pub(crate) real_network: bool,
 }
 
+/// A client's state, and the user for whom it acts.
 pub(crate) struct Inner {
+    pub(crate) state: Arc<State>,
+    behalf: Behalf,
+}
+
+impl std::ops::Deref for Inner {
+    type Target = State;
+
+    fn deref(&self) -> &State {
+        &self.state
+    }
+}
+
+pub(crate) struct State {
     pub(crate) options: Options,
     pub(crate) clock: Clock,
     pub(crate) metadata: Mutex<Metadata>,
@@ -71,9 +86,9 @@ struct Refreshes {
     last: Option<(u64, Result<Arc<v1::MetadataResponse>>)>,
 }
 
-impl Inner {
-    pub(crate) fn new(options: Options, pool: Pool, clock: Clock) -> Self {
-        Inner {
+impl State {
+    fn new(options: Options, pool: Pool, clock: Clock) -> Self {
+        State {
             rng: Mutex::new(fork(options.seed, 1)),
             forks: AtomicU64::new(16),
             options,
@@ -90,6 +105,16 @@ impl Inner {
             queue_round_trip: Mutex::default(),
         }
     }
+}
+
+impl Inner {
+    pub(crate) fn new(options: Options, pool: Pool, clock: Clock) -> Self {
+        Inner { state: Arc::new(State::new(options, pool, clock)), behalf: Behalf::Own }
+    }
+
+    pub(crate) fn acting_for(&self, behalf: Behalf) -> Self {
+        Inner { state: self.state.clone(), behalf }
+    }
 
     /// Returns a copy without connections for use in another runtime, or `None` if the connector may not work
     /// there.
@@ -97,10 +122,10 @@ impl Inner {
         if !self.options.real_network {
             return None;
         }
-        let mut renewed = Inner::new(self.options.clone(), self.pool.for_new_runtime(), self.clock.clone());
+        let mut renewed = State::new(self.options.clone(), self.pool.for_new_runtime(), self.clock.clone());
         renewed.commits = self.commits.clone();
         *renewed.metadata.lock() = self.metadata.lock().clone();
-        Some(renewed)
+        Some(Inner { state: Arc::new(renewed), behalf: self.behalf.clone() })
     }
 
     /// Returns the sequence number of a new commit, from 1 on.
@@ -114,7 +139,7 @@ impl Inner {
     }
 
     pub(crate) fn connection(&self, address: &str) -> Result<Connection> {
-        self.pool.get(address)
+        self.behalf.apply(self.pool.get(address)?)
     }
 
     pub(crate) fn wire(&self, address: &str) -> Result<Wire> {
@@ -300,7 +325,8 @@ impl Inner {
             topics.extend(more.iter().cloned());
             topics.extend(self.metadata.lock().topic_names());
             let request = v1::MetadataRequest { topics: topics.into_iter().collect(), ..Default::default() };
-            let result = self.fetch_metadata(&request).await.map(Arc::new);
+            // The callers of a gateway share the result.
+            let result = self.acting_for(Behalf::Own).fetch_metadata(&request).await.map(Arc::new);
             self.refreshes.lock().last = Some((number, result.clone()));
             result
         })

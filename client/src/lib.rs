@@ -14,6 +14,8 @@ mod decoding;
 mod doctor;
 mod error;
 mod files;
+#[doc(hidden)]
+pub mod gateway;
 mod health;
 mod inner;
 mod isolation;

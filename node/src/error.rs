@@ -124,9 +124,18 @@ pub enum ServeError {
     ShuttingDown,
     #[error("too many record bytes wait for acknowledgement; try again")]
     Throttled,
+    #[error("this client has used its byte quota for the next {} s; try again later", .0.as_secs())]
+    OverQuota(std::time::Duration),
     /// An access rule is missing, or denies the request.
     #[error("{}", denied(.principal, *.operation, *.resource, .name))]
-    Denied { principal: Arc<str>, operation: AclOperation, resource: ResourceType, name: Arc<str> },
+    Denied {
+        principal: Arc<str>,
+        operation: AclOperation,
+        resource: ResourceType,
+        name: Arc<str>,
+        /// The principal is the user for whom a gateway has made the call.
+        is_forwarded: bool,
+    },
     #[error("the request is not valid: {0}")]
     InvalidRequest(String),
     #[error("{0}")]

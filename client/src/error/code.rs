@@ -89,6 +89,8 @@ macro_rules! reasons {
             QueueFull,
             /// The delivery time of a record in the batch is malformed, or later than the topic allows.
             InvalidTimestamp,
+            /// The user for whom a gateway has made the call may not do this.
+            CallerDenied,
         }
 
         impl ErrorCode {

@@ -1,6 +1,6 @@
 //! Errors of calls that were not sent, or whose login was refused.
 
-use super::{Error, ErrorKind};
+use super::{Error, ErrorCode, ErrorKind, Reason};
 use std::fmt;
 use std::sync::Arc;
 use tonic::{Code, Status};
@@ -49,6 +49,13 @@ pub(crate) fn refusal(status: &Status, endpoint: &str) -> Option<Error> {
     if status.metadata().contains_key(strandline_wire::CLUSTER_HEADER) {
         // Another address may lead to the right cluster, and addresses of containers are reused.
         return Some(Error::connection(format!("cannot use {endpoint}: {}", status.message())));
+    }
+    if status.metadata().get_bin(strandline_wire::CALLER_HEADER).is_some() {
+        let refusal = |code| Error::new(ErrorKind::Broker(code), status.message());
+        return Some(match status.code() {
+            Code::PermissionDenied => refusal(ErrorCode::AccessDenied).with_reason(Reason::CallerDenied),
+            _ => refusal(ErrorCode::ClusterNotReady),
+        });
     }
     if status.code() != Code::Unauthenticated {
         return None;

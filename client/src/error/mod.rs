@@ -181,6 +181,7 @@ impl Error {
             v1::error::Cause::StaleReceipt => Some(Reason::StaleReceipt),
             v1::error::Cause::QueueFull => Some(Reason::QueueFull),
             v1::error::Cause::InvalidTimestamp => Some(Reason::InvalidTimestamp),
+            v1::error::Cause::CallerDenied => Some(Reason::CallerDenied),
             v1::error::Cause::Unsupported => Some(Reason::Unsupported),
         };
         if let Some(reason) = reason {
@@ -339,7 +340,7 @@ impl Error {
 
     /// Whether the cluster refused this because of its access rules. The message has the command that allows it.
     pub fn is_access_denied(&self) -> bool {
-        self.reason() == Some(Reason::AccessDenied)
+        matches!(self.reason(), Some(Reason::AccessDenied | Reason::CallerDenied))
     }
 
     /// Whether the cluster refused a write because the topic is a read-only copy of another cluster's.

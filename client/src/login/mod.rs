@@ -13,7 +13,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use strandline_wire::CLUSTER_HEADER;
+use strandline_wire::{CALLER_HEADER, CLUSTER_HEADER};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use tonic::body::Body;
@@ -417,6 +417,8 @@ pub(crate) struct AuthorizedChannel {
     login: Option<Arc<Login>>,
     cluster: ExpectedCluster,
     finding: Finding,
+    /// The user for whom a gateway makes the calls.
+    caller: Option<HeaderValue>,
 }
 
 impl AuthorizedChannel {
@@ -426,7 +428,11 @@ impl AuthorizedChannel {
         cluster: ExpectedCluster,
         finding: Finding,
     ) -> Self {
-        AuthorizedChannel { channel, login, cluster, finding }
+        AuthorizedChannel { channel, login, cluster, finding, caller: None }
+    }
+
+    pub(crate) fn for_caller(self, caller: HeaderValue) -> Self {
+        AuthorizedChannel { caller: Some(caller), ..self }
     }
 }
 
@@ -442,6 +448,9 @@ impl Service<Request<Body>> for AuthorizedChannel {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         if let Some(id) = self.cluster.get() {
             request.headers_mut().insert(CLUSTER_HEADER, id.clone());
+        }
+        if let Some(caller) = &self.caller {
+            request.headers_mut().insert(CALLER_HEADER, caller.clone());
         }
         // The clone takes the place of the channel that `poll_ready` has made ready.
         let next = self.channel.clone();

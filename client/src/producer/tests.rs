@@ -233,7 +233,7 @@ fn a_producer_dropped_at_the_end_of_the_program_delivers_its_records() {
     broker.state.lock().is_idempotent = true;
     let mut client = client.build().unwrap();
     // The broker's runtime stays alive, as a broker on a real network would.
-    Arc::get_mut(&mut client.inner).unwrap().options.real_network = true;
+    Arc::get_mut(&mut Arc::get_mut(&mut client.inner).unwrap().state).unwrap().options.real_network = true;
     let several = tokio::runtime::Runtime::new().unwrap();
     let one = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (runs, runtime) in [several, one].into_iter().enumerate() {

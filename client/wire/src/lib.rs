@@ -16,6 +16,10 @@ pub mod shell;
 /// its own cluster's id in the same header. So does any node that answers a call without this header.
 pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 
+/// Header with a [`v1::GatewayCaller`] in Base64 without padding. A status that denies something to this caller, and not
+/// to the gateway, has the same header without a value.
+pub const CALLER_HEADER: &str = "strandline-caller-bin";
+
 #[doc(hidden)]
 pub mod pem;
 

@@ -5,6 +5,7 @@
 //! | `principal` | `User:alice`, `User:ANONYMOUS` |
 //! | `host` | IP address of the client |
 //! | `door` | `kafka`, `grpc` or `http` |
+//! | `gateway` | the principal of the gateway that has made the call for the user |
 //! | `request` | name of the request: `CreateAcls`, `PutUser`, `DELETE /v1/topics/{topic}` |
 //! | `operation` | Kafka's name of the operation: `Read`, `Create`, …, or `Login` |
 //! | `resource`, `name` | `Topic` and its name, `Cluster` and `kafka-cluster`, … |
@@ -51,6 +52,7 @@ struct Decision {
     principal: Arc<str>,
     host: Arc<str>,
     door: Door,
+    gateway: Option<Arc<str>>,
     request: Box<str>,
     change: Box<str>,
     operation: Option<AclOperation>,
@@ -143,18 +145,30 @@ fn changes(command: &Command) -> Vec<String> {
 }
 
 fn write(decision: &Decision, repeated: u64) {
-    let Decision { principal, host, door, request, change, operation, resource, name, allowed, reason } =
-        decision;
+    let Decision {
+        principal,
+        host,
+        door,
+        gateway,
+        request,
+        change,
+        operation,
+        resource,
+        name,
+        allowed,
+        reason,
+    } = decision;
     // Fields without a value are left out.
     let given = |text: &str| (!text.is_empty()).then(|| text.escape_debug().to_string());
     let (request, change, reason) = (given(request), given(change), given(reason));
     let (request, change, reason) = (request.as_deref(), change.as_deref(), reason.as_deref());
+    let gateway = gateway.as_deref().and_then(given);
     let repeated = (repeated > 0).then_some(repeated);
     let operation = operation.map_or_else(|| "Login".to_owned(), |operation| format!("{operation:?}"));
     tracing::info!(
         target: "audit",
         principal = %principal.escape_debug(),
-        %host,
+        host = %host.escape_debug(),
         door = door.name(),
         request,
         %operation,
@@ -163,6 +177,7 @@ fn write(decision: &Decision, repeated: u64) {
         change,
         allowed,
         reason,
+        gateway = gateway.as_deref(),
         repeated,
         "{}", if *allowed { "allowed" } else { "denied" }
     );
@@ -195,7 +210,9 @@ impl Audit {
             principal: cut_shared(&who.principal),
             host: cut_shared(&who.host),
             door: who.door,
-            request: cut(asked.request).into(),
+            gateway: who.gateway.as_ref().map(|gateway| cut_shared(&gateway.identity.principal)),
+            request: cut(who.gateway.as_ref().map_or(asked.request, |gateway| gateway.request.as_str()))
+                .into(),
             change: cut(asked.change).into(),
             operation: Some(operation),
             resource: resource.kind(),
@@ -233,6 +250,7 @@ impl Audit {
             principal: cut_shared(&who.principal),
             host: cut_shared(&who.host),
             door: who.door,
+            gateway: None,
             request: Box::default(),
             change: Box::default(),
             operation: None,

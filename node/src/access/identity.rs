@@ -42,6 +42,16 @@ pub struct Identity {
     /// Nodes of the cluster may do everything.
     pub is_node: bool,
     pub door: Door,
+    /// The gateway that makes the call for this user. The call may do only what both may do.
+    pub gateway: Option<Arc<Gateway>>,
+}
+
+/// A gateway that acts for a user.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Gateway {
+    pub identity: Identity,
+    /// Name of the user's request to the gateway, for the audit log.
+    pub request: String,
 }
 
 impl Identity {
@@ -53,6 +63,7 @@ impl Identity {
             expires_at_ms: None,
             is_node: false,
             door: Door::default(),
+            gateway: None,
         }
     }
 
@@ -69,6 +80,20 @@ impl Identity {
     /// A node of this cluster, which may do everything.
     pub fn node(id: BrokerId, host: &str) -> Self {
         Identity { principal: format!("Node:{id}").into(), is_node: true, ..Identity::anonymous(host) }
+    }
+
+    /// The client that has logged in at this node: the gateway, if there is one.
+    pub fn sender(&self) -> &Identity {
+        self.gateway.as_ref().map_or(self, |gateway| &gateway.identity)
+    }
+
+    /// The same user with another [sender](Self::sender).
+    pub fn with_sender(&self, identity: Identity) -> Identity {
+        let Some(gateway) = &self.gateway else { return identity };
+        Identity {
+            gateway: Some(Arc::new(Gateway { identity, request: gateway.request.clone() })),
+            ..self.clone()
+        }
     }
 
     /// Name of the user, without `User:`.

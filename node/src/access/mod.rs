@@ -19,7 +19,7 @@ mod rights;
 mod token;
 
 pub use audit::Asked;
-pub use identity::{CLUSTER_NAME, Credentials, Door, Identity, LoginError, Resource, Secret};
+pub use identity::{CLUSTER_NAME, Credentials, Door, Gateway, Identity, LoginError, Resource, Secret};
 pub use keeper::keep;
 pub use login::{Proven, ScramLogin};
 pub use rights::Rights;
@@ -29,6 +29,7 @@ use crate::env::Env;
 use crate::env::clock::Clock;
 use crate::env::disk_reads::DiskReads;
 use crate::env::metadata::Metadata;
+use crate::error::ServeError;
 use audit::Audit;
 use keys::Keys;
 use login::Logins;
@@ -122,10 +123,9 @@ impl Access {
 
     /// Everything that a client may do with a resource.
     pub fn operations(&self, who: &Identity, resource: Resource<'_>) -> Operations {
-        if self.may_do_everything(who) {
-            return Operations::ALL;
-        }
-        self.rules().allowed(client(who), resource.kind(), resource.name())
+        self.limited(who).fold(Operations::ALL, |all, one| {
+            all.intersection(self.rules().allowed(one, resource.kind(), resource.name()))
+        })
     }
 
     /// Everything that a client may do with a subject that belongs to `topic` ([`Rules::allowed_on_subject`]).
@@ -136,17 +136,30 @@ impl Access {
         topic: &str,
         writers_register: bool,
     ) -> Operations {
-        if self.may_do_everything(who) {
-            return Operations::ALL;
-        }
-        self.rules().allowed_on_subject(client(who), subject, topic, writers_register)
+        self.limited(who).fold(Operations::ALL, |all, one| {
+            all.intersection(self.rules().allowed_on_subject(one, subject, topic, writers_register))
+        })
     }
 
     /// Whether a client may write to at least one topic, existing or not. Then it may use an idempotent
     /// producer (KIP-679).
     pub fn allows_any_topic(&self, who: &Identity, operation: AclOperation) -> bool {
-        self.may_do_everything(who)
-            || self.rules().allowed_on_any(client(who), ResourceType::Topic, operation)
+        self.limited(who).all(|one| self.rules().allowed_on_any(one, ResourceType::Topic, operation))
+    }
+
+    /// The error for a missing permission. It names the gateway if the user for whom it acts has the permission.
+    pub fn denial(&self, who: &Identity, operation: AclOperation, resource: Resource<'_>) -> ServeError {
+        let is_forwarded = who.gateway.is_some()
+            && !self.sees(&Identity { gateway: None, ..who.clone() }, operation, resource);
+        let lacking = if is_forwarded { who } else { who.sender() };
+        let (principal, name) = (lacking.principal.clone(), resource.name().into());
+        ServeError::Denied { principal, operation, resource: resource.kind(), name, is_forwarded }
+    }
+
+    /// The user and its gateway, as far as rules apply to them.
+    fn limited<'a>(&'a self, who: &'a Identity) -> impl Iterator<Item = Client<'a>> {
+        let gateway = who.gateway.as_ref().map(|gateway| &gateway.identity);
+        std::iter::once(who).chain(gateway).filter(move |one| !self.may_do_everything(one)).map(client)
     }
 
     fn may_do_everything(&self, who: &Identity) -> bool {

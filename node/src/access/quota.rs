@@ -1,11 +1,13 @@
 //! Throttling of clients that exceed their quota (KIP-13, KIP-219), the same for all listeners.
 //!
 //! Each quota has a token bucket that fills at the quota's rate and holds one second's worth. A client that
-//! takes more than the bucket contains is in debt, and its next request waits until the debt is paid:
+//! takes more than the bucket contains is in debt. No debt is forgiven, and a client with a long one is refused, so
+//! the rate holds with any number of connections:
 //!
-//! * A Kafka client is told the time with the response, and its connection is not read for as long.
-//! * A request of gRPC waits before it is processed. New connections do not help.
-//! * For its HTTP callers, a gateway counts bytes and waits through gRPC (`CountTraffic`).
+//! * A Kafka client is told the time with the response, and its connection is not read for as long. Beyond
+//!   [`MAX_MUTE`], its records are refused and its fetches are empty.
+//! * A write over gRPC is counted, and then waits until the earlier ones are paid. A read waits before it is counted.
+//! * For its HTTP callers, a gateway does the same through gRPC (`CountTraffic`).
 //!
 //! The quota is selected in Kafka's order: user and client id, user and any client id, user, any user and
 //! client id, any user and any client id, any user, client id, any client id. Clients that have not logged in
@@ -43,8 +45,17 @@ pub struct Client<'a> {
     pub id: &'a str,
 }
 
-/// Longest time for which a client is throttled because of one request.
-const MAX_THROTTLE_MS: u64 = 30_000;
+/// The place of counted bytes among those of their quota.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Turn {
+    /// Time until the earlier bytes are paid.
+    pub wait: Duration,
+    /// Time until these are paid too, up to [`MAX_MUTE`].
+    pub throttle: Duration,
+}
+
+/// Longest time for which a Kafka connection is not read because of one request.
+pub const MAX_MUTE: Duration = Duration::from_secs(30);
 /// With more buckets than this, full ones are dropped, which changes nothing for their clients.
 const MANY_BUCKETS: usize = 10_000;
 
@@ -64,12 +75,10 @@ impl Bucket {
         Bucket { level: i128::from(rate) * 1000, rate, at_ms: now_ms }
     }
 
-    /// Adds the bytes earned since the last call, up to one second's worth. Clients proceed after the longest wait,
-    /// so more debt than that would only slow them down later.
+    /// Adds the bytes earned since the last call, up to one second's worth.
     fn refill(&mut self, rate: u64, now_ms: u64) {
         let elapsed = i128::from(now_ms.saturating_sub(self.at_ms));
-        let (full, most) = (i128::from(rate) * 1000, i128::from(rate) * i128::from(MAX_THROTTLE_MS));
-        self.level = (self.level + elapsed * i128::from(rate)).clamp(-most, full);
+        self.level = (self.level + elapsed * i128::from(rate)).min(i128::from(rate) * 1000);
         (self.rate, self.at_ms) = (rate, now_ms.max(self.at_ms));
     }
 
@@ -79,7 +88,7 @@ impl Bucket {
             return Duration::ZERO;
         }
         let ms = -self.level / i128::from(self.rate.max(1));
-        Duration::from_millis(u64::try_from(ms).unwrap_or(u64::MAX).min(MAX_THROTTLE_MS))
+        Duration::from_millis(u64::try_from(ms).unwrap_or(u64::MAX))
     }
 }
 
@@ -130,13 +139,30 @@ impl Quotas {
         if bytes == 0 {
             return Duration::ZERO;
         }
-        let Some((key, rate)) = applies(image, traffic, client) else { return Duration::ZERO };
+        self.admit(image, traffic, client, bytes, Duration::MAX, now_ms).unwrap_or_default().throttle
+    }
+
+    /// Counts record bytes unless the client is in debt for longer than `limit`. The error is that time.
+    pub fn admit(
+        &self,
+        image: &Image,
+        traffic: Traffic,
+        client: Client<'_>,
+        bytes: usize,
+        limit: Duration,
+        now_ms: u64,
+    ) -> Result<Turn, Duration> {
+        let Some((key, rate)) = applies(image, traffic, client) else { return Ok(Turn::default()) };
         let mut buckets = self.buckets.lock();
         buckets.clean(now_ms);
         let bucket = buckets.all.entry(key).or_insert_with(|| Bucket::full(rate, now_ms));
         bucket.refill(rate, now_ms);
+        let wait = bucket.debt();
+        if wait > limit {
+            return Err(wait);
+        }
         bucket.level -= bytes as i128 * 1000;
-        bucket.debt()
+        Ok(Turn { wait, throttle: bucket.debt().min(MAX_MUTE) })
     }
 
     /// Time until a client has paid for its earlier requests.
@@ -232,7 +258,7 @@ mod tests {
         assert_eq!(take(500, 500), 500);
         assert_eq!(take(10, 10_000), 0, "no more than a second's worth is saved");
         assert_eq!(take(2990, 10_000), 2000);
-        assert_eq!(take(usize::MAX / 4096, 10_000), u128::from(MAX_THROTTLE_MS));
+        assert_eq!(take(usize::MAX / 4096, 10_000), MAX_MUTE.as_millis());
         assert_eq!(quotas.count(&image, Produced, anonymous("other"), 1 << 30, 0), Duration::ZERO);
         assert_eq!(
             quotas.count(&image, Consumed, anonymous("fast"), 1 << 30, 0),
@@ -248,6 +274,14 @@ mod tests {
         assert_eq!(debt("a", 0), 0, "nothing was counted");
         quotas.count(&image, Produced, Client { user: "alice", id: "a" }, 3000, 0);
         assert_eq!((debt("a", 0), debt("b", 500), debt("b", 2000)), (2000, 1500, 0));
+    }
+
+    #[test]
+    fn any_number_of_writers_share_the_rate() {
+        let (quotas, image) = (Quotas::default(), image(&[(None, Some("c"), 1000)]));
+        let admit = |now| quotas.admit(&image, Produced, anonymous("c"), 50_000, MAX_MUTE, now).is_ok();
+        let admitted = (0..100_000).filter(|attempt| admit(attempt / 100 * 1000)).count();
+        assert_eq!(admitted, 21, "1000 seconds pay for 20 requests");
     }
 
     #[test]

@@ -119,6 +119,7 @@ impl Call<'_> {
         match allowed {
             true => Ok(()),
             false => Err(ServeError::Denied {
+                is_forwarded: who.gateway.is_some(),
                 principal,
                 operation,
                 resource: resource.kind(),

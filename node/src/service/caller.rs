@@ -1,7 +1,7 @@
 //! The client of a request: its rights, its lines in the audit log, and its quota.
 
 use super::Service;
-use crate::access::quota::{self, Traffic};
+use crate::access::quota::{self, Traffic, Turn};
 use crate::access::{Asked, Identity, Resource, Rights};
 use crate::context::Context;
 use crate::context::meters::Requests;
@@ -70,16 +70,7 @@ impl Caller {
             resource,
             allowed,
         );
-        if allowed {
-            return Ok(());
-        }
-        let principal = who.principal.clone();
-        Err(ServeError::Denied {
-            principal,
-            operation,
-            resource: resource.kind(),
-            name: resource.name().into(),
-        })
+        if allowed { Ok(()) } else { Err(self.context().access.denial(who, operation, resource)) }
     }
 
     /// Finds a topic in `image` and checks a right on it.
@@ -122,7 +113,7 @@ impl Caller {
     /// The name under which quotas apply to the client. They do not apply to the gateway in a node, which reports
     /// the traffic of each of its callers; but where nobody logs in, it is one more anonymous client.
     fn quota_client(&self) -> Option<quota::Client<'_>> {
-        let user = match self.identity() {
+        let user = match self.identity().sender() {
             who if !who.is_node => who.user_name(),
             _ if self.service.is_open() => "ANONYMOUS",
             _ => return None,
@@ -134,6 +125,26 @@ impl Caller {
     pub fn count(&self, traffic: Traffic, bytes: usize) -> Duration {
         let (Some(client), context) = (self.quota_client(), self.context()) else { return Duration::ZERO };
         context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms())
+    }
+
+    /// Like [`Caller::count`], but refuses the bytes of a client that is in debt for longer than `limit`.
+    pub fn admit(&self, traffic: Traffic, bytes: usize, limit: Duration) -> Result<Turn, ServeError> {
+        let Some(client) = self.quota_client().filter(|_| bytes > 0) else { return Ok(Turn::default()) };
+        let context = self.context();
+        let turn = context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
+        turn.map_err(ServeError::OverQuota)
+    }
+
+    /// Counts the bytes of a write over gRPC, and waits for their turn. If that is more than `limit` away, the write is
+    /// refused; not at once, because clients repeat it at once.
+    pub async fn turn_to_write(&self, bytes: usize, limit: Duration) -> Result<Turn, ServeError> {
+        let turn = self.admit(Traffic::Produced, bytes, limit);
+        let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait);
+        if !wait.is_zero() {
+            self.service.grpc_meters(Traffic::Produced).throttle(wait);
+            tokio::time::sleep(wait).await;
+        }
+        turn
     }
 
     /// Waits until a gRPC client has paid for its earlier requests, at most for `limit`. Returns that time.

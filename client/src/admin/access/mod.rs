@@ -258,6 +258,8 @@ pub struct WhoAmI {
     pub login_required: bool,
     /// Whether access rules apply. Otherwise everybody may do everything.
     pub rules_apply: bool,
+    /// Whether this node applies the permissions of a gateway's callers, and no node of the cluster can ignore them.
+    pub decides_for_callers: bool,
 }
 
 impl WhoAmI {
@@ -268,6 +270,7 @@ impl WhoAmI {
             expires_at_ms: (wire.expires_at_ms != 0).then_some(wire.expires_at_ms),
             login_required: wire.login_required,
             rules_apply: wire.rules_apply,
+            decides_for_callers: wire.decides_for_callers,
         }
     }
 }

@@ -40,6 +40,7 @@ pub mod error {
         QueueFull = 2,
         InvalidTimestamp = 3,
         Unsupported = 4,
+        CallerDenied = 5,
     }
     impl Cause {
         /// String value of the enum field names used in the ProtoBuf definition.
@@ -53,6 +54,7 @@ pub mod error {
                 Self::QueueFull => "QUEUE_FULL",
                 Self::InvalidTimestamp => "INVALID_TIMESTAMP",
                 Self::Unsupported => "UNSUPPORTED",
+                Self::CallerDenied => "CALLER_DENIED",
             }
         }
         /// Creates an enum from field names used in the ProtoBuf definition.
@@ -63,6 +65,7 @@ pub mod error {
                 "QUEUE_FULL" => Some(Self::QueueFull),
                 "INVALID_TIMESTAMP" => Some(Self::InvalidTimestamp),
                 "UNSUPPORTED" => Some(Self::Unsupported),
+                "CALLER_DENIED" => Some(Self::CallerDenied),
                 _ => None,
             }
         }
@@ -1959,6 +1962,25 @@ pub struct WhoAmIResponse {
     /// false: everybody may do everything
     #[prost(bool, tag = "6")]
     pub rules_apply: bool,
+    /// rules apply here, and every node of the cluster knows GatewayCaller
+    #[prost(bool, tag = "7")]
+    pub decides_for_callers: bool,
+}
+/// The user for whom a gateway makes a call, in the header `strandline-caller-bin`. The gateway needs `cluster-action`.
+/// The call may do only what both may do, so naming a caller never adds a permission. Older nodes ignore the header.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GatewayCaller {
+    /// as in CheckAccessResponse
+    #[prost(string, tag = "1")]
+    pub principal: ::prost::alloc::string::String,
+    #[prost(string, tag = "2")]
+    pub host: ::prost::alloc::string::String,
+    /// name of the gateway's request, for the audit log
+    #[prost(string, tag = "3")]
+    pub request: ::prost::alloc::string::String,
+    /// the gateway has not checked the call, so a node without rules refuses it
+    #[prost(bool, tag = "4")]
+    pub must_decide: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListUsersRequest {}
@@ -2102,6 +2124,7 @@ pub struct CheckAccessRequest {
     #[prost(bool, tag = "7")]
     pub rules_apply: bool,
 }
+/// A topic with the empty name stands for at least one topic (if WhoAmIResponse.decides_for_callers).
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AccessQuestion {
     #[prost(enumeration = "AclResource", tag = "1")]
@@ -2144,6 +2167,61 @@ pub struct CountTrafficRequest {
     /// since the last report
     #[prost(uint64, tag = "3")]
     pub bytes: u64,
+    /// older nodes take each for REPORT
+    #[prost(enumeration = "count_traffic_request::Stage", tag = "4")]
+    pub stage: i32,
+    /// with DURING: earlier bytes of the same request, which are no reason to refuse it
+    #[prost(uint64, tag = "5")]
+    pub counted: u64,
+}
+/// Nested message and enum types in `CountTrafficRequest`.
+pub mod count_traffic_request {
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
+    #[repr(i32)]
+    pub enum Stage {
+        /// the bytes have moved; the response waits for the caller's debt
+        Report = 0,
+        /// the gateway waits for `wait_ms` before it moves them
+        Before = 1,
+        /// it moves them at once, unless they are refused
+        During = 2,
+        /// they have moved
+        After = 3,
+    }
+    impl Stage {
+        /// String value of the enum field names used in the ProtoBuf definition.
+        ///
+        /// The values are not transformed in any way and thus are considered stable
+        /// (if the ProtoBuf definition does not change) and safe for programmatic use.
+        pub fn as_str_name(&self) -> &'static str {
+            match self {
+                Self::Report => "REPORT",
+                Self::Before => "BEFORE",
+                Self::During => "DURING",
+                Self::After => "AFTER",
+            }
+        }
+        /// Creates an enum from field names used in the ProtoBuf definition.
+        pub fn from_str_name(value: &str) -> ::core::option::Option<Self> {
+            match value {
+                "REPORT" => Some(Self::Report),
+                "BEFORE" => Some(Self::Before),
+                "DURING" => Some(Self::During),
+                "AFTER" => Some(Self::After),
+                _ => None,
+            }
+        }
+    }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountTrafficResponse {
@@ -2152,6 +2230,12 @@ pub struct CountTrafficResponse {
     /// false: nothing needs to be counted at the moment
     #[prost(bool, tag = "2")]
     pub has_quota: bool,
+    /// the caller's debt is too long, and the bytes were not counted
+    #[prost(bool, tag = "3")]
+    pub refused: bool,
+    /// time until the caller's earlier bytes are paid
+    #[prost(uint64, tag = "4")]
+    pub wait_ms: u64,
 }
 /// Hash function of a SCRAM credential (RFC 5802, RFC 7677).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -2410,8 +2494,7 @@ crate::rpc::stubs::service! {
     remove_acls(RemoveAclsRequest) -> RemoveAclsResponse, RemoveAclsStream,
     "/strandline.v1.Access/RemoveAcls"; unary check_access(CheckAccessRequest) ->
     CheckAccessResponse, CheckAccessStream, "/strandline.v1.Access/CheckAccess"; #[doc =
-    "Counts what a gateway has transferred for a caller. The answer waits until the caller's quota allows its next"]
-    #[doc = "request, for some seconds at most."] unary
+    "Counts what a gateway has transferred for a caller, or is about to."] unary
     count_traffic(CountTrafficRequest) -> CountTrafficResponse, CountTrafficStream,
     "/strandline.v1.Access/CountTraffic";
 }

@@ -82,6 +82,12 @@ impl Operations {
         self.0 & wanted == wanted
     }
 
+    /// The operations that are in both sets.
+    #[must_use]
+    pub fn intersection(self, other: Self) -> Self {
+        Self(self.0 & other.0)
+    }
+
     /// The bits as a number, as in the answers of KIP-430.
     pub fn bits(self) -> i32 {
         i32::from(self.0)

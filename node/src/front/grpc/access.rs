@@ -12,6 +12,7 @@ use crate::service::cluster::check_version;
 use crate::service::{Caller, Service};
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::time::Duration;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
 use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
 use strandline_metadata::{
@@ -20,6 +21,7 @@ use strandline_metadata::{
 };
 use strandline_wire::shell;
 use strandline_wire::v1::access_server::Access;
+use strandline_wire::v1::count_traffic_request::Stage;
 use strandline_wire::v1::{self, *};
 use tonic::{Request, Response};
 
@@ -187,6 +189,8 @@ impl AccessFront {
                 AclResource::Any => return false,
             };
             operation(question.operation()).is_some_and(|operation| match is_list {
+                // No topic has the empty name, which asks about any topic.
+                _ if resource == Resource::Topic("") && access.allows_any_topic(&identity, operation) => true,
                 true => access.sees(&identity, operation, resource),
                 false => {
                     let change = if resource == Resource::Cluster { name } else { "" };
@@ -250,6 +254,8 @@ impl Access for AccessFront {
             expires_at_ms: identity.expires_at_ms.unwrap_or(0),
             login_required: self.service.listener.login_required,
             rules_apply: self.context().access.rules_apply(),
+            decides_for_callers: self.context().access.rules_apply()
+                && self.context().image().metadata_version >= MetadataVersion::V13,
         }))
     }
 
@@ -328,14 +334,34 @@ impl Access for AccessFront {
         let user = request.principal.strip_prefix("User:").unwrap_or(&request.principal);
         let client = quota::Client { user, id: "" };
         let context = self.context();
-        let has_quota = quota::rate(&context.image(), traffic, client).is_some();
-        if has_quota {
-            let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
-            context.quotas.count(&context.image(), traffic, client, bytes, context.now_ms());
-            let meters = self.service.grpc_meters(traffic);
-            self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
-        }
-        Ok(Response::new(CountTrafficResponse { error: None, has_quota }))
+        let Some(rate) = quota::rate(&context.image(), traffic, client) else {
+            return Ok(Response::new(CountTrafficResponse::default()));
+        };
+        let own_debt = Duration::from_millis(request.counted.saturating_mul(1000) / rate.max(1));
+        let limit = match request.stage() {
+            Stage::Before | Stage::During => MAX_THROTTLE.saturating_add(own_debt),
+            Stage::Report | Stage::After => Duration::MAX,
+        };
+        let bytes = usize::try_from(request.bytes).unwrap_or(usize::MAX);
+        let turn = context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
+        let meters = self.service.grpc_meters(traffic);
+        let wait = match (turn, request.stage()) {
+            (Err(debt), _) => debt,
+            (Ok(turn), Stage::Before) => turn.wait,
+            (Ok(_), Stage::During | Stage::After) => Duration::ZERO,
+            (Ok(_), Stage::Report) => {
+                self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
+                Duration::ZERO
+            }
+        };
+        meters.throttle(wait.min(MAX_THROTTLE));
+        let wait_ms = wait.as_millis() as u64;
+        Ok(Response::new(CountTrafficResponse {
+            error: None,
+            has_quota: true,
+            refused: turn.is_err(),
+            wait_ms,
+        }))
     }
 }
 

@@ -56,6 +56,7 @@ pub fn error(context: &Context, error: &ServeError) -> v1::Error {
         ServeError::QueueFull(_) => Cause::QueueFull,
         ServeError::InvalidTimestamp(_) => Cause::InvalidTimestamp,
         ServeError::QueuesUnavailable => Cause::Unsupported,
+        ServeError::Denied { is_forwarded: true, .. } => Cause::CallerDenied,
         _ => Cause::Unspecified,
     });
     if let ServeError::NotLeader { leader, epoch } = error {
@@ -113,7 +114,7 @@ fn code(error: &ServeError) -> ErrorCode {
         | ServeError::Bucket(_)
         | ServeError::NotOpened(_) => ErrorCode::StorageError,
         ServeError::ShuttingDown => ErrorCode::ShuttingDown,
-        ServeError::Throttled => ErrorCode::Throttled,
+        ServeError::Throttled | ServeError::OverQuota(_) => ErrorCode::Throttled,
         ServeError::Denied { .. } => ErrorCode::AccessDenied,
         ServeError::InvalidRequest(_) => ErrorCode::InvalidRequest,
         ServeError::InvalidPartitions(_) => ErrorCode::InvalidPartitions,

@@ -157,7 +157,14 @@ async fn throttle(caller: &Caller, request: &mut v1::FetchRequest) {
 fn counted(broker: &Broker, caller: &Caller, mut response: v1::FetchResponse) -> v1::FetchResponse {
     let errors = response.partitions.iter_mut().filter_map(|result| result.error.as_mut());
     errors.for_each(|error| convert::add_address(&caller.service, error));
-    caller.count(Traffic::Consumed, response.partitions.iter().map(|result| result.batches.len()).sum());
+    let bytes = response.partitions.iter().map(|result| result.batches.len()).sum();
+    // The wait may not have paid the debt, and other fetches of the user may have ended at the same time.
+    if let Err(error) = caller.admit(Traffic::Consumed, bytes, MAX_THROTTLE) {
+        for result in response.partitions.iter_mut().filter(|result| !result.batches.is_empty()) {
+            result.batches = Default::default();
+            result.error = Some(convert::error(broker.context(), &error));
+        }
+    }
     for result in response.partitions.iter().filter(|result| !result.batches.is_empty()) {
         let tp = convert::topic_partition(&result.topic_id, result.partition).ok();
         broker.fetched(&broker.context().meters.grpc.fetch, tp, &result.batches);

@@ -3,7 +3,7 @@
 //! the request is read.
 
 use super::rules::{self, Needs};
-use super::{body, fetch_body, produce};
+use super::{body, fetch_body, forwarded, produce};
 use crate::access::{Credentials, Identity, LoginError, Resource, Rights, Secret};
 use crate::context::Context;
 use crate::front::receiving::Budget;
@@ -140,11 +140,13 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
     }
     let is_checked = proof.is_some() || !service.is_open();
     let (rights, client_id) = (Rights::new(identity), client_id(&request.headers).into());
-    let caller = Arc::new(Caller { service, rights, client_id, request: method, documented: None });
+    let mut caller = Caller { service, rights, client_id, request: method, documented: None };
+    if let Some(user) = forwarded::user(&caller, &request.headers)? {
+        caller.rights = Rights::new(user);
+    }
+    let caller = Arc::new(caller);
     if let Needs::Cluster(operation) = needs {
-        caller
-            .may(operation, Resource::Cluster)
-            .map_err(|error| Status::permission_denied(error.to_string()))?;
+        caller.may(operation, Resource::Cluster).map_err(forwarded::denied)?;
     }
     Ok(Login { caller, is_checked, proof, version })
 }
@@ -244,7 +246,7 @@ impl Login {
         let caller = self.caller.clone();
         async move {
             // The token of a node is short-lived, but the node itself stays a member.
-            let Identity { expires_at_ms: Some(at), is_node: false, .. } = *caller.identity() else {
+            let Identity { expires_at_ms: Some(at), is_node: false, .. } = *caller.identity().sender() else {
                 return std::future::pending().await;
             };
             while let Ok(left @ 1..) = u64::try_from(at.saturating_sub(caller.context().env.wall_clock_ms()))
@@ -263,8 +265,9 @@ impl Login {
         if version == self.version {
             return Ok(false);
         }
-        if let Some(proof) = self.proof.clone().filter(|_| !who.is_node) {
-            let identity = context.access.log_in(proof, &who.host).await.map_err(refused)?;
+        if let Some(proof) = self.proof.clone().filter(|_| !who.sender().is_node) {
+            let sender = context.access.log_in(proof, &who.sender().host).await.map_err(refused)?;
+            let identity = who.with_sender(sender);
             Arc::make_mut(&mut self.caller).rights = Rights::new(identity);
         }
         self.version = version;

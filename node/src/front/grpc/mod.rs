@@ -7,6 +7,7 @@ mod configs;
 mod convert;
 mod fetch;
 mod fetch_body;
+mod forwarded;
 mod groups;
 mod links;
 mod login;

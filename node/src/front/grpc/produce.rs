@@ -7,7 +7,6 @@ use super::answer::Reply;
 use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
 use super::{MAX_LISTED, convert};
-use crate::access::quota::Traffic;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
@@ -139,15 +138,15 @@ async fn read(
             let caller = &rights.login.caller;
             // Before the request has an effect, so that a client that gives up may send it again.
             let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
-            let waited = tokio::select! {
+            let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
+            let turn = tokio::select! {
                 biased;
-                waited = caller.paid(Traffic::Produced, limit) => waited,
+                turn = caller.turn_to_write(bytes, limit) => turn,
                 // The client has given up, and sends these requests again on another stream.
                 () = tx.closed() => return Ok(None),
             };
             let began = Instant::now();
             let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
-            let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
             let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
             span.record_topic(&service.broker, || {
                 request
@@ -158,7 +157,7 @@ async fn read(
             let budget = service.admit_produce(bytes).await;
             let (tx, context) = (tx.clone(), service.context().clone());
             // Other clients of the user add to the debt, so the next request may wait as long as this one did.
-            let throttled = caller.count(Traffic::Produced, bytes).max(waited).min(MAX_THROTTLE);
+            let throttled = turn.as_ref().map_or(MAX_THROTTLE, |turn| turn.throttle.min(MAX_THROTTLE));
             let answer = move |mut response: v1::ProduceResponse| {
                 response.throttle_ms = throttled.as_millis() as u32;
                 context.meters.grpc.produce.took.record(began.elapsed());
@@ -166,16 +165,16 @@ async fn read(
                 let _ = tx.try_send(Ok((response, slot)));
                 drop(budget);
             };
-            Ok::<_, Status>(Some((request, span, answer)))
+            Ok::<_, Status>(Some((request, turn.err(), span, answer)))
         };
         let admitted = tokio::select! {
             biased;
             () = &mut expired => return Err(login_ended()),
             admitted = admitting => admitted?,
         };
-        let Some((request, span, answer)) = admitted else { return Ok(()) };
+        let Some((request, refusal, span, answer)) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
-        start(service, &mut rights, request, span, answer).await;
+        start(service, &mut rights, request, refusal, span, answer).await;
     }
 }
 
@@ -190,15 +189,17 @@ async fn start(
     service: &Service,
     rights: &mut StreamRights,
     request: v1::ProduceRequest,
+    mut refusal: Option<ServeError>,
     span: spans::Request,
     answer: impl FnOnce(v1::ProduceResponse) + Send + 'static,
 ) {
     let request_id = request.request_id;
     let count = request.partitions.len();
     if count == 0 || count > MAX_LISTED {
-        let problem = ServeError::InvalidRequest(format!(
-            "a produce request has 1 to {MAX_LISTED} batches, not {count}"
-        ));
+        let why = format!("a produce request has 1 to {MAX_LISTED} batches, not {count}");
+        refusal = Some(ServeError::InvalidRequest(why));
+    }
+    if let Some(problem) = refusal {
         let failed = v1::ProducePartitionResult::failed(convert::error(service.context(), &problem));
         let partitions = match count {
             0 => vec![failed],

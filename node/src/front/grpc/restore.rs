@@ -2,7 +2,6 @@
 
 use super::convert;
 use super::produce::{MAX_THROTTLE, timeout_of};
-use crate::access::quota::Traffic;
 use crate::error::ServeError;
 use crate::partition::ProduceCall;
 use crate::service::{Caller, Service};
@@ -33,8 +32,7 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         }
         sleep(UPLOADS_PAUSE).await;
     }
-    caller.paid(Traffic::Produced, MAX_THROTTLE).await;
-    caller.count(Traffic::Produced, request.batches.len());
+    caller.turn_to_write(request.batches.len(), MAX_THROTTLE).await?;
     let _budget = caller.service.admit_produce(request.batches.len()).await;
     let deadline_ms = caller.service.produce_deadline_ms(timeout_of(request.timeout_ms));
     let backup = BackupBatches {

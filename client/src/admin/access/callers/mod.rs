@@ -230,6 +230,7 @@ impl Admin {
                     principal: principal.to_owned(),
                     traffic: traffic as i32,
                     bytes,
+                    ..Default::default()
                 })
             })
             .await?;

@@ -3,7 +3,7 @@
 
 use super::fetch_answer::{FetchAnswer, PartitionAnswer};
 use super::{NONE, Node, epoch_of, node_of};
-use crate::access::quota::Traffic;
+use crate::access::quota::{MAX_MUTE, Traffic};
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::code;
@@ -120,14 +120,20 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
-    let (read, memory) = wait(call, &request, &mut begun).await;
+    let (mut read, memory) = wait(call, &request, &mut begun).await;
+    let turn =
+        call.admit(Traffic::Consumed, read.iter().map(|read| read.answer.records.len()).sum(), MAX_MUTE);
+    if turn.is_err() {
+        // Kafka answers a throttled fetch without partitions too (KIP-219).
+        read.clear();
+    }
     let SessionFetch { session, incremental, .. } = begun;
     if session != NO_SESSION {
         record(&mut begun.partitions, &read);
         call.front.sessions.lock().finish(begun);
     }
     let bytes: usize = read.iter().map(|read| read.answer.records.len()).sum();
-    let throttled = if bytes > 0 { call.count(Traffic::Consumed, bytes) } else { Duration::ZERO };
+    let throttled = turn.map_or(MAX_MUTE, |turn| turn.throttle);
     count(call, &read);
     if span.is_traced() {
         let failed = read.iter().map(|read| read.answer.code).find(|code| *code != NONE);

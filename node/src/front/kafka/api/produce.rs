@@ -1,7 +1,7 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
 
 use super::{NONE, Node, node_of, text, topic_of, wire_id};
-use crate::access::quota::Traffic;
+use crate::access::quota::{MAX_MUTE, Traffic};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
@@ -54,7 +54,8 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
         .flat_map(|topic| &topic.partition_data)
         .map(|partition| partition.records.as_ref().map_or(0, Bytes::len))
         .sum();
-    let throttled = call.count(Traffic::Produced, bytes);
+    let turn = call.admit(Traffic::Produced, bytes, MAX_MUTE);
+    let throttled = turn.as_ref().map_or(MAX_MUTE, |turn| turn.throttle);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let span = spans::Request::produce("kafka", partitions, bytes);
     span.record_topic(&call.service.broker, || {
@@ -83,7 +84,7 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
         let _ = answer.map(|answer| settled.send(answer));
         drop(budget);
     };
-    begin(call, request, finish).await;
+    begin(call, request, turn.err(), finish).await;
     Ok((Pending::Later(settling), throttled))
 }
 
@@ -91,6 +92,7 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
 async fn begin(
     call: Call,
     request: ProduceRequest,
+    over_quota: Option<ServeError>,
     finish: impl FnOnce(&Call, Vec<Place>, Vec<PartitionOutcome>) + Send + 'static,
 ) {
     let acks = match request.acks {
@@ -104,6 +106,7 @@ async fn begin(
         (Some(id), Ok(_)) => call.may_transact(id).err().map(|error| code(&error)),
         (None, Ok(_)) => None,
     };
+    let refused = refused.or(over_quota.as_ref().map(code));
     let image = call.context().image();
     let (mut places, mut begun, mut results) =
         (Vec::new(), Vec::new(), Vec::<Option<PartitionOutcome>>::new());

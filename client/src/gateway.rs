@@ -1,0 +1,139 @@
+//! Calls that a gateway makes for its callers, and their quotas. Not part of the stable interface.
+
+use crate::admin::Admin;
+use crate::call::Effect;
+use crate::client::Client;
+use crate::connection::Connection;
+use crate::error::{Error, ErrorCode, ErrorKind, Reason, Result};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use prost::Message;
+use std::sync::Arc;
+use std::time::Duration;
+use strandline_wire::v1;
+use strandline_wire::v1::access_client::AccessClient;
+use strandline_wire::v1::count_traffic_request::Stage as WireStage;
+use tonic::codegen::http::HeaderValue;
+
+/// The user whose permissions limit the calls of a client.
+#[derive(Clone)]
+pub(crate) enum Behalf {
+    /// Only the client's own user.
+    Own,
+    /// Also the caller in this header.
+    Caller(HeaderValue),
+    /// An unknown caller, who may do nothing.
+    Nobody,
+}
+
+impl Behalf {
+    pub(crate) fn apply(&self, connection: Connection) -> Result<Connection> {
+        match self {
+            Behalf::Own => Ok(connection),
+            Behalf::Caller(header) => Ok(Connection::new(connection.channel.for_caller(header.clone()))),
+            Behalf::Nobody => {
+                let error = Error::new(ErrorKind::Broker(ErrorCode::AccessDenied), "the call has no caller");
+                Err(error.with_reason(Reason::CallerDenied))
+            }
+        }
+    }
+}
+
+impl Client {
+    /// Returns a client whose calls may do only what both this client and `principal` at `host` may do. That includes its
+    /// producers and consumers. It shares the connections and the cache of topics, which [`Client::topic`] shows to all.
+    ///
+    /// Rely on the nodes only if [`WhoAmI::decides_for_callers`](crate::WhoAmI::decides_for_callers), and say so with
+    /// `must_decide`. `request` is for the audit log.
+    #[doc(hidden)]
+    pub fn on_behalf_of(&self, principal: &str, host: &str, request: &str, must_decide: bool) -> Client {
+        let (principal, host, request) = (principal.to_owned(), host.to_owned(), request.to_owned());
+        let caller = v1::GatewayCaller { principal, host, request, must_decide };
+        let header = HeaderValue::try_from(STANDARD_NO_PAD.encode(caller.encode_to_vec()));
+        self.acting_for(header.map_or(Behalf::Nobody, Behalf::Caller))
+    }
+
+    /// Returns a client whose calls are all refused.
+    #[doc(hidden)]
+    pub fn on_behalf_of_nobody(&self) -> Client {
+        self.acting_for(Behalf::Nobody)
+    }
+
+    fn acting_for(&self, behalf: Behalf) -> Client {
+        Client { inner: Arc::new(self.inner.acting_for(behalf)), ..self.clone() }
+    }
+}
+
+/// The direction of bytes. Each has its own quota.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Traffic {
+    /// From the caller.
+    Produced,
+    /// To the caller.
+    Consumed,
+}
+
+/// The progress of a request whose bytes are counted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// It can wait or be refused.
+    Before,
+    /// It can be refused, but holds too much to wait.
+    During {
+        /// Its bytes that were counted earlier.
+        counted: u64,
+    },
+    /// The bytes have moved.
+    After,
+}
+
+/// The result of [`Admin::take_turn`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Turn {
+    /// The caller has no quota.
+    Unlimited,
+    /// The bytes are counted, and may move after this time.
+    After(Duration),
+    /// The bytes must not move: the caller is in debt for this time.
+    Refused(Duration),
+}
+
+impl Admin {
+    /// Counts bytes for the quota of a caller. A node of an older release refuses nothing, and delays its response
+    /// instead.
+    ///
+    /// # Errors
+    /// Those of [`Admin::check_access`].
+    #[doc(hidden)]
+    pub async fn take_turn(
+        &self,
+        principal: &str,
+        traffic: Traffic,
+        stage: Stage,
+        bytes: u64,
+    ) -> Result<Turn> {
+        let traffic = match traffic {
+            Traffic::Produced => v1::TrafficKind::Produced,
+            Traffic::Consumed => v1::TrafficKind::Consumed,
+        };
+        let (stage, counted) = match stage {
+            Stage::Before => (WireStage::Before, 0),
+            Stage::During { counted } => (WireStage::During, counted),
+            Stage::After => (WireStage::After, 0),
+        };
+        let (traffic, stage) = (traffic as i32, stage as i32);
+        let request =
+            v1::CountTrafficRequest { principal: principal.to_owned(), traffic, bytes, stage, counted };
+        let what = format!("count traffic of {principal}");
+        let answer = self.client.inner.call_service(what, Effect::NotIdempotent, |channel| {
+            AccessClient::new(channel).count_traffic(request.clone())
+        });
+        let answer = answer.await?;
+        let wait = Duration::from_millis(answer.wait_ms);
+        Ok(match (answer.has_quota, answer.refused) {
+            (false, _) => Turn::Unlimited,
+            (true, false) => Turn::After(wait),
+            (true, true) => Turn::Refused(wait),
+        })
+    }
+}
