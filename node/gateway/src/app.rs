@@ -1,9 +1,10 @@
 //! State that all requests share.
 
 use crate::config::{GatewayConfig, ServeError};
-use crate::extension::{GatewayExtension, RoutePolicy};
+use crate::extension::GatewayExtension;
 use crate::http::access::{self, Access};
 use crate::http::admission::Admission;
+use crate::http::declaration::Policies;
 use crate::http::decompression::Decompression;
 use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
@@ -14,8 +15,8 @@ use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
 use axum::http::{HeaderMap, StatusCode};
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_client::{
     AclOperation, AclResource, Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription,
@@ -37,6 +38,8 @@ pub struct App {
     pub(crate) transactional_producers: PrivateProducers,
     pub(crate) admission: Admission,
     pub(crate) access: Access,
+    /// Set when the router is built.
+    pub(crate) policies: OnceLock<Policies>,
     pub(crate) idempotency: Arc<IdempotencyCache>,
     pub(crate) instances: Instances,
     pub(crate) readiness: Readiness,
@@ -68,14 +71,6 @@ pub struct Host {
     pub extensions: Vec<Arc<dyn GatewayExtension>>,
     /// The node in this process, if there is one.
     pub node: Option<Arc<dyn OwnNode>>,
-}
-
-impl Host {
-    /// Returns the policy of an extension's route.
-    pub(crate) fn policy(&self, method: &str, path: &str) -> Option<&'static RoutePolicy> {
-        let mut all = self.extensions.iter().flat_map(|extension| extension.policies());
-        all.find(|policy| policy.method == method && policy.path == path)
-    }
 }
 
 /// The node in the same process as a gateway.
@@ -145,6 +140,7 @@ impl App {
             transactional_producers: PrivateProducers::new(builder, config.request_timeout),
             admission: Admission::new(&config),
             access: Access::new(config.access),
+            policies: OnceLock::new(),
             idempotency: Arc::new(
                 IdempotencyCache::new(config.idempotency_window, config.idempotency_max_keys)
                     .reporting_to(host.node.clone()),
@@ -175,6 +171,16 @@ impl App {
             Arc::new(|_| Box::pin(async { Err(std::io::ErrorKind::ConnectionRefused.into()) }));
         let client = Client::builder().bootstrap("127.0.0.1:1").seed(7).connector(refuse).build().unwrap();
         App::new(GatewayConfig::default(), client, Host::default()).unwrap()
+    }
+
+    /// The client for the request of this task: the nodes allow each call only if the request's caller may make it.
+    /// In a task without a request, every call is refused.
+    pub fn client(&self) -> Client {
+        access::client(self)
+    }
+
+    pub(crate) fn policies(&self) -> &Policies {
+        self.policies.get().expect("the router is built before the first request")
     }
 
     /// Topic of requests that do not name one.

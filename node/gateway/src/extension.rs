@@ -7,14 +7,13 @@
 pub use crate::app::is_topic_name;
 pub use crate::draft::Draft;
 pub use crate::http::access::{Accepted, HttpListener, Requester, as_seen_by_caller, for_caller};
+pub use crate::http::declaration::{Route, Rule, Usage};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;
 pub use strandline_limits::aside::{self, run as run_schema_work};
 
-use crate::app::AppState;
 use crate::http::problem::Problem;
-use axum::Router;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -27,13 +26,7 @@ use tokio_util::sync::CancellationToken;
 /// metrics as the gateway's own.
 pub trait GatewayExtension: Debug + Send + Sync {
     /// The routes. A path that the gateway or another extension has too panics at the start.
-    fn routes(&self) -> Router<AppState>;
-
-    /// The policy of each route. A route without one is only for administrators.
-    fn policies(&self) -> &'static [RoutePolicy];
-
-    /// The description of the routes, which becomes part of `/openapi.json` and `/docs`.
-    fn openapi(&self) -> utoipa::openapi::OpenApi;
+    fn routes(&self) -> Vec<Route>;
 
     /// Problem types that only these routes answer with, each with its status and meaning, for `/docs`.
     fn problems(&self) -> &'static [(&'static str, &'static str)];
@@ -76,20 +69,6 @@ pub type Rejections = BTreeMap<usize, Problem>;
 /// Next offsets by topic id and partition.
 pub type NextOffsets = BTreeMap<([u8; 16], i32), i64>;
 
-/// The checks and limits that apply to a route of an extension.
-#[derive(Clone, Copy, Debug)]
-pub struct RoutePolicy {
-    /// The method, in upper case.
-    pub method: &'static str,
-    /// The path, as the router has it.
-    pub path: &'static str,
-    /// The right that callers need.
-    pub right: Right,
-    /// The quota that the route's bytes count for. Under overload, a `POST` with [`Traffic::Produced`] is refused
-    /// before routing.
-    pub traffic: Option<Traffic>,
-}
-
 /// An operation on a resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Right {
@@ -99,13 +78,4 @@ pub enum Right {
     Cluster(AclOperation),
     /// On the topic with this name.
     Topic(AclOperation, &'static str),
-}
-
-/// The direction in which a request moves events.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Traffic {
-    /// The request's body has events.
-    Produced,
-    /// The answer's body has events.
-    Consumed,
 }

@@ -233,11 +233,11 @@ fn head_bytes(request: &axum::http::Request<hyper::body::Incoming>) -> usize {
 impl PerConnection {
     /// Refuses a write before routing if no slot is free.
     fn refuse_early(&self, request: &axum::http::Request<hyper::body::Incoming>) -> Option<Response> {
-        let EarlyRefusal { route, response, wait } =
-            self.app.admission.refuse_early(request.method(), request.uri().path(), &self.app.host)?;
+        let EarlyRefusal { response, wait } =
+            self.app.admission.refuse_early(request.method(), request.uri().path(), self.app.policies())?;
         self.app.meters.answered(&AnsweredRequest {
             method: request.method(),
-            route: Some(route),
+            route: Some(request.uri().path()),
             status: response.status(),
             took: Duration::ZERO,
             bytes: (0, response.body().size_hint().exact().unwrap_or(0)),

@@ -4,18 +4,17 @@ use crate::control::{Control, ControlError, DemoRequest, Status};
 use crate::{Holder, StartError};
 use axum::extract::State;
 use axum::http::StatusCode;
-use axum::routing::get;
-use axum::{Extension, Json, Router};
+use axum::{Extension, Json};
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::AclOperation::{Alter, Describe};
 use strandline_client::Client;
 use strandline_gateway::AppState;
-use strandline_gateway::extension::{GatewayExtension, Right, RoutePolicy};
+use strandline_gateway::extension::{GatewayExtension, Route, Rule, Usage};
 use strandline_gateway::http::extract::{ReadRequest, WriteRequest};
 use strandline_gateway::http::problem::Problem;
-use utoipa::OpenApi;
+use strandline_gateway::route;
 
 const SOON: Duration = Duration::from_secs(1);
 
@@ -31,27 +30,14 @@ impl Demonstration {
     }
 }
 
-#[derive(OpenApi)]
-#[openapi(paths(show, put, stop))]
-struct Api;
-
 impl GatewayExtension for Demonstration {
-    fn routes(&self) -> Router<AppState> {
-        Router::new()
-            .route("/v1/demo", get(show).put(put).delete(stop))
-            .route_layer(Extension(self.0.clone()))
-    }
-
-    fn policies(&self) -> &'static [RoutePolicy] {
-        &[
-            RoutePolicy { method: "GET", path: "/v1/demo", right: Right::Cluster(Describe), traffic: None },
-            RoutePolicy { method: "PUT", path: "/v1/demo", right: Right::Cluster(Alter), traffic: None },
-            RoutePolicy { method: "DELETE", path: "/v1/demo", right: Right::Cluster(Alter), traffic: None },
-        ]
-    }
-
-    fn openapi(&self) -> utoipa::openapi::OpenApi {
-        Api::openapi()
+    fn routes(&self) -> Vec<Route> {
+        let all = [
+            route!(show, Rule::Cluster(Describe), Usage::Administration),
+            route!(put, Rule::Cluster(Alter), Usage::Administration),
+            route!(stop, Rule::Cluster(Alter), Usage::Administration),
+        ];
+        all.map(|route| route.wrapped(|handler| handler.route_layer(Extension(self.0.clone())))).into()
     }
 
     fn problems(&self) -> &'static [(&'static str, &'static str)] {

@@ -1,15 +1,13 @@
 //! `/openapi.json` describes the HTTP API for programs. `/docs` is a page made from it, which loads nothing
 //! from other servers.
 
-use super::{
-    consume, document, event, groups, health, live, metrics, problem, produce, search, topics, typed,
-};
-use crate::app::AppState;
+use super::declaration::{Route, Rule, Usage};
+use super::{document, event, live, problem, typed};
 use crate::extension::GatewayExtension;
+use axum::Extension;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{Html, IntoResponse};
 use axum::routing::get;
-use axum::{Extension, Router};
 use bytes::Bytes;
 use serde_json::Value;
 use std::fmt::Write;
@@ -26,38 +24,6 @@ use utoipa::openapi::{Content, Ref, ResponseBuilder};
                        do, and with 429 and 5xx `may_have_happened` tells whether the request may have taken effect. \
                        The paths of the schema registry follow Confluent's API: their errors have `error_code` and \
                        `message`."
-    ),
-    paths(
-        produce::produce,
-        consume::consume,
-        produce::produce_to,
-        produce::export_logs,
-        consume::consume_from,
-        search::search,
-        topics::list,
-        topics::create,
-        topics::describe,
-        topics::delete,
-        topics::offsets,
-        groups::list,
-        groups::describe,
-        groups::delete,
-        groups::offsets,
-        groups::set_offsets,
-        groups::join,
-        groups::poll,
-        groups::commit,
-        groups::leave,
-        live::lag,
-        topics::cluster,
-        live::topics,
-        live::partitions,
-        live::groups,
-        live::figures,
-        live::stream,
-        health::alive,
-        health::ready,
-        metrics::metrics,
     ),
     components(schemas(
         event::Event,
@@ -83,15 +49,7 @@ impl Documentation {
     }
 
     pub(super) fn json(&self) -> &Bytes {
-        self.json.get_or_init(|| {
-            let mut api = Api::openapi();
-            super::admin::document(&mut api);
-            super::queues::document(&mut api);
-            super::registry::document(&mut api);
-            self.extensions.iter().for_each(|extension| api.merge(extension.openapi()));
-            add_problem_responses(&mut api);
-            api.to_json().unwrap_or_default().into()
-        })
+        self.json.get_or_init(|| api(&self.extensions).to_json().unwrap_or_default().into())
     }
 
     fn page(&self) -> &Bytes {
@@ -101,6 +59,17 @@ impl Documentation {
             page(&api, problem::KINDS.iter().chain(problems)).into()
         })
     }
+}
+
+/// Describes all routes of a gateway with these extensions.
+pub(super) fn api(extensions: &[Arc<dyn GatewayExtension>]) -> utoipa::openapi::OpenApi {
+    let mut api = Api::openapi();
+    for description in super::table(extensions).into_iter().filter_map(|route| route.description) {
+        api.merge(description);
+    }
+    super::registry::document(&mut api);
+    add_problem_responses(&mut api);
+    api
 }
 
 /// Documents a problem as the default response of every operation that names no other.
@@ -121,17 +90,13 @@ fn add_problem_responses(api: &mut utoipa::openapi::OpenApi) {
 }
 
 /// `/openapi.json` and `/docs` of the gateway with these extensions.
-pub(crate) fn routes(extensions: Vec<Arc<dyn GatewayExtension>>) -> Router<AppState> {
-    Router::new()
-        .route("/openapi.json", get(openapi))
-        .route("/docs", get(docs))
-        .route_layer(Extension(Arc::new(Documentation::new(extensions))))
-}
-
-/// The description of the gateway's own routes.
-#[cfg(test)]
-pub(super) fn own_api() -> String {
-    String::from_utf8(Documentation::new(Vec::new()).json().to_vec()).expect("JSON is text")
+pub(super) fn routes(extensions: Vec<Arc<dyn GatewayExtension>>) -> [Route; 2] {
+    let documentation = Extension(Arc::new(Documentation::new(extensions)));
+    [
+        Route::plain("/openapi.json", get(openapi), Rule::Open, Usage::Administration),
+        Route::plain("/docs", get(docs), Rule::Open, Usage::Administration),
+    ]
+    .map(|route| route.wrapped(|handler| handler.route_layer(documentation.clone())))
 }
 
 async fn openapi(Extension(documentation): Extension<Arc<Documentation>>) -> impl IntoResponse {

@@ -64,6 +64,7 @@ impl WriteRequest {
             Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "body-too-slow", detail)
                 .hint("nothing was done; retry"))
         })?;
+        super::quota::count_body(body.len()).await?;
         Ok(WriteRequest { body, headers: parts.headers, permit })
     }
 }

@@ -6,6 +6,7 @@
 //! ```
 
 use super::access;
+use super::admission::is_fair;
 use super::problem::Problem;
 use axum::http::StatusCode;
 use parking_lot::Mutex;
@@ -62,18 +63,25 @@ impl Instances {
         now_ms: i64,
     ) -> Result<String, Problem> {
         let mut kept = self.kept.lock();
-        if kept.len() >= self.max {
-            let detail = format!(
-                "this gateway already runs {} consumers, the maximum (http.max.consumers)",
-                kept.len()
-            );
+        let (owner, free) = (access::principal(), self.max.saturating_sub(kept.len()));
+        let own = kept.values().filter(|instance| !owner.is_empty() && instance.owner == owner).count();
+        if free == 0 || !is_fair(own, free) {
+            let detail = match free {
+                0 => format!(
+                    "this gateway already runs {} consumers, the maximum (http.max.consumers)",
+                    kept.len()
+                ),
+                _ => format!(
+                    "{owner} has {own} consumers here; the rest of http.max.consumers is for other users"
+                ),
+            };
             return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-consumers", detail)
                 .hint("delete unused consumers, or use another gateway")
                 .retry_after(SWEEP));
         }
         let id = format!("{now_ms:x}-{}", self.next.fetch_add(1, Ordering::Relaxed));
         let consumer = tokio::sync::Mutex::new(Some(consumer));
-        let (owner, used) = (access::principal(), Mutex::new(Instant::now()));
+        let used = Mutex::new(Instant::now());
         let instance = Arc::new(Instance { consumer, owner, topics, used, next_error: Mutex::default() });
         kept.insert((group.to_owned(), id.clone()), instance);
         Ok(id)

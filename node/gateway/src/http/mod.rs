@@ -7,6 +7,7 @@ mod atomic;
 pub(crate) mod cloudevents;
 mod consume;
 mod dashboard;
+pub(crate) mod declaration;
 mod declared;
 pub(crate) mod decompression;
 mod docs;
@@ -39,49 +40,69 @@ mod values;
 pub use admin::AccessRule;
 
 use crate::app::AppState;
+use crate::extension::GatewayExtension;
+use crate::route;
 use axum::Router;
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::Response;
-use axum::routing::{get, post};
+use axum::routing::get;
+use declaration::{Policies, Route, Rule, Usage};
 use problem::Problem;
+use std::sync::Arc;
+use strandline_client::AclOperation::{Delete, Describe, Read, Write};
+
+/// Every route of a gateway with these extensions.
+fn table(extensions: &[Arc<dyn GatewayExtension>]) -> Vec<Route> {
+    let mut all = vec![
+        route!(produce::produce, Rule::Topics(Write), Usage::Produce),
+        route!(produce::produce_to, Rule::Topics(Write), Usage::Produce),
+        route!(produce::export_logs, Rule::Topics(Write), Usage::Produce),
+        route!(consume::consume, Rule::Topics(Read), Usage::Consume),
+        route!(consume::consume_from, Rule::Topics(Read), Usage::Consume),
+        route!(search::search, Rule::Topics(Read), Usage::Consume).wrapped(search::with_turns),
+        route!(topics::list, Rule::LoggedIn, Usage::Administration),
+        route!(topics::create, Rule::LoggedIn, Usage::Administration),
+        route!(topics::describe, Rule::Topics(Describe), Usage::Administration),
+        route!(topics::delete, Rule::Topics(Delete), Usage::Administration),
+        route!(topics::offsets, Rule::Topics(Describe), Usage::Administration),
+        route!(groups::list, Rule::LoggedIn, Usage::Administration),
+        route!(groups::describe, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(groups::delete, Rule::Group(Delete, Describe), Usage::Administration),
+        route!(groups::offsets, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(groups::set_offsets, Rule::Group(Read, Read), Usage::Administration),
+        route!(groups::join, Rule::Group(Read, Read), Usage::Application),
+        route!(groups::poll, Rule::Group(Read, Read), Usage::Deliver),
+        route!(groups::commit, Rule::Group(Read, Read), Usage::Application),
+        route!(groups::leave, Rule::Group(Read, Read), Usage::Application),
+        route!(live::lag, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(topics::cluster, Rule::Cluster(Describe), Usage::Administration),
+        route!(live::topics, Rule::Cluster(Describe), Usage::Administration),
+        route!(live::partitions, Rule::Cluster(Describe), Usage::Administration),
+        route!(live::groups, Rule::Cluster(Describe), Usage::Administration),
+        route!(live::figures, Rule::Cluster(Describe), Usage::Administration),
+        route!(live::stream, Rule::Cluster(Describe), Usage::Administration),
+        route!(metrics::metrics, Rule::Cluster(Describe), Usage::Administration),
+        route!(health::alive, Rule::Open, Usage::Administration),
+        route!(health::ready, Rule::Open, Usage::Administration),
+        Route::plain("/", get(registry::root), Rule::Page, Usage::Administration),
+        Route::plain("/assets/{file}", get(dashboard::asset), Rule::Open, Usage::Administration),
+    ];
+    all.extend(docs::routes(extensions.to_vec()));
+    all.extend(access::routes());
+    all.extend(admin::routes());
+    all.extend(queues::routes());
+    all.extend(registry::routes());
+    all.extend(extensions.iter().flat_map(|extension| extension.routes()));
+    all
+}
 
 /// Builds the router with every route of the gateway and its extensions.
 pub fn routes(app: AppState) -> Router {
-    let extensions = app.host.extensions.iter().map(|extension| extension.routes());
-    Router::new()
-        .route("/produce", post(produce::produce))
-        .route("/consume", get(consume::consume))
-        .route("/v1/topics", get(topics::list).post(topics::create))
-        .route("/v1/topics/{topic}", get(topics::describe).delete(topics::delete))
-        .route("/v1/topics/{topic}/records", post(produce::produce_to).get(consume::consume_from))
-        .route("/v1/topics/{topic}/v1/logs", post(produce::export_logs))
-        .route("/v1/topics/{topic}/search", search::route())
-        .route("/v1/topics/{topic}/offsets", get(topics::offsets))
-        .route("/v1/groups", get(groups::list))
-        .route("/v1/groups/{group}", get(groups::describe).delete(groups::delete))
-        .route("/v1/groups/{group}/offsets", get(groups::offsets).put(groups::set_offsets))
-        .route("/v1/groups/{group}/consumers", post(groups::join))
-        .route("/v1/groups/{group}/consumers/{consumer}", axum::routing::delete(groups::leave))
-        .route("/v1/groups/{group}/consumers/{consumer}/records", get(groups::poll))
-        .route("/v1/groups/{group}/consumers/{consumer}/offsets", post(groups::commit))
-        .route("/v1/groups/{group}/lag", get(live::lag))
-        .route("/v1/cluster", get(topics::cluster))
-        .route("/v1/cluster/topics", get(live::topics))
-        .route("/v1/cluster/partitions", get(live::partitions))
-        .route("/v1/cluster/groups", get(live::groups))
-        .route("/v1/cluster/figures", get(live::figures))
-        .route("/v1/live", get(live::stream))
-        .route("/healthz", get(health::alive))
-        .route("/readyz", get(health::ready))
-        .route("/metrics", get(metrics::metrics))
-        .route("/", get(registry::root))
-        .route("/assets/{file}", get(dashboard::asset))
-        .merge(docs::routes(app.host.extensions.clone()))
-        .merge(admin::routes())
-        .merge(queues::routes())
-        .merge(registry::routes())
-        .merge(extensions.fold(Router::new(), Router::merge))
-        .merge(access::routes())
+    let table = table(&app.host.extensions);
+    app.policies.get_or_init(|| Policies::of(&table));
+    table
+        .into_iter()
+        .fold(Router::<AppState>::new(), |router, route| router.route(&route.path, route.handler))
         .fallback(no_such_path)
         .method_not_allowed_fallback(no_such_method)
         .layer(axum::middleware::from_fn_with_state(

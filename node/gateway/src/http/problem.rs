@@ -187,7 +187,7 @@ pub(crate) const RIGHTS_OF_GATEWAY: &str = "the gateway's own user needs this pe
 
 /// Whether the cluster refuses the gateway itself. The rights of callers are checked before the gateway acts for them.
 pub(crate) fn refuses_gateway(error: &Error) -> bool {
-    *error.kind() == ErrorKind::Authentication || error.code() == Some(ErrorCode::AccessDenied)
+    *error.kind() == ErrorKind::Authentication || error.reason() == Some(Reason::AccessDenied)
 }
 
 /// Status, problem type and hint for each cause.
@@ -195,6 +195,9 @@ fn meaning(error: &Error) -> (StatusCode, &'static str, Option<&'static str>) {
     use StatusCode as S;
     let is = |reason| error.reason() == Some(reason);
     match error.kind() {
+        _ if is(Reason::CallerDenied) => {
+            (S::FORBIDDEN, "access-denied", Some("an administrator can allow it with `strandline acl add`"))
+        }
         _ if error.is_copied_topic() => (S::CONFLICT, "copied-topic", None),
         _ if is(Reason::StaleReceipt) => (S::CONFLICT, "stale-receipt", None),
         _ if is(Reason::InvalidReceipt) => (S::BAD_REQUEST, "invalid-receipt", None),
@@ -335,6 +338,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("unsupported-encoding", "415: only events may be compressed, and only with gzip or deflate"),
     ("offset-out-of-range", "416: the offset is not between logStartOffset and highWatermark"),
     ("idempotency-key-reused", "422: the key was already used for a different request"),
+    ("over-quota", "429: the user exceeds its byte quota; retry after Retry-After; nothing was done"),
     ("rate-limited", "429: the client exceeds its request rate; nothing was done"),
     ("too-many-in-flight", "429: too many requests are in flight; retry after Retry-After; nothing was done"),
     (

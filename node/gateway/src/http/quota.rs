@@ -1,38 +1,39 @@
-//! Quotas of callers. A user has one quota for all listeners of a node, so the cluster keeps the account: the
-//! gateway reports what it has transferred for a caller, and starts the next request when the cluster allows
-//! it. The request waits before it has an effect, and holds no memory meanwhile.
+//! Quotas of callers. A user has one quota for all listeners of a node, so the nodes keep the accounts.
 //!
-//! Bytes are those of the bodies: of written events in requests, and of read ones in answers. In an answer that
-//! is a stream, each piece waits as a request does.
+//! ```text
+//! request ─▶ count its declared length ─▶ wait for its turn ─▶ count the rest of the body, or the response
+//!            long debt: 429               holds no slot        long debt: 429
+//! ```
+//!
+//! Bytes are those of the bodies with events, unpacked. They are counted before they move, and whatever becomes of the
+//! request, so neither more connections nor failures raise a user's rate. In a response that is a stream, each piece
+//! waits as a request does.
 
 use super::access;
-use crate::app::{AppState, Host};
-use crate::extension::Traffic;
+use super::declaration::Usage;
+use super::problem::Problem;
+use crate::app::AppState;
 use axum::body::Body;
 use axum::extract::{MatchedPath, Request, State};
-use axum::http::Method;
+use axum::http::StatusCode;
 use axum::middleware::Next;
-use axum::response::Response;
+use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use http_body::Body as _;
-use http_body_util::BodyExt;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use tokio::time::Instant;
+use strandline_client::gateway::{Stage, Traffic, Turn};
+use tokio::time::{Instant, sleep};
 
 /// Time for which a caller without a quota is not counted. A new quota holds that much later.
 const UNLIMITED: Duration = Duration::from_secs(1);
-/// Accounts kept at most. If there are more callers, the others' bytes are not reported.
-const MAX_ACCOUNTS: usize = 20_000;
-
-#[derive(Debug, Default)]
-struct Account {
-    unreported: u64,
-    unlimited_until: Option<Instant>,
-}
+/// Most callers that are remembered to have no quota.
+const MAX_UNLIMITED: usize = 20_000;
+/// Interval between the attempts of a stream whose user is deep in debt.
+const STREAM_PAUSE: Duration = Duration::from_secs(1);
 
 /// Marks a request whose caller has a quota.
 #[derive(Clone, Copy, Debug)]
@@ -47,158 +48,159 @@ type Owner = (Arc<str>, Traffic);
 #[derive(Debug)]
 pub(super) struct Quotas {
     app: AppState,
-    accounts: Mutex<BTreeMap<Owner, Account>>,
+    /// Callers without a quota, each with the time of the next question.
+    unlimited: Mutex<BTreeMap<Owner, Instant>>,
 }
 
-/// The traffic that counts for a quota: events, and not the administration around them.
-pub(super) fn traffic(method: &Method, route: &str, host: &Host) -> Option<Traffic> {
-    match (method.as_str(), route) {
-        ("POST", "/produce" | "/v1/topics/{topic}/records" | "/v1/topics/{topic}/v1/logs") => {
-            Some(Traffic::Produced)
-        }
-        (
-            "GET",
-            "/consume" | "/v1/topics/{topic}/records" | "/v1/groups/{group}/consumers/{consumer}/records",
-        ) => Some(Traffic::Consumed),
-        ("POST", "/v1/topics/{topic}/search" | "/v1/queues/{topic}/{group}/receive") => {
-            Some(Traffic::Consumed)
-        }
-        (method, route) => host.policy(method, route)?.traffic,
-    }
+/// One quota of one caller.
+#[derive(Clone)]
+struct Account {
+    quotas: Arc<Quotas>,
+    owner: Owner,
+}
+
+tokio::task_local! {
+    /// The account of a write under a quota, and the bytes of its body that are counted.
+    static WRITE: (Account, AtomicU64);
 }
 
 impl Quotas {
     pub(super) fn new(app: AppState) -> Arc<Self> {
-        Arc::new(Quotas { app, accounts: Mutex::default() })
+        Arc::new(Quotas { app, unlimited: Mutex::default() })
+    }
+}
+
+impl Account {
+    fn is_unlimited(&self) -> bool {
+        self.quotas.unlimited.lock().get(&self.owner).is_some_and(|until| Instant::now() < *until)
     }
 
-    /// Waits until the caller may begin a request. Returns whether its bytes must be counted.
-    async fn begin(&self, owner: &Owner) -> bool {
-        let bytes = match self.accounts.lock().get_mut(owner) {
-            Some(account) if account.unlimited_until.is_some_and(|until| Instant::now() < until) => {
-                return false;
+    /// Counts bytes, and waits for their turn. Returns whether the caller has a quota.
+    async fn count(&self, stage: Stage, bytes: u64) -> Result<bool, Problem> {
+        if self.is_unlimited() {
+            return Ok(false);
+        }
+        let ((principal, traffic), admin) = (&self.owner, self.quotas.app.client.admin());
+        match Box::pin(admin.take_turn(principal, *traffic, stage, bytes)).await {
+            Ok(Turn::Unlimited) => {}
+            Ok(Turn::After(wait)) => {
+                if !wait.is_zero() {
+                    sleep(wait).await;
+                }
+                return Ok(true);
             }
-            Some(account) => std::mem::take(&mut account.unreported),
-            None => 0,
-        };
-        let admin = self.app.client.admin();
-        let counted = match owner.1 {
-            Traffic::Produced => admin.count_produced(&owner.0, bytes).await,
-            Traffic::Consumed => admin.count_consumed(&owner.0, bytes).await,
-        };
-        let has_quota = counted.unwrap_or_else(|error| {
-            // A quota protects the cluster, not the data: without an answer the caller is served.
-            tracing::debug!(principal = %owner.0, %error, "the quota of a caller is unknown");
-            // The cluster may hold the caller back for longer than this gateway waits.
-            error.may_have_happened()
-        });
-        let mut accounts = self.accounts.lock();
-        if accounts.len() >= MAX_ACCOUNTS {
-            let now = Instant::now();
-            accounts.retain(|_, account| {
-                account.unreported > 0 || account.unlimited_until.is_some_and(|until| now < until)
-            });
+            Ok(Turn::Refused(debt)) => return Err(over_quota(&self.owner, debt)),
+            Err(error) => {
+                // A quota protects the cluster, not the data: without an answer the caller is served.
+                tracing::debug!(%principal, %error, "the quota of a caller is unknown");
+                // A node of an older release may hold the caller back for longer than this gateway waits.
+                if error.may_have_happened() {
+                    return Ok(true);
+                }
+            }
         }
-        if accounts.len() < MAX_ACCOUNTS {
-            let account = accounts.entry(owner.clone()).or_default();
-            account.unlimited_until = (!has_quota).then(|| Instant::now() + UNLIMITED);
+        let (now, mut unlimited) = (Instant::now(), self.quotas.unlimited.lock());
+        if unlimited.len() >= MAX_UNLIMITED {
+            unlimited.retain(|_, until| now < *until);
         }
-        has_quota
+        if unlimited.len() < MAX_UNLIMITED {
+            unlimited.insert(self.owner.clone(), now + UNLIMITED);
+        }
+        Ok(false)
     }
+}
 
-    fn count(&self, owner: &Owner, bytes: u64) {
-        if let Some(account) = self.accounts.lock().get_mut(owner) {
-            account.unreported = account.unreported.saturating_add(bytes);
-        }
-    }
+fn over_quota((principal, traffic): &Owner, debt: Duration) -> Problem {
+    let key = if *traffic == Traffic::Produced { "producer_byte_rate" } else { "consumer_byte_rate" };
+    let detail = format!("{principal} has used its {key} for the next {} s", debt.as_secs());
+    Problem::new(StatusCode::TOO_MANY_REQUESTS, "over-quota", detail)
+        .hint("nothing was done; retry after the time in Retry-After")
+        .retry_after(debt)
 }
 
 /// Holds back callers that exceed their quota. Runs after the caller's login was checked.
-pub(super) async fn throttled(State(quotas): State<Arc<Quotas>>, request: Request, next: Next) -> Response {
+pub(super) async fn throttled(
+    State(quotas): State<Arc<Quotas>>,
+    mut request: Request,
+    next: Next,
+) -> Response {
     let principal = access::principal();
-    let route = request.extensions().get::<MatchedPath>();
-    let traffic = route.and_then(|route| traffic(request.method(), route.as_str(), &quotas.app.host));
-    let Some(traffic) = traffic.filter(|_| !principal.is_empty()) else { return next.run(request).await };
-    let owner = (principal, traffic);
-    let has_quota = quotas.begin(&owner).await;
-    let received = Arc::new(AtomicU64::new(0));
-    let response = next.run(if has_quota { counted(request, &received) } else { request }).await;
+    let route = request.extensions().get::<MatchedPath>().filter(|_| !principal.is_empty());
+    let usage = route.map(|route| quotas.app.policies().find(request.method(), route.as_str()).usage);
+    let (traffic, declared) = match usage {
+        Some(Usage::Produce) => {
+            // A longer body is refused unread.
+            let most = quotas.app.config.max_body_bytes as u64;
+            (
+                Traffic::Produced,
+                request.body().size_hint().exact().filter(|bytes| *bytes <= most).unwrap_or(0),
+            )
+        }
+        Some(Usage::Consume | Usage::Deliver) => (Traffic::Consumed, 0),
+        Some(Usage::Application | Usage::Administration | Usage::Access) | None => {
+            return next.run(request).await;
+        }
+    };
+    let account = Account { quotas, owner: (principal, traffic) };
+    let has_quota = match account.count(Stage::Before, declared).await {
+        Ok(has_quota) => has_quota,
+        Err(problem) => return problem.into_response(),
+    };
+    if has_quota {
+        request.extensions_mut().insert(HasQuota);
+    }
+    if has_quota && traffic == Traffic::Produced {
+        return WRITE.scope((account, AtomicU64::new(declared)), next.run(request)).await;
+    }
+    let response = next.run(request).await;
+    if traffic == Traffic::Produced || !response.status().is_success() {
+        return response;
+    }
     // A quota may be set while a stream runs, so every stream is paced.
-    if traffic == Traffic::Consumed && response.body().size_hint().exact().is_none() {
-        return response.map(|body| paced(body, quotas, owner));
+    let Some(bytes) = response.body().size_hint().exact() else {
+        return response.map(|body| paced(body, account));
+    };
+    if !has_quota {
+        return response;
     }
-    // A refused request has moved no events.
-    if has_quota && response.status().is_success() {
-        quotas.count(
-            &owner,
-            match traffic {
-                Traffic::Produced => received.load(Ordering::Relaxed),
-                Traffic::Consumed => {
-                    let scanned = response.extensions().get::<Scanned>().map_or(0, |scanned| scanned.0);
-                    response.body().size_hint().lower().max(scanned)
-                }
-            },
-        );
+    let scanned = response.extensions().get::<Scanned>().map(|scanned| scanned.0);
+    if usage == Some(Usage::Deliver) || scanned.is_some() {
+        // The work is done. The locks of delivered events run, so their response does not wait for a node.
+        tokio::spawn(async move { account.count(Stage::After, bytes.max(scanned.unwrap_or(0))).await });
+        return response;
     }
-    response
+    match account.count(Stage::During { counted: 0 }, bytes).await {
+        Ok(_) => response,
+        Err(problem) => problem.into_response(),
+    }
 }
 
-/// Holds back and counts each piece of an answer.
-fn paced(body: Body, quotas: Arc<Quotas>, owner: Owner) -> Body {
+/// Counts the body of this task's request, as far as it has turned out longer than it was counted.
+///
+/// # Errors
+/// 429 if other requests of the caller have used its quota meanwhile.
+pub(super) async fn count_body(bytes: usize) -> Result<(), Problem> {
+    let bytes = bytes as u64;
+    let more = WRITE.try_with(|(account, counted)| {
+        (account.clone(), bytes.saturating_sub(counted.fetch_max(bytes, Ordering::Relaxed)))
+    });
+    match more {
+        Ok((account, more)) if more > 0 => {
+            account.count(Stage::During { counted: bytes - more }, more).await.map(drop)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Holds back and counts each piece of a response.
+fn paced(body: Body, account: Account) -> Body {
     Body::from_stream(body.into_data_stream().then(move |piece| {
-        let (quotas, owner) = (quotas.clone(), owner.clone());
+        let (account, bytes) = (account.clone(), piece.as_ref().map_or(0, |bytes| bytes.len() as u64));
         async move {
-            if quotas.begin(&owner).await {
-                quotas.count(&owner, piece.as_ref().map_or(0, |bytes| bytes.len() as u64));
+            while account.count(Stage::Before, bytes).await.is_err() {
+                sleep(STREAM_PAUSE).await;
             }
             piece
         }
     }))
-}
-
-/// Marks the request of a caller with a quota, and counts the bytes of its body.
-fn counted(mut request: Request, received: &Arc<AtomicU64>) -> Request {
-    request.extensions_mut().insert(HasQuota);
-    if let Some(bytes) = request.body().size_hint().exact() {
-        received.store(bytes, Ordering::Relaxed);
-        return request;
-    }
-    let received = received.clone();
-    request.map(|body| {
-        Body::new(body.map_frame(move |frame| {
-            let bytes = frame.data_ref().map_or(0, bytes::Bytes::len);
-            received.fetch_add(bytes as u64, Ordering::Relaxed);
-            frame
-        }))
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn events_count_and_administration_does_not() {
-        let traffic = |method: &Method, route: &str| traffic(method, route, &Host::default());
-        assert_eq!(traffic(&Method::POST, "/produce"), Some(Traffic::Produced));
-        assert_eq!(traffic(&Method::GET, "/v1/topics/{topic}/records"), Some(Traffic::Consumed));
-        assert_eq!(traffic(&Method::POST, "/v1/topics"), None);
-        assert_eq!(traffic(&Method::GET, "/healthz"), None);
-        let api: serde_json::Value = serde_json::from_str(&crate::http::docs::own_api()).unwrap();
-        let paths = api["paths"].as_object().unwrap();
-        let counted = paths.iter().flat_map(|(path, methods)| {
-            let methods = methods.as_object().unwrap().keys();
-            methods.filter(move |method| traffic(&method.to_uppercase().parse().unwrap(), path).is_some())
-        });
-        assert!(counted.count() >= 5, "the paths are those of the routes");
-    }
-
-    #[tokio::test]
-    async fn a_body_of_unknown_length_is_counted_as_it_arrives() {
-        let chunks = futures::stream::iter(["ab", "cde"].map(Ok::<_, std::convert::Infallible>));
-        let received = Arc::default();
-        let request = counted(Request::new(Body::from_stream(chunks)), &received);
-        assert_eq!(request.into_body().collect().await.unwrap().to_bytes(), "abcde");
-        assert_eq!(received.load(Ordering::Relaxed), 5);
-    }
 }

@@ -72,6 +72,7 @@ impl FromRequest<AppState> for Upload {
                 .hint("nothing was written; try again in a moment")
                 .may_have_happened(false))
             })?;
+            super::quota::count_body(request.body.len()).await?;
         }
         if let Some(json) = payload_of_form(&request.headers, &request.body) {
             request.body = json.into();

@@ -27,106 +27,61 @@ use super::store::{Store, StoreError};
 use super::submit::NotSubmitted;
 use super::tenant::Tenant;
 use super::topics::NoTopics;
+use axum::Extension;
 use axum::http::StatusCode;
-use axum::routing::{get, post};
-use axum::{Extension, Router};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::AclOperation::{self, Read};
-use strandline_gateway::AppState;
-use strandline_gateway::extension::{Right, RoutePolicy, Traffic};
+use strandline_client::AclOperation::{Delete, Read, Write};
+use strandline_gateway::extension::{Route, Rule, Usage};
 use strandline_gateway::http::problem::Problem;
-use utoipa::OpenApi;
+use strandline_gateway::route;
 
 /// The routes of the pipeline. Without one, they answer with 503.
-pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Router<AppState> {
-    Router::new()
-        .route("/api/events", post(events::post).get(queries::events).delete(removals::take_back))
-        .route("/api/uploads", get(removals::uploads))
-        .route("/api/tenants/erase", post(removals::erase))
-        .route("/api/aggregations", get(aggregations::aggregations))
-        .route("/api/events/resubmit", post(resubmit::resubmit))
-        .route("/v1/logs", post(events::export_logs))
-        .route("/api/events/stream", get(stream::follow))
-        .route("/api/tenants", get(tenants::list))
-        .route("/api/dead-letters", get(dead_letters::list))
-        .route("/api/dead-letters/redrive", post(dead_letters::redrive_all))
-        .route("/api/dead-letters/{id}", get(dead_letters::show))
-        .route("/api/dead-letters/{id}/redrive", post(dead_letters::redrive_one))
-        .route("/api/rules", get(rules::current).post(rules::change))
-        .route("/api/rules/history", get(rules::history))
-        .route("/api/rules/history/{revision}", get(rules::revision))
-        .route("/api/rules/dry-run", post(rules::try_out))
-        .route("/api/archive", get(archive::status))
-        .route("/api/archive/files", get(archive::files))
-        .route("/api/archive/events", get(archive::events))
-        .route("/api/archive/restores", post(archive::restore))
-        .route("/api/webhooks", get(webhooks::list))
-        .route("/api/webhooks/{name}/messages", get(webhooks::messages))
-        .route("/api/webhooks/{name}/messages/{id}", get(webhooks::message))
-        .route("/api/webhooks/{name}/retry", post(webhooks::retry))
-        .route("/api/webhooks/{name}/discard", post(webhooks::discard))
-        .route("/api/webhooks/{name}/resume", post(webhooks::resume))
-        .route("/api/webhooks/{name}/test", post(webhooks::send_test))
-        .route("/register_event", post(events::register))
-        .route("/get_status", get(status::get))
-        .route_layer(axum::middleware::from_fn(redact::layer))
-        .route_layer(Extension(ingest))
-}
-
-pub(super) const POLICIES: &[RoutePolicy] = &[
-    scoped("POST", "/api/events", Some(Traffic::Produced)),
-    scoped("GET", "/api/events", Some(Traffic::Consumed)),
-    scoped("DELETE", "/api/events", None),
-    scoped("GET", "/api/uploads", None),
-    policy("POST", "/api/tenants/erase", AclOperation::Delete, None),
-    scoped("POST", "/api/events/resubmit", None),
-    scoped("POST", "/v1/logs", Some(Traffic::Produced)),
-    scoped("GET", "/api/events/stream", Some(Traffic::Consumed)),
-    scoped("GET", "/api/aggregations", None),
-    policy("GET", "/api/tenants", Read, None),
-    scoped("GET", "/api/dead-letters", Some(Traffic::Consumed)),
-    scoped("POST", "/api/dead-letters/redrive", None),
-    scoped("GET", "/api/dead-letters/{id}", Some(Traffic::Consumed)),
-    scoped("POST", "/api/dead-letters/{id}/redrive", None),
-    on_rules("GET", "/api/rules", Read),
-    on_rules("POST", "/api/rules", AclOperation::Write),
-    on_rules("GET", "/api/rules/history", Read),
-    on_rules("GET", "/api/rules/history/{revision}", Read),
-    on_rules("POST", "/api/rules/dry-run", Read),
-    scoped("GET", "/api/archive", None),
-    scoped("GET", "/api/archive/files", None),
-    scoped("GET", "/api/archive/events", Some(Traffic::Consumed)),
-    scoped("POST", "/api/archive/restores", None),
-    scoped("GET", "/api/webhooks", None),
-    scoped("GET", "/api/webhooks/{name}/messages", None),
-    scoped("GET", "/api/webhooks/{name}/messages/{id}", Some(Traffic::Consumed)),
-    scoped("POST", "/api/webhooks/{name}/retry", None),
-    scoped("POST", "/api/webhooks/{name}/discard", None),
-    scoped("POST", "/api/webhooks/{name}/resume", None),
-    scoped("POST", "/api/webhooks/{name}/test", None),
-    scoped("POST", "/register_event", Some(Traffic::Produced)),
-    scoped("GET", "/get_status", None),
-];
-
-/// The policy of a route that calls [`scope::scope`].
-const fn scoped(method: &'static str, path: &'static str, traffic: Option<Traffic>) -> RoutePolicy {
-    RoutePolicy { method, path, right: Right::LoggedIn, traffic }
-}
-
-/// The policy of a route about the rules.
-const fn on_rules(method: &'static str, path: &'static str, operation: AclOperation) -> RoutePolicy {
-    RoutePolicy { method, path, right: Right::Topic(operation, RULES), traffic: None }
-}
-
-/// The policy of a route for operators.
-const fn policy(
-    method: &'static str,
-    path: &'static str,
-    operation: AclOperation,
-    traffic: Option<Traffic>,
-) -> RoutePolicy {
-    RoutePolicy { method, path, right: Right::Topic(operation, EVENTS), traffic }
+///
+/// Handlers with [`Rule::LoggedIn`] call [`scope::scope`], which checks the permission for the caller's tenant.
+pub(super) fn routes(ingest: Option<Arc<Ingest>>) -> Vec<Route> {
+    let all = vec![
+        route!(events::post, Rule::LoggedIn, Usage::Produce),
+        route!(events::export_logs, Rule::LoggedIn, Usage::Produce),
+        route!(events::register, Rule::LoggedIn, Usage::Produce),
+        route!(queries::events, Rule::LoggedIn, Usage::Consume),
+        route!(stream::follow, Rule::LoggedIn, Usage::Consume),
+        route!(aggregations::aggregations, Rule::LoggedIn, Usage::Administration),
+        route!(status::get, Rule::LoggedIn, Usage::Administration),
+        route!(resubmit::resubmit, Rule::LoggedIn, Usage::Administration),
+        route!(removals::uploads, Rule::LoggedIn, Usage::Administration),
+        route!(removals::take_back, Rule::LoggedIn, Usage::Administration),
+        route!(removals::erase, Rule::Topic(Delete, EVENTS), Usage::Administration),
+        route!(tenants::list, Rule::Topic(Read, EVENTS), Usage::Administration),
+        route!(dead_letters::list, Rule::LoggedIn, Usage::Consume),
+        route!(dead_letters::show, Rule::LoggedIn, Usage::Consume),
+        route!(dead_letters::redrive_one, Rule::LoggedIn, Usage::Administration),
+        route!(dead_letters::redrive_all, Rule::LoggedIn, Usage::Administration),
+        route!(rules::current, Rule::Topic(Read, RULES), Usage::Administration),
+        route!(rules::change, Rule::Topic(Write, RULES), Usage::Administration),
+        route!(rules::history, Rule::Topic(Read, RULES), Usage::Administration),
+        route!(rules::revision, Rule::Topic(Read, RULES), Usage::Administration),
+        route!(rules::try_out, Rule::Topic(Read, RULES), Usage::Administration),
+        route!(archive::status, Rule::LoggedIn, Usage::Administration),
+        route!(archive::files, Rule::LoggedIn, Usage::Administration),
+        route!(archive::events, Rule::LoggedIn, Usage::Consume),
+        route!(archive::restore, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::list, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::messages, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::message, Rule::LoggedIn, Usage::Consume),
+        route!(webhooks::retry, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::discard, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::resume, Rule::LoggedIn, Usage::Administration),
+        route!(webhooks::send_test, Rule::LoggedIn, Usage::Administration),
+    ];
+    let mount = |route: Route| {
+        route.wrapped(|handler| {
+            handler
+                .route_layer(axum::middleware::from_fn(redact::layer))
+                .route_layer(Extension(ingest.clone()))
+        })
+    };
+    all.into_iter().map(mount).collect()
 }
 
 /// Problem types of these routes with status and meaning, for the documentation page.
@@ -161,44 +116,6 @@ pub(super) const PROBLEMS: &[(&str, &str)] = &[
     ("schema-unavailable", "503: a schema that events must match cannot be read; nothing was written"),
     ("store-unavailable", "503: the event store is unavailable; accepted events are safe in the log"),
 ];
-
-/// OpenAPI description of these routes.
-#[derive(OpenApi)]
-#[openapi(paths(
-    events::post,
-    queries::events,
-    resubmit::resubmit,
-    removals::uploads,
-    removals::take_back,
-    removals::erase,
-    events::export_logs,
-    stream::follow,
-    aggregations::aggregations,
-    tenants::list,
-    dead_letters::list,
-    dead_letters::show,
-    dead_letters::redrive_one,
-    dead_letters::redrive_all,
-    rules::current,
-    rules::change,
-    rules::history,
-    rules::revision,
-    rules::try_out,
-    archive::status,
-    archive::files,
-    archive::events,
-    archive::restore,
-    webhooks::list,
-    webhooks::messages,
-    webhooks::message,
-    webhooks::retry,
-    webhooks::discard,
-    webhooks::resume,
-    webhooks::send_test,
-    events::register,
-    status::get
-))]
-pub(super) struct Api;
 
 /// Extractor of the pipeline, which is absent if ingestion is disabled.
 type Mounted = Extension<Option<Arc<Ingest>>>;

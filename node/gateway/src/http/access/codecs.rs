@@ -3,7 +3,7 @@
 //! A cache holds only what the cluster has shown to its caller, and is dropped after [`REMEMBER`] like every other
 //! answer. So a caller who loses a right loses the schemas too.
 
-use super::{CALLER, Fingerprint, REMEMBER, fingerprint};
+use super::{Fingerprint, REMEMBER, current, fingerprint};
 use crate::app::App;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,10 +25,11 @@ impl std::fmt::Debug for Codecs {
 
 /// Returns a codec that knows the schemas which the caller may read.
 pub(crate) fn codec(app: &App) -> Codec {
-    let caller = CALLER.try_with(|caller| {
+    let Ok(caller) = current() else { return Codec::new(super::schemas(app)) };
+    let caller = caller.map(|caller| {
         fingerprint([&*caller.authorization, &caller.host, &caller.request, &format!("{:?}", caller.demands)])
     });
-    let (caller, now) = (caller.ok(), Instant::now());
+    let now = Instant::now();
     let mut codecs = app.access.codecs.0.lock();
     codecs.retain(|_, (until, _)| now < *until);
     if let Some((_, codec)) = codecs.get(&caller) {

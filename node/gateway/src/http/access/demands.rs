@@ -5,6 +5,7 @@
 //! configuration lacks the keys must not open the others. It refuses its callers until the first answer. While no node
 //! answers, the last demands hold.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_client::{Client, Error, ErrorCode, ErrorKind, WhoAmI};
 use tokio::sync::watch;
@@ -40,30 +41,39 @@ impl Demands {
 
 /// The demands as far as the gateway knows them.
 #[derive(Debug)]
-pub(super) struct Known(watch::Sender<Option<Demands>>);
+pub(super) struct Known {
+    demands: watch::Sender<Option<Demands>>,
+    nodes_decide: AtomicBool,
+}
 
 impl Default for Known {
     fn default() -> Self {
-        Known(watch::Sender::new(None))
+        Known { demands: watch::Sender::new(None), nodes_decide: AtomicBool::new(false) }
     }
 }
 
 impl Known {
     /// Whether everybody may do everything, for certain.
     pub fn is_open(&self) -> bool {
-        self.0.borrow().is_some_and(|demands| !demands.any())
+        self.demands.borrow().is_some_and(|demands| !demands.any())
+    }
+
+    /// Whether the nodes apply the permissions of the caller that a call names. A node that has not answered cannot be
+    /// of an older release, because of the metadata version; if it has no ACLs turned on, it refuses such calls.
+    pub fn nodes_decide(&self) -> bool {
+        self.nodes_decide.load(Ordering::Relaxed)
     }
 
     /// The demands. Waits for the first answer of the cluster; `None` if there is none in time.
     pub async fn get(&self) -> Option<Demands> {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.demands.subscribe();
         let known = tokio::time::timeout(FIRST, changes.wait_for(Option::is_some)).await;
         *known.ok()?.ok()?
     }
 
     /// Completes when the cluster demands something.
     pub async fn demanded(&self) {
-        let mut changes = self.0.subscribe();
+        let mut changes = self.demands.subscribe();
         let demands = |known: &Option<Demands>| known.is_some_and(Demands::any);
         // The sender is `self`, so this does not fail.
         let _ = changes.wait_for(demands).await;
@@ -71,7 +81,7 @@ impl Known {
 
     pub fn set(&self, demands: Demands) {
         let is_new = |known: &mut Option<Demands>| known.replace(demands) != Some(demands);
-        if self.0.send_if_modified(is_new) {
+        if self.demands.send_if_modified(is_new) {
             tracing::info!(
                 login = demands.login,
                 rights = demands.rights,
@@ -86,6 +96,8 @@ impl Known {
         let mut held = Held::default();
         loop {
             let answers = client.admin().who_am_i_at_each_node().await;
+            let all_decide = answers.iter().flatten().map(|node| node.decides_for_callers).min();
+            self.nodes_decide.store(all_decide == Some(true), Ordering::Relaxed);
             let answers: Vec<Answer> = answers.into_iter().map(Answer::of).collect();
             if let Some(why) = refusal(&answers) {
                 report(why);
@@ -93,7 +105,7 @@ impl Known {
             if let Some(demands) = held.update(&answers, Instant::now()) {
                 self.set(demands.and(own));
             }
-            let is_known = self.0.borrow().is_some();
+            let is_known = self.demands.borrow().is_some();
             tokio::time::sleep(if is_known { AGAIN } else { SOON }).await;
         }
     }

@@ -8,16 +8,17 @@
 use super::{Caller, Fingerprint, fingerprint, origin, rules};
 use crate::app::AppState;
 use crate::http::admission::Peer;
+use crate::http::declaration::{Route, Rule, Usage};
 use crate::http::groups::encoded;
 use axum::body::Body;
 use axum::extract::{DefaultBodyLimit, Extension, State};
+use axum::http;
 use axum::http::header::{
     CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, COOKIE, HOST, LOCATION, REFERRER_POLICY, SET_COOKIE,
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use axum::{Router, http};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use parking_lot::Mutex;
@@ -97,11 +98,12 @@ fn cookie(headers: &HeaderMap) -> Option<String> {
     pairs.find(|(name, _)| *name == session).map(|(_, value)| value.to_owned())
 }
 
-pub(crate) fn routes() -> Router<AppState> {
-    Router::new()
-        .route("/login", get(show).post(log_in))
-        .route("/logout", post(log_out))
-        .layer(DefaultBodyLimit::max(MAX_FORM_BYTES))
+pub(crate) fn routes() -> [Route; 2] {
+    [
+        Route::plain("/login", get(show).post(log_in), Rule::Open, Usage::Administration),
+        Route::plain("/logout", post(log_out), Rule::Open, Usage::Administration),
+    ]
+    .map(|route| route.wrapped(|handler| handler.route_layer(DefaultBodyLimit::max(MAX_FORM_BYTES))))
 }
 
 async fn show() -> Response {
@@ -141,6 +143,7 @@ async fn log_in(
         principal: "".into(),
         request: "POST /login".into(),
         on_topics: None,
+        nodes_decide: false,
         demands: super::Via::current().demands(demands),
         app: app.clone(),
     };

@@ -27,6 +27,7 @@ pub(crate) use requester::until_refused;
 pub(super) use rules::in_query;
 
 use super::admission::Peer;
+use super::declaration::Rule;
 use super::problem::{self, Problem};
 use super::registry;
 use crate::app::{App, AppState};
@@ -38,7 +39,6 @@ use axum::middleware::Next;
 use axum::response::Response;
 use demands::Demands;
 use parking_lot::Mutex;
-use rules::Rule;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -52,6 +52,8 @@ use tokio::time::Instant;
 const REMEMBER: Duration = Duration::from_secs(1);
 /// Interval between checks of a caller whose request does not end.
 const RECHECK: Duration = Duration::from_secs(30);
+/// The name in a question about at least one topic.
+const ANY_TOPIC: &str = "";
 /// Answers remembered at most.
 const MAX_ANSWERS: usize = 20_000;
 /// Questions in one request to the cluster. Nodes accept no more.
@@ -103,6 +105,8 @@ struct Caller {
     on_topics: Option<AclOperation>,
     /// Those of the cluster when the request began.
     demands: Demands,
+    /// Whether every node applies the caller's permissions to the calls that name it.
+    nodes_decide: bool,
 }
 
 tokio::task_local! {
@@ -151,7 +155,8 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
         return unchecked(&app, request, next).await;
     }
     let route = request.extensions().get::<MatchedPath>().map(|path| path.as_str().to_owned());
-    let rule = rules::find(request.method(), route.as_deref(), &app.host);
+    // Everybody may learn that there is no such path.
+    let rule = route.as_deref().map_or(Rule::Open, |route| app.policies().find(request.method(), route).rule);
     if rule == Rule::Open {
         return next.run(request).await;
     }
@@ -183,13 +188,14 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
         principal: "".into(),
         on_topics: rule.on_topics(),
         demands,
+        nodes_decide: app.access.demands.nodes_decide(),
         app: app.clone(),
     };
     let answer = match rule {
         // Everybody who may log in gets the page; what it shows is checked with each of its requests.
         Rule::Page => caller.login().await,
         _ => match request.extract_parts::<RawPathParams>().await {
-            Ok(parameters) => caller.check(rules::questions(rule, request.uri(), &parameters)).await,
+            Ok(parameters) => caller.admit(rule, rules::questions(rule, request.uri(), &parameters)).await,
             Err(rejection) => Err(Problem::invalid(rejection.body_text())),
         },
     };
@@ -215,7 +221,7 @@ async fn unchecked(app: &App, request: Request, next: Next) -> Response {
 
 fn check_origin_without_login(app: &App, request: &Request) -> Result<(), Problem> {
     let Some(route) = request.extensions().get::<MatchedPath>() else { return Ok(()) };
-    let purpose = || rules::purpose(request.method(), route.as_str(), &app.host);
+    let purpose = || origin::Purpose::of(app.policies().find(request.method(), route.as_str()).usage);
     origin::check_without_login(request.method(), request.headers(), purpose)
 }
 
@@ -261,6 +267,16 @@ impl Caller {
     /// Verifies the login alone, and returns the principal.
     async fn login(&self) -> Result<Arc<str>, Problem> {
         self.check(Vec::new()).await
+    }
+
+    /// Checks the rule of a route, and returns the principal.
+    async fn admit(&self, rule: Rule, mut questions: Vec<AccessQuestion>) -> Result<Arc<str>, Problem> {
+        if self.nodes_decide && rule == Rule::Topics(AclOperation::Write) && questions.is_empty() {
+            // The body names the topics. It is not worth reading if the caller may write to none.
+            let (operation, resource) = (AclOperation::Write, AclResource::Topic);
+            questions.push(AccessQuestion { operation, resource, name: ANY_TOPIC.to_owned() });
+        }
+        self.check(questions).await
     }
 
     /// Verifies the login and every right, and returns the principal.
@@ -401,6 +417,7 @@ fn denied(principal: &str, question: &AccessQuestion) -> Problem {
     let AccessQuestion { operation, resource, name } = question;
     let what = match resource {
         AclResource::Cluster => "the cluster".to_owned(),
+        AclResource::Topic if name == ANY_TOPIC => "any topic".to_owned(),
         resource => format!("{resource} {name}"),
     };
     Problem::new(StatusCode::FORBIDDEN, "access-denied", format!("{principal} may not {operation} {what}"))
@@ -429,6 +446,33 @@ pub fn for_caller<T>(work: impl Future<Output = T>) -> impl Future<Output = T> {
     }
 }
 
+/// The caller of this task's request; `None` where the cluster checks nobody.
+///
+/// # Errors
+/// In a task that a handler has spawned without [`for_caller`]: a missing caller has no permissions.
+fn current() -> Result<Option<Caller>, Problem> {
+    match CALLER.try_with(Clone::clone) {
+        Ok(caller) => Ok(Some(caller)),
+        Err(_) if UNCHECKED.try_with(|()| ()).is_ok() => Ok(None),
+        Err(_) => Err(Problem::new(
+            StatusCode::INTERNAL_SERVER_ERROR,
+            "unexpected",
+            "the caller of the request is unknown",
+        )),
+    }
+}
+
+/// See [`App::client()`].
+pub(crate) fn client(app: &App) -> Client {
+    match current() {
+        Ok(Some(caller)) => {
+            app.client.on_behalf_of(&caller.principal, &caller.host, &caller.request, caller.nodes_decide)
+        }
+        Ok(None) => app.client.clone(),
+        Err(_) => app.client.on_behalf_of_nobody(),
+    }
+}
+
 /// The caller's principal; empty where callers are not checked.
 pub(crate) fn principal() -> Arc<str> {
     CALLER.try_with(|caller| caller.principal.clone()).unwrap_or_default()
@@ -454,7 +498,11 @@ pub(crate) fn schemas(app: &App) -> Schemas {
             .demanding(caller.demands.login, caller.demands.rights);
         schemas.clone().on_behalf_of(&check)
     };
-    CALLER.try_with(for_caller).unwrap_or(schemas)
+    match current() {
+        Ok(Some(caller)) => for_caller(&caller),
+        Ok(None) => schemas,
+        Err(_) => app.client.on_behalf_of_nobody().schemas(),
+    }
 }
 
 /// Checks that the caller may do with this topic what the route does.
@@ -464,7 +512,7 @@ pub(crate) async fn topic(name: &str) -> Result<(), Problem> {
 
 /// Like [`topic`], for several topics.
 pub(crate) async fn topics<'a>(names: impl IntoIterator<Item = &'a str>) -> Result<(), Problem> {
-    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(()) };
+    let Some(caller) = current()? else { return Ok(()) };
     let Some(operation) = caller.on_topics else { return Ok(()) };
     let names: BTreeSet<&str> = names.into_iter().collect();
     let ask = |name: &str| AccessQuestion { operation, resource: AclResource::Topic, name: name.to_owned() };
@@ -480,7 +528,7 @@ pub(crate) async fn require_on_cluster_or(
     resource: AclResource,
     name: &str,
 ) -> Result<(), Problem> {
-    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(()) };
+    let Some(caller) = current()? else { return Ok(()) };
     let question = match caller.sees_cluster(operation).await? {
         true => AccessQuestion { name: format!("{resource} {name}"), ..on_cluster(operation) },
         false => AccessQuestion { operation, resource, name: name.to_owned() },
@@ -490,7 +538,7 @@ pub(crate) async fn require_on_cluster_or(
 
 /// Checks that the caller may change users and access rules. The audit log gets a line for each of the `changes`.
 pub(super) async fn alter_cluster(changes: impl IntoIterator<Item = String>) -> Result<(), Problem> {
-    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(()) };
+    let Some(caller) = current()? else { return Ok(()) };
     let ask = |name| AccessQuestion { name, ..on_cluster(AclOperation::Alter) };
     let questions = changes.into_iter().map(ask).collect();
     caller.check(questions).await.map(drop)
@@ -498,7 +546,7 @@ pub(super) async fn alter_cluster(changes: impl IntoIterator<Item = String>) -> 
 
 /// Keeps the questions to which the caller has the right. Nothing is audited.
 pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<AccessQuestion>, Problem> {
-    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(questions) };
+    let Some(caller) = current()? else { return Ok(questions) };
     let (_, allowed) = caller.ask(&questions, true).await?;
     Ok(questions.into_iter().zip(allowed).filter_map(|(question, is)| is.then_some(question)).collect())
 }
@@ -519,7 +567,7 @@ pub(crate) async fn visible<T>(
     things: Vec<T>,
     name: impl Fn(&T) -> String,
 ) -> Result<Vec<T>, Problem> {
-    let Ok(caller) = CALLER.try_with(Clone::clone) else { return Ok(things) };
+    let Some(caller) = current()? else { return Ok(things) };
     let names: Vec<String> = things.iter().map(name).collect();
     // Partitions of one topic have the same name.
     let distinct: BTreeSet<&String> = names.iter().collect();

@@ -2,6 +2,7 @@
 //! somebody else asks it to. `SameSite` does not stop pages at another port of the same host, nor those of another
 //! host in the same domain. Where callers need no login, such a page needs no cookie either.
 
+use crate::http::declaration::Usage;
 use crate::http::problem::Problem;
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE, ORIGIN};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
@@ -29,6 +30,16 @@ pub(super) enum Purpose {
     Administration,
     /// Users and access rules, which still count when logins are turned on: only for admitted pages with a login.
     Access,
+}
+
+impl Purpose {
+    pub(super) fn of(usage: Usage) -> Purpose {
+        match usage {
+            Usage::Produce | Usage::Consume | Usage::Deliver | Usage::Application => Purpose::Application,
+            Usage::Administration => Purpose::Administration,
+            Usage::Access => Purpose::Access,
+        }
+    }
 }
 
 /// Refuses a write of a foreign page in a cluster whose callers need no login.

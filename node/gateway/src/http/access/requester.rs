@@ -1,6 +1,6 @@
 //! The caller of a request, for the handlers of extensions that decide about rights themselves.
 
-use super::{CALLER, Caller, RECHECK, UNCHECKED, Verdict, authorization, fingerprint, on_cluster};
+use super::{Caller, RECHECK, Verdict, authorization, fingerprint, on_cluster};
 use crate::app::AppState;
 use crate::extension::Right;
 use crate::http::problem::Problem;
@@ -26,15 +26,7 @@ impl Requester {
     /// In a task that a handler has spawned without [`for_caller`](super::for_caller). Its caller is unknown, and
     /// must not be mistaken for one who needs no rights.
     pub fn current() -> Result<Requester, Problem> {
-        match CALLER.try_with(Clone::clone) {
-            Ok(caller) => Ok(Requester(Some(caller))),
-            Err(_) if UNCHECKED.try_with(|()| ()).is_ok() => Ok(Requester(None)),
-            Err(_) => Err(Problem::new(
-                StatusCode::INTERNAL_SERVER_ERROR,
-                "unexpected",
-                "the caller of the request is unknown",
-            )),
-        }
+        super::current().map(Requester)
     }
 
     /// The name of the user, without `User:`; `None` if the caller has not logged in. It is the name in access
@@ -62,7 +54,7 @@ impl Requester {
         Ok(allowed)
     }
 
-    /// Checks a right, as the policy of a route does.
+    /// Checks a right, as the rule of a route does.
     ///
     /// # Errors
     /// 401 or 403 if the caller is refused; others if the cluster does not answer.
@@ -110,7 +102,12 @@ pub(crate) fn until_refused(
     headers: HeaderMap,
     operation: strandline_client::AclOperation,
 ) -> impl Future<Output = ()> {
-    Requester(CALLER.try_with(Clone::clone).ok()).until_refused(app, headers, Right::Cluster(operation))
+    let caller = Requester::current();
+    async move {
+        if let Ok(caller) = caller {
+            caller.until_refused(app, headers, Right::Cluster(operation)).await;
+        }
+    }
 }
 
 fn question(right: Right) -> Option<AccessQuestion> {

@@ -12,8 +12,7 @@
 //! do not return together.
 
 use super::{Admission, Refusal, SECONDS};
-use crate::app::Host;
-use crate::extension::Traffic;
+use crate::http::declaration::{Policies, Usage};
 use crate::http::problem::Problem;
 use axum::body::Body;
 use axum::http::header::{CONTENT_TYPE, RETRY_AFTER};
@@ -23,12 +22,8 @@ use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// The gateway's route that is refused early: writes of single events arrive in large numbers.
-const PRODUCE: &str = "/produce";
-
 /// The refusal of a write, ready to be sent.
 pub(crate) struct EarlyRefusal {
-    pub(crate) route: &'static str,
     pub(crate) response: Response,
     /// Time for which the connection is not read.
     pub(crate) wait: Duration,
@@ -49,15 +44,16 @@ impl PreparedBodies {
 }
 
 impl Admission {
-    /// Refuses a write if no slot is free. `None`: handle the request normally.
-    pub(crate) fn refuse_early(&self, method: &Method, path: &str, host: &Host) -> Option<EarlyRefusal> {
-        if self.writes.left() > 0 || *method != Method::POST {
+    /// Refuses events for a path without parameters if no slot is free. `None`: handle the request normally.
+    pub(crate) fn refuse_early(
+        &self,
+        method: &Method,
+        path: &str,
+        policies: &Policies,
+    ) -> Option<EarlyRefusal> {
+        if self.writes.left() > 0 || policies.find(method, path).usage != Usage::Produce {
             return None;
         }
-        let route = match path {
-            PRODUCE => PRODUCE,
-            _ => host.policy("POST", path).filter(|policy| policy.traffic == Some(Traffic::Produced))?.path,
-        };
         let wait = self.count(Refusal::Requests);
         self.crowd();
         let seconds = wait.as_secs() + 1;
@@ -66,7 +62,7 @@ impl Admission {
         let headers = response.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/problem+json"));
         headers.insert(RETRY_AFTER, HeaderValue::from(seconds));
-        Some(EarlyRefusal { route, response, wait })
+        Some(EarlyRefusal { response, wait })
     }
 
     /// Counts a refusal and returns the time to wait: less than [`SECONDS`], spread over successive refusals.

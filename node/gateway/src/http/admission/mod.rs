@@ -6,6 +6,8 @@
 //!             empty: 429                    none free: 429             none free: 429
 //! ```
 //!
+//! One user gets only a part of the slots and bytes ([`shares`]).
+//!
 //! A request holds its [`Permit`] until it has been answered. When the gateway is overloaded with writes, the
 //! [`governor`] lowers their limit, and [`early_refusal`] answers most of them before they are routed.
 
@@ -13,6 +15,7 @@ mod adjustable_semaphore;
 mod bucket;
 mod early_refusal;
 mod governor;
+mod shares;
 
 use super::problem::Problem;
 use crate::config::GatewayConfig;
@@ -23,6 +26,8 @@ use bucket::Buckets;
 pub(crate) use early_refusal::EarlyRefusal;
 use early_refusal::PreparedBodies;
 use governor::{Governor, TICK};
+pub(crate) use shares::is_fair;
+use shares::{Share, Shares};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,6 +50,9 @@ pub(crate) struct Admission {
     writes: Arc<AdjustableSemaphore>,
     reads: Arc<AdjustableSemaphore>,
     bytes: Arc<Semaphore>,
+    write_shares: Shares,
+    read_shares: Shares,
+    byte_shares: Shares,
     max_bytes: usize,
     max_writes: usize,
     max_body_bytes: usize,
@@ -108,6 +116,7 @@ pub(crate) enum Class {
 #[derive(Debug)]
 pub struct Permit {
     _slot: AdjustablePermit,
+    _shares: [Option<Share>; 2],
     bytes: Option<OwnedSemaphorePermit>,
     /// The request's connection.
     recipient: Option<Recipient>,
@@ -125,6 +134,9 @@ impl Admission {
             writes: AdjustableSemaphore::new(config.max_inflight_requests),
             reads: AdjustableSemaphore::new(config.max_inflight_reads),
             bytes: Arc::new(Semaphore::new(max_bytes)),
+            write_shares: Shares::default(),
+            read_shares: Shares::default(),
+            byte_shares: Shares::default(),
             max_bytes,
             max_writes: config.max_inflight_requests,
             max_body_bytes: config.max_body_bytes,
@@ -164,16 +176,12 @@ impl Admission {
                 return Err(Refusal::Rate.problem(wait));
             }
         }
+        let shares = self.shares(parts, class, bytes)?;
         let slots = match class {
             Class::Write => &self.writes,
             Class::Read => &self.reads,
         };
-        let slot = slots.take().ok_or_else(|| {
-            if class == Class::Write {
-                self.crowd();
-            }
-            self.too_many(Refusal::Requests)
-        })?;
+        let slot = slots.take().ok_or_else(|| self.no_slot(class))?;
         let bytes = match u32::try_from(bytes) {
             Ok(0) => None,
             Ok(bytes) => {
@@ -182,7 +190,40 @@ impl Admission {
             }
             Err(_) => return Err(too_large(self.max_body_bytes)),
         };
-        Ok(Permit { _slot: slot, bytes, recipient: parts.extensions.get::<Recipient>().cloned() })
+        Ok(Permit {
+            _slot: slot,
+            _shares: shares,
+            bytes,
+            recipient: parts.extensions.get::<Recipient>().cloned(),
+        })
+    }
+
+    /// Counts a slot and the bytes for the caller. Where callers have no names, only requests that wait are counted.
+    fn shares(&self, parts: &Parts, class: Class, bytes: usize) -> Result<[Option<Share>; 2], Problem> {
+        let waits = class == Class::Read && parts.uri.query().is_some_and(|query| query.contains("wait_ms="));
+        let holder = (super::access::principal(), waits);
+        if holder.0.is_empty() && !waits {
+            return Ok([None, None]);
+        }
+        let slot = match class {
+            Class::Write => {
+                self.write_shares.take(&holder, 1, self.max_writes.saturating_sub(self.writes.taken()))
+            }
+            Class::Read => self.read_shares.take(&holder, 1, self.reads.left()),
+        };
+        let slot = slot.ok_or_else(|| self.no_slot(class))?;
+        if bytes == 0 {
+            return Ok([Some(slot), None]);
+        }
+        let memory = self.byte_shares.take(&holder, bytes, self.bytes.available_permits());
+        Ok([Some(slot), Some(memory.ok_or_else(|| self.too_many(Refusal::Bytes))?)])
+    }
+
+    fn no_slot(&self, class: Class) -> Problem {
+        if class == Class::Write {
+            self.crowd();
+        }
+        self.too_many(Refusal::Requests)
     }
 
     /// Begins the response with records to an admitted request.

@@ -73,14 +73,15 @@ fn clients_are_identified_by_the_configured_header_or_their_address() {
 #[test]
 fn a_write_without_a_free_slot_is_refused_early() {
     let admission = Admission::new(&config());
-    let come = |method: Method, path: &str| admission.refuse_early(&method, path, &crate::Host::default());
+    let policies = crate::http::declaration::Policies::of(&crate::http::table(&[]));
+    let come = |method: Method, path: &str| admission.refuse_early(&method, path, &policies);
     assert!(come(Method::POST, "/produce").is_none());
     let slots = [(); 2].map(|()| admission.admit(&parts(&[]), Class::Write, 0).unwrap());
     assert!(come(Method::GET, "/produce").is_none() && come(Method::POST, "/v1/topics").is_none());
     let mut seconds = [0; SECONDS as usize];
     for _ in 0..400 {
-        let EarlyRefusal { route, response, wait } = come(Method::POST, "/produce").expect("no slot is left");
-        assert_eq!((route, response.status()), ("/produce", StatusCode::TOO_MANY_REQUESTS));
+        let EarlyRefusal { response, wait } = come(Method::POST, "/produce").expect("no slot is left");
+        assert_eq!(response.status(), StatusCode::TOO_MANY_REQUESTS);
         let after: u64 = response.headers()["retry-after"].to_str().unwrap().parse().unwrap();
         assert!(Duration::from_secs(after) >= wait && Duration::from_secs(after - 1) <= wait);
         seconds[after as usize - 1] += 1;

@@ -4,32 +4,25 @@ mod acknowledge;
 mod receive;
 pub(super) mod status;
 
+use super::declaration::{Route, Rule, Usage};
 use super::groups::check_group;
 use super::problem::Problem;
-use crate::app::{App, AppState};
-use axum::Router;
-use axum::routing::{get, post};
+use crate::app::App;
+use crate::route;
 use serde::Deserialize;
-use utoipa::{IntoParams, OpenApi};
+use strandline_client::AclOperation::{Describe, Read};
+use utoipa::IntoParams;
 
 /// Most records in a response, and most acknowledgements in a request.
 const MAX_RECORDS: usize = 1_000;
 
-#[derive(OpenApi)]
-#[openapi(paths(receive::receive, acknowledge::acknowledge, status::list, status::describe))]
-struct Api;
-
-/// Adds the description of the routes.
-pub(super) fn document(api: &mut utoipa::openapi::OpenApi) {
-    api.merge(Api::openapi());
-}
-
-pub(super) fn routes() -> Router<AppState> {
-    Router::new()
-        .route("/v1/queues", get(status::list))
-        .route("/v1/queues/{topic}/{group}", get(status::describe))
-        .route("/v1/queues/{topic}/{group}/receive", post(receive::receive))
-        .route("/v1/queues/{topic}/{group}/acknowledge", post(acknowledge::acknowledge))
+pub(super) fn routes() -> Vec<Route> {
+    vec![
+        route!(status::list, Rule::LoggedIn, Usage::Administration),
+        route!(status::describe, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(receive::receive, Rule::Group(Read, Read), Usage::Deliver),
+        route!(acknowledge::acknowledge, Rule::Group(Read, Read), Usage::Application),
+    ]
 }
 
 /// A queue: one topic, as one share group reads it.

@@ -21,15 +21,16 @@ pub(crate) use known_ids::KnownIds;
 pub(super) use routes::document;
 
 use super::access;
+use super::declaration::{Route, Rule, Usage};
 use super::extract::{QueryParams, ReadRequest, WriteRequest};
 use super::problem::Problem;
 use crate::app::AppState;
+use axum::RequestExt;
 use axum::extract::{FromRequest, FromRequestParts, RawPathParams, Request, State};
 use axum::http::header::{ALLOW, VARY};
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
-use axum::{RequestExt, Router};
 use documents::Audience;
 use error::{RegistryError, Result};
 use known_ids::Question;
@@ -70,25 +71,19 @@ struct Call {
 }
 
 /// Every path of [`ROUTES`], also within a context, and also with a slash at its end, which Java's client sends.
-pub(super) fn routes() -> Router<AppState> {
+pub(super) fn routes() -> Vec<Route> {
     let paths: BTreeSet<&'static str> = ROUTES.iter().map(|route| route.path).collect();
-    let mut router = Router::new();
+    let mut all = Vec::new();
     for path in paths {
         let handler = any(move |State(app): State<AppState>, request: Request| handle(app, path, request));
         let prefixes = if path == IN_CONTEXT { &[""][..] } else { &["", IN_CONTEXT] };
         for prefix in prefixes {
-            router = router.route(&format!("{prefix}{path}"), handler.clone());
-            router = router.route(&format!("{prefix}{path}/"), handler.clone());
+            for path in [format!("{prefix}{path}"), format!("{prefix}{path}/")] {
+                all.push(Route::plain(&path, handler.clone(), Rule::LoggedIn, Usage::Application));
+            }
         }
     }
-    router
-}
-
-/// Whether a template of the router is one of [`routes()`].
-pub(super) fn has_route(template: &str) -> bool {
-    let template = template.strip_suffix('/').unwrap_or(template);
-    let path = template.strip_prefix(IN_CONTEXT).filter(|rest| !rest.is_empty()).unwrap_or(template);
-    ROUTES.iter().any(|route| route.path == path)
+    all
 }
 
 /// Whether the sender of a request expects the registry's documents.
@@ -232,14 +227,9 @@ mod tests {
         let headers = HeaderMap::new();
         for route in ROUTES {
             assert!(is_addressed(route.path, &headers), "{}", route.path);
-            assert!(
-                has_route(route.path) && has_route(&format!("{IN_CONTEXT}{}/", route.path)),
-                "{}",
-                route.path
-            );
         }
         for path in ["/", "/consume", "/models", "/v1/topics", "/v1/demo"] {
-            assert!(!is_addressed(path, &headers) && !has_route(path), "{path}");
+            assert!(!is_addressed(path, &headers), "{path}");
         }
     }
 }

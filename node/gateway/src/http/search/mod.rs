@@ -25,7 +25,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use axum::routing::{MethodRouter, post};
+use axum::routing::MethodRouter;
 use merge::{Budget, Stop};
 use ranges::Ranges;
 use scan::{Query, Scan};
@@ -134,8 +134,9 @@ struct UnavailablePartition {
     error: String,
 }
 
-pub(super) fn route() -> MethodRouter<AppState> {
-    post(search).route_layer(Extension(Arc::new(Semaphore::new(MAX_SEARCHES))))
+/// Limits the searches that a handler runs at once.
+pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppState> {
+    handler.route_layer(Extension(Arc::new(Semaphore::new(MAX_SEARCHES))))
 }
 
 /// Search the records of a topic
