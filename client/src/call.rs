@@ -122,7 +122,15 @@ fn attempt<'a>(
     call: AnyCall,
 ) -> BoxFuture<'a, Result<AnyAnswer>> {
     Box::pin(async move {
-        let outcome = tokio::time::timeout(timeout, call).await;
+        let outcome = tokio::select! {
+            biased;
+            outcome = tokio::time::timeout(timeout, call) => outcome,
+            () = inner.until_given_up(address) => {
+                inner.doubt(address);
+                let message = format!("{address} does not respond, and the cluster has taken it out of service");
+                return Err(Error::new(ErrorKind::Broker(ErrorCode::RequestTimedOut), message));
+            }
+        };
         inner.observe(address, outcome.as_ref().ok());
         match outcome {
             Ok(Ok(answer)) => match Error::from_wire(answer.0.error()) {

@@ -44,6 +44,7 @@ pub(crate) struct Health {
     /// Brokers that are asked last, and until when.
     doubted: Mutex<BTreeMap<Arc<str>, Instant>>,
     retries: Mutex<Option<Retries>>,
+    pub(crate) fenced: crate::silence::FencedBrokers,
 }
 
 /// A sequence of failed attempts.

@@ -34,6 +34,7 @@ pub mod schemas;
 #[doc(hidden)]
 pub mod scram;
 mod settings;
+mod silence;
 mod stream;
 #[cfg(test)]
 mod tests;

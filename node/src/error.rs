@@ -98,6 +98,11 @@ pub enum ServeError {
         "leadership ended before the batch was durable on every in-sync replica; it may have been appended"
     )]
     Deposed,
+    /// Nothing was appended.
+    #[error(
+        "this node is cut off from the majority of the cluster, so another one may lead; use another node"
+    )]
+    CutOff,
     #[error("{0}; it may have been appended")]
     WriteFailed(String),
     #[error("the disk of this node is full; it refuses new records until space is free")]

@@ -48,6 +48,7 @@ mod response_memory;
 mod schema_ids;
 mod secured;
 mod short_replicas;
+mod sick_nodes;
 mod streams;
 mod tier_admin;
 mod tier_edges;

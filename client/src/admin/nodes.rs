@@ -190,6 +190,8 @@ pub struct NodeStatus {
     pub standby: bool,
     /// Whether the node [keeps its replicas](Admin::suspend_replacement) however long it is down.
     pub replacement_suspended: bool,
+    /// The reason why the cluster has marked the node as slow. Other nodes do its work until it has recovered.
+    pub slow: Option<String>,
     /// The node's report; `None` if it could not be asked.
     pub report: Option<NodeReport>,
     /// Reason why there is no report; otherwise empty.
@@ -241,6 +243,7 @@ impl Admin {
                 cordoned: node.cordoned,
                 standby: node.standby,
                 replacement_suspended: node.replacement_suspended,
+                slow: Some(node.slow).filter(|why| !why.is_empty()),
                 report: node.report.map(NodeReport::parse),
                 unreachable: node.unreachable,
             };

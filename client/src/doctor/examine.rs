@@ -188,6 +188,18 @@ fn node(broker: &Broker, status: Option<&NodeStatus>, holds: usize, findings: &m
         ),
         _ => {}
     }
+    if let Some(why) = status.and_then(|status| status.slow.as_ref()) {
+        add(
+            findings,
+            &NODE_SLOW,
+            vec![id],
+            format!(
+                "node {id} is slow: {why}. Writes do not wait for it, so they are acknowledged with one copy less"
+            ),
+            "Check the disk, network and processors of its machine, and stop no other node meanwhile. It returns \
+             automatically once it has kept up for a while",
+        );
+    }
     let cordoned = status.is_some_and(|status| status.cordoned);
     let (state, end) = match (broker.draining, standby, cordoned) {
         (true, _, _) => {

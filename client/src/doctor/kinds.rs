@@ -58,6 +58,7 @@ kinds! {
     ADDRESS_WRONG: "advertised-address-wrong", "Advertised address wrong", Critical;
     RECORDS_DAMAGED: "records-damaged", "Records damaged", Warning;
     NODE_STARTING: "node-not-in-service", "Node not in service", Warning;
+    NODE_SLOW: "node-slow", "Node slow", Warning;
     NO_SPARE_VOTER: "no-spare-voter", "No spare voter", Warning;
     AT_MINIMUM: "partitions-at-minimum", "Partitions at minimum", Warning;
     UNDER_REPLICATED: "partitions-under-replicated", "Partitions under-replicated", Warning;

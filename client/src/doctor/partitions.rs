@@ -196,6 +196,10 @@ fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
     if !broken.is_empty() {
         return format!("The disk of {} takes no records: see there", nodes(&broken));
     }
+    let is_slow = |id: &u64| facts.nodes.iter().any(|node| node.id == *id && node.slow.is_some());
+    if !missing.is_empty() && missing.iter().all(is_slow) {
+        return format!("The replicas of {} return when it is no longer slow: see there", nodes(missing));
+    }
     // Other moves wait for something that the cures below name.
     let copying: Vec<&MoveProgress> = facts.moves.iter().filter(|progress| progress.copying).collect();
     if !copying.is_empty() {

@@ -44,6 +44,7 @@ fn healthy() -> Facts {
         id,
         cordoned: false,
         standby: false,
+        slow: None,
         replacement_suspended: false,
         report: Some(report()),
         unreachable: String::new(),

@@ -5,13 +5,6 @@
 
 /// Time for which a disk must have been better before it counts as better.
 pub const CALM_MS: u64 = 30_000;
-/// A disk is slow if its syncs take this many times longer than those of the other nodes.
-const SLOWER_THAN_OTHERS: u64 = 5;
-/// Number of intervals in a row whose syncs were slow before the disk counts as slow. One interval has 10 s, so a
-/// single hiccup is not enough.
-const SLOW_INTERVALS: u32 = 3;
-/// Minimum syncs of an interval that says something about the disk's speed.
-const SYNCS_MIN: u64 = 5;
 /// The headroom is at most this fraction of the disk, so that small disks can be used.
 const HEADROOM_SHARE: u64 = 8;
 
@@ -48,8 +41,6 @@ impl DiskHealth {
 pub struct DiskLimits {
     /// `disk.leader.headroom.bytes`: free space beyond the reserve below which others should lead.
     pub headroom_bytes: u64,
-    /// `disk.slow.ms`: syncs that take less are never slow.
-    pub slow_us: u64,
     /// `disk.stall.ms`.
     pub stall_ms: u64,
 }
@@ -67,6 +58,8 @@ pub struct DiskSample {
     pub stalled_ms: u64,
     /// A read has failed because of the device since the last sample.
     pub read_failed: bool,
+    /// The controller finds this disk much slower than the others.
+    pub is_slow: bool,
 }
 
 /// Observes one disk.
@@ -78,7 +71,6 @@ pub struct DiskMonitor {
     /// The worst finding since `calm_since_ms`, when the last one as bad as `health` was made.
     since: DiskHealth,
     calm_since_ms: u64,
-    slow_intervals: u32,
 }
 
 impl DiskMonitor {
@@ -91,7 +83,6 @@ impl DiskMonitor {
             latest: DiskHealth::NearlyFull,
             since: DiskHealth::Healthy,
             calm_since_ms: now_ms,
-            slow_intervals: 0,
         };
         monitor.health = monitor.judge(&first);
         monitor.latest = monitor.health;
@@ -145,7 +136,7 @@ impl DiskMonitor {
         if sample.free_bytes <= sample.reserved_bytes {
             return DiskHealth::Full;
         }
-        if sample.read_failed || self.slow_intervals >= SLOW_INTERVALS {
+        if sample.read_failed || sample.is_slow {
             return DiskHealth::Slow;
         }
         // The way back needs a quarter more, because retention frees space in steps.
@@ -157,17 +148,6 @@ impl DiskMonitor {
         }
         DiskHealth::Healthy
     }
-
-    /// Takes in the syncs of one interval: their number, and the time within which 99 of 100 returned. `others_us`
-    /// is that time on the other nodes, 0 if unknown.
-    pub fn speed(&mut self, syncs: u64, p99_us: u64, others_us: u64) {
-        // A disk that is slow already stays so until it is clearly faster.
-        let was_slow = self.slow_intervals >= SLOW_INTERVALS;
-        let limit = self.limits.slow_us.max(others_us.saturating_mul(SLOWER_THAN_OTHERS));
-        let limit = if was_slow { limit / 2 } else { limit };
-        let slow = others_us > 0 && syncs >= SYNCS_MIN && p99_us >= limit;
-        self.slow_intervals = if slow { (self.slow_intervals + 1).min(SLOW_INTERVALS) } else { 0 };
-    }
 }
 
 #[cfg(test)]
@@ -175,7 +155,7 @@ mod tests {
     use super::*;
 
     const GIB: u64 = 1 << 30;
-    const LIMITS: DiskLimits = DiskLimits { headroom_bytes: GIB, slow_us: 100_000, stall_ms: 3_000 };
+    const LIMITS: DiskLimits = DiskLimits { headroom_bytes: GIB, stall_ms: 3_000 };
 
     fn free(free_bytes: u64) -> DiskSample {
         DiskSample { total_bytes: 100 * GIB, free_bytes, reserved_bytes: GIB, ..DiskSample::default() }
@@ -227,23 +207,5 @@ mod tests {
             assert_eq!(disk.latest(), DiskHealth::Healthy);
         }
         assert_eq!(disk.sample(&free(50 * GIB), 210_000), DiskHealth::Healthy);
-    }
-
-    #[test]
-    fn a_disk_is_slow_only_compared_with_others_and_for_a_while() {
-        let mut disk = monitor();
-        let mut after = |syncs, p99_us, others_us| {
-            (0..SLOW_INTERVALS).for_each(|_| disk.speed(syncs, p99_us, others_us));
-            disk.judge(&free(50 * GIB))
-        };
-        assert_eq!(after(100, 2_000_000, 1_000_000), DiskHealth::Healthy, "all are as slow");
-        assert_eq!(after(100, 2_000_000, 0), DiskHealth::Healthy, "there is no other");
-        assert_eq!(after(100, 50_000, 1_000), DiskHealth::Healthy, "it is fast enough");
-        assert_eq!(after(4, 2_000_000, 1_000), DiskHealth::Healthy, "too few syncs");
-        assert_eq!(after(100, 100_000, 1_000), DiskHealth::Slow);
-        assert_eq!(after(100, 60_000, 1_000), DiskHealth::Slow, "not clearly faster");
-        assert_eq!(after(100, 40_000, 1_000), DiskHealth::Healthy);
-        disk.speed(100, 900_000, 1_000);
-        assert_eq!(disk.judge(&free(50 * GIB)), DiskHealth::Healthy, "once is not enough");
     }
 }

@@ -10,6 +10,7 @@
 //! * `link`: copying from and to another cluster;
 //! * `clock`: whether a node's wall clock agrees with the others;
 //! * `disk`: whether a node's disk is well enough to lead;
+//! * `delays`, `contact`: how long a node waits for itself and for others, and whether it is cut off;
 //! * `access`: who a client is and what it may do.
 //!
 //! `strandline-node` wraps each in a task that waits for input, turns it into events and carries out the
@@ -17,7 +18,9 @@
 
 pub mod access;
 pub mod clock;
+pub mod contact;
 pub mod controller;
+pub mod delays;
 pub mod disk;
 pub mod group;
 pub mod link;

@@ -83,6 +83,11 @@ pub trait OwnNode: Debug + Send + Sync {
         None
     }
 
+    /// Whether the node is cut off from a cluster that may be working without it.
+    fn is_cut_off(&self) -> bool {
+        false
+    }
+
     /// Reports that the response for an `Idempotency-Key` was dropped within its window.
     fn response_evicted(&self) {}
 

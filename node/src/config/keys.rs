@@ -318,9 +318,9 @@ node_config! {
         /// place of this one, if they are in sync and have more. The default is enough for some seconds of
         /// writes while leadership moves. At most an eighth of the disk counts.
         disk_leader_headroom_bytes: u64 = 768 * MIB, "disk.leader.headroom.bytes", "2GiB";
-        /// Sync time from which a disk may count as slow. It does if one sync in a hundred takes this long for
-        /// half a minute, and five times as long as on the other nodes. Other nodes then lead in place of this
-        /// one.
+        /// Sync time from which a disk may count as slow. It does if syncs take this long in five of twelve seconds,
+        /// and four times as long as on the other nodes. Other nodes then lead in place of this one. The controller's
+        /// value applies.
         disk_slow: Duration = ms(100), "disk.slow.ms", "100" [1];
         /// Time after which a disk operation that has not returned counts as stalled. Other nodes then lead in
         /// place of this one.
@@ -362,6 +362,10 @@ node_config! {
         broker_session_timeout: Duration = ms(3000), "broker.session.timeout.ms", "3000" [100] same_everywhere;
         /// Interval between heartbeats from a broker to the controller.
         broker_heartbeat_interval: Duration = ms(500), "broker.heartbeat.interval.ms", "500" [10] same_everywhere;
+        /// Delay from which a node may count as slow; 0 turns that off. It does if its disk, network or pauses cause
+        /// such a delay in five of twelve seconds, four times that of most nodes. It then gives up its leadership, and
+        /// leaves the in-sync replicas where `min.insync.replicas`, and at least two, remain.
+        node_slow: Duration = ms(100), "node.slow.ms", "100" same_everywhere;
         /// Time after which a follower that has not caught up leaves the in-sync replicas.
         replica_lag_time_max: Duration = ms(10_000), "replica.lag.time.max.ms", "10000" [100] same_everywhere;
         /// Time for which a crashed replica waits for a second one before it leads. This applies when all in-sync

@@ -29,7 +29,10 @@ pub struct Observed {
     /// Operation that does not return or has failed, in words.
     pub detail: String,
     pub flush_p99_us: u64,
-    pub others_p99_us: u64,
+    /// The controller finds this disk much slower than the others.
+    pub is_slow: bool,
+    /// The wait for the journal when it last did.
+    slow_ms: u64,
 }
 
 impl NodeDisk {
@@ -37,13 +40,12 @@ impl NodeDisk {
     pub fn new(config: &NodeConfig, store: &Store) -> Self {
         let limits = DiskLimits {
             headroom_bytes: config.disk_leader_headroom_bytes,
-            slow_us: config.disk_slow.as_micros() as u64,
             stall_ms: config.disk_stall.as_millis() as u64,
         };
         let sample = space(store.space(), 0);
         let monitor = DiskMonitor::new(limits, sample, 0);
-        let (flush_p99_us, others_p99_us) = (0, 0);
-        let observed = Observed { monitor, sample, detail: String::new(), flush_p99_us, others_p99_us };
+        let observed =
+            Observed { monitor, sample, detail: String::new(), flush_p99_us: 0, is_slow: false, slow_ms: 0 };
         NodeDisk {
             observed: Mutex::new(observed),
             stalled: AtomicBool::new(false),
@@ -89,9 +91,11 @@ impl NodeDisk {
         }
     }
 
-    /// Notes how long syncs take on the other nodes, as the controller says.
-    pub fn compare(&self, others_p99_us: u64) {
-        self.observed.lock().others_p99_us = others_p99_us;
+    /// Notes the wait for the journal if the controller finds this disk slow, and `None` otherwise.
+    pub fn set_slow(&self, wait_ms: Option<u64>) {
+        let mut observed = self.observed.lock();
+        observed.is_slow = wait_ms.is_some();
+        observed.slow_ms = wait_ms.unwrap_or(observed.slow_ms);
     }
 }
 
@@ -176,10 +180,9 @@ impl Observed {
                 format!("reads from the disk with {path} fail: {}; replace the disk", self.detail)
             }
             DiskHealth::Slow => format!(
-                "the disk with {path} is slow: one sync in a hundred takes {} ms or more, on the other nodes {} ms \
+                "the disk with {path} is slow: syncs take {} ms or more, much longer than on the other nodes \
                  (disk.slow.ms is {}); check the device and what else uses it",
-                self.flush_p99_us / 1000,
-                self.others_p99_us / 1000,
+                self.slow_ms,
                 config.disk_slow.as_millis()
             ),
             DiskHealth::Stalled => format!(

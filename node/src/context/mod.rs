@@ -3,6 +3,7 @@
 //! No field knows the [`Context`]. One that needs the metadata or the time holds [`Metadata`] or [`Clock`] itself.
 
 pub mod clock_watch;
+pub mod contacts;
 pub mod disk;
 pub mod identity;
 mod log_ends;
@@ -25,6 +26,7 @@ use crate::net::peers::Peers;
 use crate::net::tls::NodeTls;
 use crate::registry::Registry;
 use crate::remote::Remote;
+use contacts::Contacts;
 use disk::NodeDisk;
 use identity::Identity;
 use log_ends::DurableLogEnds;
@@ -82,6 +84,8 @@ pub struct Context {
     pub meters: Meters,
     /// Health of the disk with the data directory.
     pub disk: NodeDisk,
+    /// Delays of this node and of the others, and whether it is cut off from them.
+    pub contacts: Contacts,
     /// Conditions that last and need an operator.
     pub problems: Problems,
     /// Tells this process apart from others that run as the same node.
@@ -161,6 +165,7 @@ impl Context {
             peers,
             tls,
             quotas: Quotas::default(),
+            contacts: Contacts::default(),
             meters: Meters::default(),
             problems: Problems::default(),
             identity,

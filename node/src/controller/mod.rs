@@ -170,12 +170,17 @@ impl Controller {
             },
             replace_after_ms: self.context.config.replica_replace_after.as_millis() as u64,
             crash_wait_ms: self.context.config.crash_election_wait.as_millis() as u64,
+            slow_ms: self.context.config.node_slow.as_millis() as u64,
+            slow_disk_ms: self.context.config.disk_slow.as_millis() as u64,
             ..ControllerConfig::default()
         };
         let mut core = Core::new(self.context.id, config, &image, self.context.now_ms());
         core.set_replace_after(settings::replace_after_ms(&self.context.config, &image));
         if let Some(at_ms) = *self.handed_over_ms.lock() {
             core.remember_hand_over(at_ms);
+        }
+        for (id, contact) in &self.context.contacts.measured.lock().others {
+            core.remember_silence(*id, contact.overdue_ms(self.context.now_ms()).unwrap_or(0));
         }
         let mut streams: BTreeMap<u64, Replies> = BTreeMap::new();
         let mut tick = every(TICK);
@@ -252,6 +257,8 @@ impl Controller {
                 };
                 let disk = crate::context::disk::reported(&beat);
                 let others_flush_p99_micros = core.report_disk(broker, disk);
+                let delays = beat.delays.as_ref().map(crate::context::contacts::reported);
+                let disk_slow = delays.is_some_and(|delays| core.report_delays(broker, delays, now_ms));
                 core.report_room(broker, beat.disk_room_bytes);
                 let beat = Heartbeat {
                     id: broker,
@@ -273,6 +280,7 @@ impl Controller {
                         may_shut_down: reply.may_shut_down,
                         cluster_time_ms,
                         others_flush_p99_micros,
+                        disk_slow,
                         log_ends: self.context.log_ends.all(&self.context.raft),
                     };
                     let _ = replies.try_send(Ok(wire)); // If the queue is full, the next heartbeat is answered.
@@ -376,6 +384,9 @@ impl Controller {
                  leadership over. Check whether a firewall or port mapping drops connections to that address",
                 self.context.advertised_peer()
             ),
+            Unfit::Slow => {
+                tracing::warn!(%to, "handing the metadata leadership over because this node is slow")
+            }
             Unfit::Disk => {
                 tracing::warn!(%to, "handing the metadata leadership over because of this node's disk")
             }

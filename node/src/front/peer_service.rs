@@ -16,9 +16,9 @@ use strandline_record::BrokerId;
 use strandline_wire::peer::peer_server::Peer;
 use strandline_wire::peer::{
     CheckBucketReply, CheckBucketRequest, ForgetReply, ForgetRequest, Introduction, JoinReply, JoinRequest,
-    LinkCall, LinkReply, LogEndsReply, LogEndsRequest, ProbeReply, ProbeRequest, QueuesReply, QueuesRequest,
-    ReadRangeReply, ReadRangeRequest, RepairRangesReply, RepairRangesRequest, ReportReply, ReportRequest,
-    SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
+    LinkCall, LinkReply, LogEndsReply, LogEndsRequest, PingReply, PingRequest, ProbeReply, ProbeRequest,
+    QueuesReply, QueuesRequest, ReadRangeReply, ReadRangeRequest, RepairRangesReply, RepairRangesRequest,
+    ReportReply, ReportRequest, SessionBeat, SessionReply, WriteLettersReply, WriteLettersRequest,
 };
 use strandline_wire::peer::{ForwardOutcomesReply, ForwardOutcomesRequest};
 use tokio::sync::mpsc;
@@ -242,6 +242,10 @@ impl Peer for PeerService {
             context.metadata.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
         Ok(Response::new(self.answer_probe(BrokerId(request.broker_id))?))
+    }
+
+    async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {
+        Ok(Response::new(crate::health::delays::answer(self.context(), request.get_ref())))
     }
 
     async fn introduce(&self, request: Request<Introduction>) -> Result<Response<ProbeReply>, Status> {

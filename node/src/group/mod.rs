@@ -94,7 +94,15 @@ impl Groups {
 
     /// Returns the group's coordinator, according to this node's image.
     pub fn coordinator(&self, group: &str) -> Option<BrokerId> {
-        coordinator(&self.context.image(), group)
+        self.coordinator_in(&self.context.image(), group)
+    }
+
+    /// A node that is cut off names the coordinator that the others have chosen if they run.
+    pub fn coordinator_in(&self, image: &Image, group: &str) -> Option<BrokerId> {
+        match self.context.contacts.left_behind() {
+            Some(cut_off) => coordinator_for(group, image.coordinators().filter(|id| !cut_off.includes(*id))),
+            None => coordinator(image, group),
+        }
     }
 
     fn now(&self) -> Now {
@@ -108,7 +116,7 @@ impl Groups {
         let Some(image) = shared.image.clone() else {
             return Err(ServeError::ClusterNotReady("this node is still starting".to_owned()));
         };
-        let coordinator = coordinator(&image, group);
+        let coordinator = self.coordinator_in(&image, group);
         if coordinator != Some(self.context.id) {
             return Err(ServeError::NotCoordinator(coordinator));
         }
@@ -447,8 +455,7 @@ fn agreed_phase(group: &Group) -> GroupPhase {
 }
 
 pub fn coordinator(image: &Image, group: &str) -> Option<BrokerId> {
-    let unfenced = image.brokers.iter().filter(|(_, broker)| !broker.fenced).map(|(id, _)| *id);
-    coordinator_for(group, unfenced)
+    coordinator_for(group, image.coordinators())
 }
 
 /// Informs the group that its answer is no longer awaited.

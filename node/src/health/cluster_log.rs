@@ -77,6 +77,12 @@ fn nodes(own: BrokerId, before: &Image, image: &Image, delta: &Delta) -> Vec<Lin
                 if new.draining && !old.draining {
                     lines.push((false, format!("{} is being drained", address(new))));
                 }
+                match (before.is_slow(id), image.slowness(id)) {
+                    (false, Some(why)) => lines
+                        .push((true, format!("{} is slow: {why}; others take over its work", address(new)))),
+                    (true, None) => lines.push((false, format!("{} no longer counts as slow", address(new)))),
+                    _ => {}
+                }
                 match (old.fenced, new.fenced) {
                     (false, true) => {
                         let (moved, none) = lost(id, before, image, delta);

@@ -5,7 +5,7 @@
 //!   free space ──────────────┐
 //!   operations in progress ──┼─▶ core::disk ─▶ health ─▶ heartbeat ─▶ the controller moves leadership, its own too
 //!   journal's progress ──────┤                   └─▶ report, log
-//!   times of syncs ──────────┘
+//!   controller's comparison ─┘
 //! ```
 //!
 //! Nothing here waits for the disk on a thread of the runtime: a request for the health returns the last one.
@@ -28,7 +28,7 @@ use tokio::time::Instant;
 
 /// Interval between two samples.
 const LOOK: Duration = Duration::from_millis(500);
-/// Length of the intervals whose sync times are compared with those of other nodes.
+/// Interval between updates of the reported sync time.
 const INTERVAL: Duration = Duration::from_secs(10);
 /// Intervals that the reported sync time covers.
 const INTERVALS: usize = 6;
@@ -45,22 +45,19 @@ struct Speed {
 }
 
 impl Speed {
-    /// Ends an interval. Returns the number of its syncs, the time within which 99 of 100 of them returned, and the
-    /// same time for the last minute, in microseconds.
-    fn end_interval(&mut self, now: Reading) -> (u64, u64, u64) {
-        let none = || (0, 0);
-        let (syncs, last) = self.begins.back().map_or_else(none, |begin| p99(begin, &now));
-        let (_, minute) = self.begins.front().map_or_else(none, |begin| p99(begin, &now));
+    /// Ends an interval. Returns the time within which 99 of 100 syncs of the last minute returned, in microseconds.
+    fn end_interval(&mut self, now: Reading) -> u64 {
+        let minute = self.begins.front().map_or(0, |begin| p99(begin, &now));
         self.begins.push_back(now);
         if self.begins.len() > INTERVALS {
             self.begins.pop_front();
         }
-        (syncs, last, minute)
+        minute
     }
 }
 
-/// Number of values between two readings, and the upper bound of 99 % of them in microseconds.
-fn p99(before: &Reading, now: &Reading) -> (u64, u64) {
+/// The upper bound of 99 % of the values between two readings, in microseconds.
+fn p99(before: &Reading, now: &Reading) -> u64 {
     let count = now.count.saturating_sub(before.count);
     let (mut seen, mut bound) = (0, 0.0);
     for ((upper, after), (_, before)) in now.buckets.iter().zip(&before.buckets) {
@@ -73,7 +70,7 @@ fn p99(before: &Reading, now: &Reading) -> (u64, u64) {
             break;
         }
     }
-    (count, if count == 0 { 0 } else { (bound * 1e6) as u64 })
+    if count == 0 { 0 } else { (bound * 1e6) as u64 }
 }
 
 /// Observes the journal: entries that wait although none became durable.
@@ -199,11 +196,7 @@ async fn take_samples(context: Arc<Context>) {
         let measured = measuring.get_or_insert_with(measure).lasted();
         if interval_ends <= Instant::now() {
             interval_ends = Instant::now() + INTERVAL;
-            let (syncs, last, minute) = speed.end_interval(context.store.flush_times());
-            let mut observed = context.disk.observed.lock();
-            observed.flush_p99_us = minute;
-            let others = observed.others_p99_us;
-            observed.monitor.speed(syncs, last, others);
+            context.disk.observed.lock().flush_p99_us = speed.end_interval(context.store.flush_times());
         }
         let store_space = context.store.space();
         let mut sample = space(store_space, refused);
@@ -217,6 +210,7 @@ async fn take_samples(context: Arc<Context>) {
             .store(sample.stalled_ms >= context.config.disk_stall.as_millis() as u64, Ordering::Relaxed);
         let health = {
             let mut observed = context.disk.observed.lock();
+            sample.is_slow = observed.is_slow;
             let health = observed.monitor.sample(&sample, context.now_ms());
             observed.sample = sample;
             // The text of a condition that is over stays until the disk counts as well again.
@@ -295,19 +289,17 @@ mod tests {
     use tokio::sync::oneshot;
 
     #[test]
-    fn the_time_of_99_in_100_syncs_is_that_of_the_interval() {
+    fn the_time_of_99_in_100_syncs_is_that_of_the_last_minute() {
         let histogram = Histogram::new(LATENCY);
         let mut speed = Speed::default();
         (0..1000).for_each(|_| histogram.record(Duration::from_secs(1)));
-        assert_eq!(speed.end_interval(histogram.reading()), (0, 0, 0));
+        assert_eq!(speed.end_interval(histogram.reading()), 0);
         (0..1000).for_each(|_| histogram.record(Duration::from_micros(900)));
         histogram.record(Duration::from_secs(2));
-        let (syncs, last, minute) = speed.end_interval(histogram.reading());
-        assert_eq!((syncs, last), (1001, minute));
-        assert!((900..10_000).contains(&last), "{last}");
-        (0..3).for_each(|_| histogram.record(Duration::from_secs(2)));
-        let (syncs, last, minute) = speed.end_interval(histogram.reading());
-        assert!(syncs == 3 && last >= 2_000_000 && minute < 10_000, "{last} {minute}");
+        let minute = speed.end_interval(histogram.reading());
+        assert!((900..10_000).contains(&minute), "{minute}");
+        (0..30).for_each(|_| histogram.record(Duration::from_secs(2)));
+        assert!(speed.end_interval(histogram.reading()) >= 2_000_000);
     }
 
     #[test]

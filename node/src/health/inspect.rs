@@ -112,6 +112,11 @@ impl Inspect {
             })
     }
 
+    /// Whether this node is cut off from a cluster that may be working without it.
+    pub fn is_left_behind(&self) -> bool {
+        self.context.contacts.left_behind().is_some()
+    }
+
     /// Counts a response for an `Idempotency-Key` that the gateway in this process has dropped for lack of room.
     pub fn response_evicted(&self) {
         self.context.meters.evicted_responses.inc();

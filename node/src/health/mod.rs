@@ -1,6 +1,7 @@
 //! Everything that a node says about itself: the health of its disk, its report, metrics and log lines.
 
 pub mod cluster_log;
+pub mod delays;
 pub mod disk;
 pub mod inspect;
 pub mod limits;

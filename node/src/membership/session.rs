@@ -130,7 +130,8 @@ impl Session {
                         self.connected.store(true, Ordering::Release);
                         compare_clock(context, reply.cluster_time_ms);
                         context.log_ends.learn(&reply.log_ends);
-                        context.disk.compare(reply.others_flush_p99_micros);
+                        let disk = context.contacts.measured.lock().disk.delay(context.now_ms());
+                        context.disk.set_slow(disk.filter(|_| reply.disk_slow).map(|delay| delay.rising_ms));
                         if reply.may_shut_down {
                             self.may_shut_down.store(true, Ordering::Release);
                             self.done.notify_one();
@@ -165,6 +166,7 @@ impl Session {
             shutting_down,
             wall_clock_ms: Some(context.env.wall_clock_ms()),
             replicas_without_keys: self.lacking_keys.load(Ordering::Relaxed),
+            delays: Some(context.contacts.describe(context.now_ms())),
             ..SessionBeat::default()
         };
         context.disk.describe(&mut beat);

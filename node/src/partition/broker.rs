@@ -115,6 +115,13 @@ impl Broker {
         }
     }
 
+    /// Fails if readers should look for another leader, because this node may have been replaced without learning of it.
+    pub fn check_contact(&self, tp: TopicPartition) -> Result<(), ServeError> {
+        let Some(cut_off) = self.context.contacts.left_behind() else { return Ok(()) };
+        let successor = self.context.image().partition(tp).and_then(|agreed| cut_off.successor(agreed));
+        if successor.is_some() { Err(ServeError::CutOff) } else { Ok(()) }
+    }
+
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
         self.partitions.read().values().cloned().collect()
     }

@@ -82,9 +82,14 @@ impl Leading {
         }
     }
 
+    /// Ends the leadership.
+    pub fn abandon(mut self, done: &mut Vec<(Completion, Result<Produced, ServeError>)>) {
+        self.take_all(done);
+    }
+
     /// Moves all waiting batches to `done` with an unknown outcome.
-    pub fn abandon(self, done: &mut Vec<(Completion, Result<Produced, ServeError>)>) {
-        let waiting = self.waiting_all.into_iter().chain(self.waiting_leader);
+    pub fn take_all(&mut self, done: &mut Vec<(Completion, Result<Produced, ServeError>)>) {
+        let waiting = self.waiting_all.drain(..).chain(self.waiting_leader.drain(..));
         done.extend(waiting.map(|waiting| (waiting.completion, Err(ServeError::Deposed))));
     }
 }
@@ -136,6 +141,12 @@ impl Partition {
                 })
             }
         }
+    }
+
+    /// Whether another replica may lead by now, without this node learning of it.
+    pub(super) fn is_cut_off(&self) -> bool {
+        let Some(cut_off) = self.context.contacts.cut_off() else { return false };
+        self.context.image().partition(self.tp).is_some_and(|agreed| cut_off.successor(agreed).is_some())
     }
 
     /// Tells the core and the waiting followers that this leader has appended up to `end`.

@@ -140,6 +140,9 @@ impl Partition {
         deferred: &mut DeferredActions,
     ) -> Result<(Produced, Offset), ServeError> {
         let leading = self.leading(state, leader_epoch)?;
+        if self.is_cut_off() {
+            return Err(ServeError::CutOff);
+        }
         leading.core.check_produce(acks).map_err(|refusal| match refused(refusal) {
             // Disks fill together, and followers with a full one leave the ISR: the disk is the cause to name.
             ServeError::NotEnoughReplicas { .. } if self.context.store.is_full() => ServeError::StorageFull,

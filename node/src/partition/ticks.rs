@@ -150,6 +150,10 @@ impl Partition {
         match &mut state.role {
             RoleState::Leader(leading) => {
                 leading.take_expired(now_ms, &mut deferred.done);
+                if self.is_cut_off() {
+                    leading.take_all(&mut deferred.done);
+                }
+                self.context.contacts.awaited(leading.core.waits(now_ms), now_ms);
                 let (high_watermark, log_start) = (leading.core.high_watermark(), leading.core.log_start());
                 self.log.set_retention_bound(high_watermark);
                 if state.settings.log.compaction.is_some() {

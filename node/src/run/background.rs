@@ -3,6 +3,7 @@
 use crate::context::Context;
 use crate::env::clock::every;
 use crate::group::Groups;
+use crate::health::delays::Sampler;
 use crate::link::Links;
 use crate::membership::lifecycle::holds_registration;
 use crate::partition::broker::Broker;
@@ -67,10 +68,12 @@ pub async fn follow_metadata(
     }
 }
 
-/// Handles the time-outs of partitions and groups.
+/// Handles the time-outs of partitions and groups, and samples the node's delays.
 pub async fn tick(context: Arc<Context>, broker: Arc<Broker>, groups: Arc<Groups>) {
     let mut interval = every(TICK);
+    let mut delays = Sampler::new(TICK, context.now_ms());
     while context.unless_stopping(interval.tick()).await.is_some() {
+        delays.tick(&context);
         broker.tick(context.now_ms());
         groups.tick();
     }

@@ -206,6 +206,7 @@ async fn run_node(
                 ),
             );
             tasks.spawn("ticker", background::tick(context.clone(), broker.clone(), groups.clone()));
+            tasks.spawn("pings", crate::health::delays::ping_others(context.clone()));
             tasks.spawn("maintenance", background::maintain(context.clone(), broker.clone()));
             tasks.spawn("scrub", paced::scrub(context.clone(), broker.clone()));
             tasks.spawn("compaction", paced::compact(context.clone()));

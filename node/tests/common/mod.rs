@@ -105,6 +105,11 @@ impl Node {
         process.hang(time);
     }
 
+    /// The speed of the disk, until the process ends.
+    pub fn pace(&self) -> &strandline_testbed::workers::DiskPace {
+        self.running.as_ref().expect("the node runs").0.pace()
+    }
+
     pub fn kafka(&self) -> String {
         self.config.listen_kafka.as_ref().expect("every node of a test has one").to_string()
     }

@@ -19,6 +19,10 @@ impl strandline_gateway::OwnNode for OwnNode {
         self.0.get().is_some_and(Inspect::in_sync)
     }
 
+    fn is_cut_off(&self) -> bool {
+        self.0.get().is_some_and(Inspect::is_left_behind)
+    }
+
     fn response_evicted(&self) {
         if let Some(node) = self.0.get() {
             node.response_evicted();

@@ -153,6 +153,9 @@ pub struct Image {
     /// From metadata version 11 on.
     #[serde(skip)]
     pub tiers: Tiers,
+    /// From metadata version 13 on.
+    #[serde(skip)]
+    pub slow: BTreeMap<BrokerId, crate::slow::SlowBroker>,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.
@@ -496,7 +499,7 @@ impl Image {
 
     /// Whether leadership moves away from this broker where another replica can lead.
     pub fn gives_up_leadership(&self, id: BrokerId) -> bool {
-        self.standby.contains(&id) || self.broker(id).is_some_and(|broker| broker.draining)
+        self.standby.contains(&id) || self.is_slow(id) || self.broker(id).is_some_and(|b| b.draining)
     }
 
     /// Whether this broker may be given new replicas, as far as the metadata tells.

@@ -62,7 +62,7 @@ inventory! {
     "the identity and history of this cluster"
         [index, cluster_id, formed_at_ms, metadata_version, recoveries, links],
     "another cluster has its own nodes, and places replicas by itself"
-        [brokers, processes, listeners, cordoned, standby, partitions, former_members, new_replicas, given_up],
+        [brokers, processes, listeners, cordoned, standby, slow, partitions, former_members, new_replicas, given_up],
     "each cluster has its own objects; the records of both tiers are copied as records"
         [tiers],
     "members join again in the other cluster"

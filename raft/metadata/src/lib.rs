@@ -34,6 +34,7 @@ pub mod quotas;
 pub mod registry;
 pub mod rejection;
 pub mod share;
+pub mod slow;
 pub mod snapshot;
 pub mod subscription;
 pub mod tier;

@@ -108,6 +108,7 @@ part_table! {
         14 transaction_clock,
         20 transaction_limit,
         21 listeners,
+        22 slow,
     }
     // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
     // state store stores them with the items that they belong to.

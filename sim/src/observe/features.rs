@@ -14,6 +14,7 @@ pub(super) fn newest(image: &Image) -> Option<(u32, &'static str)> {
     };
     let mut settings = image.node_configs.values().flat_map(|values| values.keys());
     let features = [
+        (13, "slow nodes", !image.slow.is_empty()),
         (11, "tiered topics", !image.tiers.logs.is_empty()),
         (10, "share groups", !image.share_groups.is_empty()),
         (10, "settings of groups", !image.group_configs.is_empty()),

@@ -253,7 +253,9 @@ impl Sender {
                     Some(ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull | ErrorCode::Throttled)
                 );
                 // A lost stream has doubted its own broker, which may no longer be the leader.
-                if outcome == Outcome::Unknown && matches!(answer, Answer::Result(_)) {
+                let may_be_cut_off =
+                    outcome == Outcome::Unknown || error.code() == Some(ErrorCode::LeaderNotAvailable);
+                if may_be_cut_off && matches!(answer, Answer::Result(_)) {
                     self.client.inner.doubt_leader(&queue.topic, queue.partition);
                 }
                 if another_leader_may_help {

@@ -155,7 +155,7 @@ pub mod replica_data_partition {
 }
 /// From a broker to the controller. The stream is the broker's session. It is opened after the registration, and the broker
 /// is unfenced once a beat reports that it has caught up with the metadata.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionBeat {
     #[prost(uint64, tag = "1")]
     pub broker_id: u64,
@@ -186,6 +186,54 @@ pub struct SessionBeat {
     /// space that new replicas may take up
     #[prost(uint64, optional, tag = "10")]
     pub disk_room_bytes: ::core::option::Option<u64>,
+    #[prost(message, optional, tag = "13")]
+    pub delays: ::core::option::Option<Delays>,
+}
+/// The waits that a broker has measured in the last seconds (node/core/src/delays.rs). Absent ones were not measured.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Delays {
+    #[prost(message, optional, tag = "1")]
+    pub pauses: ::core::option::Option<Delay>,
+    #[prost(message, optional, tag = "2")]
+    pub disk: ::core::option::Option<Delay>,
+    #[prost(message, repeated, tag = "3")]
+    pub others: ::prost::alloc::vec::Vec<PeerDelays>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PeerDelays {
+    #[prost(uint64, tag = "1")]
+    pub broker_id: u64,
+    #[prost(message, optional, tag = "2")]
+    pub network: ::core::option::Option<Delay>,
+    #[prost(message, optional, tag = "3")]
+    pub replication: ::core::option::Option<Delay>,
+}
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Delay {
+    #[prost(uint64, tag = "1")]
+    pub lasting_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub rising_ms: u64,
+}
+/// Each node pings all others, to measure round trips and to notice when it is cut off.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingRequest {
+    #[prost(uint64, tag = "1")]
+    pub broker_id: u64,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct PingReply {
+    #[prost(uint64, tag = "1")]
+    pub broker_id: u64,
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "3")]
+    pub metadata_index: u64,
+    #[prost(bool, tag = "4")]
+    pub asker_fenced: bool,
+    /// this node reaches a majority of the voters
+    #[prost(bool, tag = "5")]
+    pub has_majority: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SessionReply {
@@ -205,6 +253,9 @@ pub struct SessionReply {
     pub others_flush_p99_micros: u64,
     #[prost(message, repeated, tag = "7")]
     pub log_ends: ::prost::alloc::vec::Vec<DurableLogEnd>,
+    /// the broker's disk is much slower than the others
+    #[prost(bool, tag = "8")]
+    pub disk_slow: bool,
 }
 /// Index of the last committed Raft entry that a node has had in a data directory.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -766,6 +817,8 @@ pub struct LostOffsets {
 }
 crate::rpc::stubs::message!(ProbeRequest);
 crate::rpc::stubs::message!(ProbeReply);
+crate::rpc::stubs::message!(PingRequest);
+crate::rpc::stubs::message!(PingReply);
 crate::rpc::stubs::message!(Introduction);
 crate::rpc::stubs::message!(JoinRequest);
 crate::rpc::stubs::message!(JoinReply);
@@ -794,7 +847,8 @@ crate::rpc::stubs::service! {
     peer_client::PeerClient, peer_server::PeerServer, "strandline.peer.v1.Peer";
     streaming session(SessionBeat) -> SessionReply, SessionStream,
     "/strandline.peer.v1.Peer/Session"; unary probe(ProbeRequest) -> ProbeReply,
-    ProbeStream, "/strandline.peer.v1.Peer/Probe"; unary introduce(Introduction) ->
+    ProbeStream, "/strandline.peer.v1.Peer/Probe"; unary ping(PingRequest) -> PingReply,
+    PingStream, "/strandline.peer.v1.Peer/Ping"; unary introduce(Introduction) ->
     ProbeReply, IntroduceStream, "/strandline.peer.v1.Peer/Introduce"; unary
     join(JoinRequest) -> JoinReply, JoinStream, "/strandline.peer.v1.Peer/Join"; unary
     forget(ForgetRequest) -> ForgetReply, ForgetStream,

@@ -1551,6 +1551,9 @@ pub struct NodeAnswer {
     /// keeps its replicas however long it is down
     #[prost(bool, tag = "6")]
     pub replacement_suspended: bool,
+    /// why the node is marked as slow, in words; empty if it is not
+    #[prost(string, tag = "7")]
+    pub slow: ::prost::alloc::string::String,
 }
 /// A change of the replicas of one partition. The first node of each list is the preferred leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -3,6 +3,7 @@
 //! ```text
 //!   heartbeats, closed streams, probe results ─▶ sessions ──▶ FenceBroker / UnfenceBroker, probes
 //!   heartbeats that announce a shutdown ───────▶ shutdown ──▶ ElectLeader::To, FenceBroker, "may shut down"
+//!   delays in heartbeats ──────────────────────▶ slowness ──▶ SetSlow
 //!   image, tick ─▶ index ─┬─▶ balance ───▶ ElectLeader (preferred, or away from a draining broker)
 //!                         ├─▶ restoration ▶ SetReassignment, to have the intended replicas on fit brokers
 //!                         ├─▶ reassignment ▶ SetReplicas, ElectLeader::To
@@ -28,6 +29,7 @@ pub mod rebalance;
 pub mod restoration;
 mod sessions;
 mod shutdown;
+mod slowness;
 pub mod space;
 mod succession;
 mod unclean;
@@ -41,6 +43,7 @@ pub use voters::Membership;
 use index::Index;
 use restoration::Absences;
 use sessions::Sessions;
+use slowness::SlowWatch;
 use space::LogSizes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -87,6 +90,10 @@ pub struct ControllerConfig {
     pub forget_member_after_ms: u64,
     /// Shortest time between two hand-overs of the metadata by one broker that is unfit to lead it.
     pub hand_over_pause_ms: u64,
+    /// `node.slow.ms`: shorter delays never make a broker slow. 0: no delay does.
+    pub slow_ms: u64,
+    /// `disk.slow.ms`: shorter syncs never make a disk slow.
+    pub slow_disk_ms: u64,
 }
 
 impl Default for ControllerConfig {
@@ -110,6 +117,8 @@ impl Default for ControllerConfig {
             crash_wait_ms: 30_000,
             forget_member_after_ms: 300_000,
             hand_over_pause_ms: 600_000,
+            slow_ms: 100,
+            slow_disk_ms: 100,
         }
     }
 }
@@ -153,6 +162,7 @@ pub struct Controller {
     me: BrokerId,
     config: ControllerConfig,
     sessions: Sessions,
+    slow: SlowWatch,
     index: Index,
     voters: Voters,
     proposals: Proposals,
@@ -180,6 +190,7 @@ impl Controller {
             me,
             config,
             sessions: Sessions::new(config, image, now_ms),
+            slow: SlowWatch::default(),
             index: Index::default(),
             voters: Voters::new(me, config),
             proposals: Proposals::new(config.retry_ms),
@@ -208,6 +219,11 @@ impl Controller {
     /// Sets the time that Raft's heartbeats take at present. Brokers get longer for the steps that need round trips.
     pub fn set_round_trip(&mut self, round_trip_ms: u64) {
         self.sessions.grace_ms = 2 * round_trip_ms.min(self.config.session_timeout_ms);
+    }
+
+    /// Tells a new controller that a broker had stopped responding to this node `silent_ms` before the election.
+    pub fn remember_silence(&mut self, id: BrokerId, silent_ms: u64) {
+        self.sessions.backdate(id, silent_ms);
     }
 
     /// A broker opened a session stream. Its earlier one, if any, no longer matters.
@@ -316,6 +332,8 @@ impl Controller {
         }
         self.move_replicas(image, plans, now_ms, &mut effects);
         self.elect_by_logs(image, now_ms, &mut effects);
+        self.compare_speeds(image, now_ms, &mut effects);
+        self.leave_slow_brokers(image, now_ms, &mut effects);
         self.leave_poor_disks(image, now_ms, &mut effects);
         self.leave_missing_keys(image, now_ms, &mut effects);
         if now_ms >= self.next_balance_ms {
@@ -331,7 +349,7 @@ impl Controller {
         self.me
     }
 
-    /// Whether a broker may be given leadership: it is unfenced, neither draining nor on standby, not shutting
+    /// Whether a broker may be given leadership: it is unfenced, neither draining nor on standby nor slow, not shutting
     /// down, and has disk space.
     fn may_lead(&self, id: BrokerId, image: &Image) -> bool {
         let willing = image.broker(id).is_some_and(|b| !b.fenced) && !image.gives_up_leadership(id);
@@ -344,6 +362,7 @@ impl Controller {
 enum Subject {
     Fence(BrokerId),
     Unfence(BrokerId),
+    Slow(BrokerId),
     /// Leadership of a partition.
     Leader(TopicPartition),
     /// The election of a partition without a leader, under one partition epoch.

@@ -19,7 +19,7 @@
 //! so it is fenced. A new controller gives every broker a full session timeout, but probes brokers that do
 //! not open a stream: a refused connection proves that there is no process, so a broker that dies together
 //! with the old controller does not cost a session timeout. A probe without an answer proves less, and does
-//! not count during that time.
+//! not count during that time. Only a broker that has stopped responding to pings gets less time.
 
 use super::{ControllerConfig, Effect, Proposals, Subject};
 use crate::disk::DiskHealth;
@@ -169,6 +169,14 @@ impl Sessions {
                     disk_full: false,
                 }
             });
+        }
+    }
+
+    /// Counts earlier silence towards a session. Most of it is left in any case, to find the new controller.
+    pub fn backdate(&mut self, id: BrokerId, silent_ms: u64) {
+        if let Some(session) = self.sessions.get_mut(&id) {
+            let counted_ms = silent_ms.min(self.config.session_timeout_ms / 3);
+            session.last_heard_ms = session.last_heard_ms.saturating_sub(counted_ms);
         }
     }
 

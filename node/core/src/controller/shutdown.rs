@@ -28,6 +28,13 @@ impl Controller {
         }
     }
 
+    /// Moves leadership away from slow brokers, without the pauses of balancing.
+    pub(super) fn leave_slow_brokers(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
+        for id in image.slow.keys().copied().filter(|id| image.is_slow(*id)) {
+            self.move_leadership(id, None, image, now_ms, effects);
+        }
+    }
+
     /// Moves leadership away from brokers with a poor disk, where one with a better disk is in sync.
     pub(super) fn leave_poor_disks(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let poor = self.sessions.with_poor_disk();

@@ -8,10 +8,11 @@
 //! * **Its disk is stalled**, and another voter has a good one; or it is slow, and a majority has good ones. Otherwise
 //!   every commit waits for a slow disk whichever node leads, and so does every vote: the election may take
 //!   many seconds.
+//! * **It is marked as slow** (`slowness`), and another voter is not.
 //!
 //! A broker pauses between two hand-overs. Otherwise two brokers that are equally unfit would pass
 //! the leadership to each other, and nobody would do the controller's work. The pause of a deaf broker is short,
-//! because the cluster stands still meanwhile.
+//! because the cluster stands still meanwhile. So is that of a marked one, to which no broker hands over.
 
 use super::sessions::Sessions;
 use super::{Controller, ControllerConfig, Effect, Membership};
@@ -34,6 +35,8 @@ pub enum Unfit {
     Deaf,
     /// The disk is slow or stalled.
     Disk,
+    /// The broker is marked as slow.
+    Slow,
 }
 
 impl Controller {
@@ -46,7 +49,10 @@ impl Controller {
     /// with a good disk.
     pub fn successor(&self, image: &Image, membership: &Membership) -> Option<BrokerId> {
         let others = membership.voters.iter().copied().filter(|id| *id != self.me);
-        let reached: Vec<BrokerId> = others.filter(|id| membership.reached.contains(id)).collect();
+        // Over a slow network, Raft's acknowledgements are too old to count when they arrive.
+        let is_heard = |id: BrokerId| image.is_slow(self.me) && self.slow.has_report(id);
+        let reached: Vec<BrokerId> =
+            others.filter(|id| membership.reached.contains(id) || is_heard(*id)).collect();
         // The election must succeed without this broker: votes may not reach it.
         if reached.len() <= membership.voters.len() / 2 {
             return None;
@@ -56,7 +62,7 @@ impl Controller {
             let lives = image.broker(*id).is_some_and(|broker| !broker.fenced && !broker.draining);
             // A new controller has not heard of every disk yet.
             let has_good_disk = self.sessions.has_good_disk(*id);
-            (Reverse((lives, has_good_disk)), self.sessions.disk(*id), *id)
+            (Reverse((lives, !image.is_slow(*id), has_good_disk)), self.sessions.disk(*id), *id)
         })
     }
 
@@ -81,11 +87,12 @@ impl Controller {
         };
         let (reason, pause_ms) = match (deaf, slow) {
             (true, _) => (Unfit::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms),
+            _ if image.is_slow(self.me) => (Unfit::Slow, timeout_ms),
             (false, true) => (Unfit::Disk, self.config.hand_over_pause_ms),
             (false, false) => return now_ms < self.doubts_until_ms,
         };
         let pauses = self.handed_over_ms.is_some_and(|at| now_ms < at.saturating_add(pause_ms));
-        let is_better = |to: &BrokerId| deaf || self.sessions.has_good_disk(*to);
+        let is_better = |to: &BrokerId| deaf || self.sessions.has_good_disk(*to) && !image.is_slow(*to);
         if !pauses && let Some(to) = self.successor(image, membership).filter(is_better) {
             self.handed_over_ms = Some(now_ms);
             if deaf {

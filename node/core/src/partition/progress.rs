@@ -110,6 +110,12 @@ impl Progress {
         self.stuck_at.is_none() && self.ack.is_some_and(|ack| ack.end(durability) >= log_end)
     }
 
+    /// A lower bound of the time for which a record has waited for the follower; `None` if that does not copy now.
+    pub fn waiting_ms(&self, durability: Durability, log_end: Offset, now_ms: u64) -> Option<u64> {
+        let ack = self.ack.filter(|_| self.stuck_at.is_none())?;
+        Some(if ack.end(durability) >= log_end { 0 } else { now_ms.saturating_sub(self.mark_ms) })
+    }
+
     /// Milliseconds since the follower was last caught up; `None` if it never was, or cannot append.
     pub fn lag_ms(&self, durability: Durability, log_end: Offset, now_ms: u64) -> Option<u64> {
         if self.stuck_at.is_some() {

@@ -6,6 +6,7 @@ mod placement;
 mod reassignment;
 mod rebalance;
 mod restoration;
+mod slowness;
 mod space;
 mod unclean;
 mod voters;

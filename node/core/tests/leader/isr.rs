@@ -142,3 +142,18 @@ fn a_follower_that_cannot_append_leaves_the_isr_at_once_and_returns_when_it_can(
     let Some(Command::AlterPartition { isr, .. }) = effects.alter else { panic!("{effects:?}") };
     assert_eq!(isr.into_keys().collect::<Vec<_>>(), [id(1), id(2)]);
 }
+
+#[test]
+fn a_slow_follower_is_in_the_isr_only_while_it_is_needed() {
+    use strandline_metadata::slow::{SlowCause, SlowChange, Slowness};
+    let mut led = led();
+    let _ = (led.caught_up(2, 0), led.caught_up(3, 0));
+    let change = SlowChange::Mark(Slowness { cause: SlowCause::Disk, delay_ms: 200 });
+    let _ = led.cluster.apply(Command::SetSlow { id: id(3), change, seen: u64::MAX });
+    let removal = led.sees_image();
+    assert_eq!(proposed(&removal), [1, 2]);
+    let _ = (led.agreed(removal), led.write(5), led.caught_up(2, 5));
+    assert!(led.caught_up(3, 5).is_empty());
+    led.cluster.fence(2);
+    assert_eq!(proposed(&led.sees_image()), [1, 3]);
+}

@@ -6,6 +6,7 @@ pub mod admission;
 mod atomic;
 pub(crate) mod cloudevents;
 mod consume;
+mod cut_off;
 mod dashboard;
 pub(crate) mod declaration;
 mod declared;
@@ -111,6 +112,7 @@ pub fn routes(app: AppState) -> Router {
         ))
         .layer(axum::middleware::from_fn_with_state(quota::Quotas::new(app.clone()), quota::throttled))
         .layer(axum::middleware::from_fn_with_state(app.clone(), access::checked))
+        .layer(axum::middleware::from_fn_with_state(app.clone(), cut_off::sent_away))
         .layer(axum::middleware::from_fn_with_state(app.clone(), metrics::counted))
         .with_state(app)
 }

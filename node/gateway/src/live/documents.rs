@@ -133,6 +133,9 @@ pub(super) struct Node {
     pub(super) cordoned: bool,
     /// Whether the node leads nothing until its drain ends.
     pub(super) standby: bool,
+    /// The reason why the node is marked as slow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) slow: Option<String>,
     /// Version of the program and name of the machine; missing until the node has reported them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) version: Option<String>,

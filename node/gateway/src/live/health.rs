@@ -11,6 +11,7 @@ const MAX_MOVES: usize = 20;
 pub(super) fn complete(node: &mut Node, diagnosis: &Diagnosis) {
     let Some(status) = diagnosis.nodes.iter().find(|status| status.id == node.id) else { return };
     (node.cordoned, node.standby) = (status.cordoned, status.standby);
+    node.slow.clone_from(&status.slow);
     let Some(report) = &status.report else { return };
     node.version = Some(report.version.clone());
     node.host = Some(report.host.clone()).filter(|host| !host.is_empty());

@@ -88,7 +88,7 @@ fn code(error: &ServeError) -> ErrorCode {
     match error {
         ServeError::UnknownTopic(_) | ServeError::UnknownPartition => ErrorCode::UnknownTopicOrPartition,
         ServeError::NotLeader { leader: Some(_), .. } => ErrorCode::NotLeader,
-        ServeError::NotLeader { leader: None, .. } => ErrorCode::LeaderNotAvailable,
+        ServeError::NotLeader { leader: None, .. } | ServeError::CutOff => ErrorCode::LeaderNotAvailable,
         ServeError::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
         ServeError::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
         ServeError::NotEnoughReplicas { .. } => ErrorCode::NotEnoughReplicas,

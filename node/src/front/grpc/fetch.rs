@@ -195,10 +195,27 @@ async fn answer(
         let read = read_all(&service.broker, request, &memory).await;
         wait.missed(read.loads.iter().map(|(_, load)| load.clone()).collect(), read.bytes == 0);
         if read.is_enough || memory.is_short() || wait.is_over() {
-            return (read.finish(&service.broker), memory);
+            let mut response = read.finish(&service.broker);
+            if request.max_wait_ms > 0 {
+                send_away_if_cut_off(&service.broker, &mut response);
+            }
+            return (response, memory);
         }
         drop((read, memory));
         wait.changed().await;
+    }
+}
+
+/// A node that is cut off still serves the records that it has, but new ones may only arrive elsewhere.
+fn send_away_if_cut_off(broker: &Broker, response: &mut v1::FetchResponse) {
+    if broker.context().contacts.left_behind().is_none() {
+        return;
+    }
+    for result in response.partitions.iter_mut().filter(|it| it.batches.is_empty() && it.error.is_none()) {
+        if let Ok(tp) = convert::topic_partition(&result.topic_id, result.partition) {
+            result.error =
+                broker.check_contact(tp).err().map(|error| convert::error(broker.context(), &error));
+        }
     }
 }
 

@@ -131,7 +131,8 @@ impl Operations for OperationsFront {
         let context = self.service.context();
         let asked = image.brokers.values().map(|broker| {
             let cordoned = image.cordoned.contains(&broker.id);
-            let standby = image.gives_up_leadership(broker.id);
+            let standby = broker.draining || image.standby.contains(&broker.id);
+            let slow = image.slowness(broker.id).filter(|_| !broker.fenced).map(|why| why.to_string());
             let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
             async move {
                 let report = match broker.id == context.id {
@@ -146,6 +147,7 @@ impl Operations for OperationsFront {
                     cordoned,
                     standby,
                     replacement_suspended,
+                    slow: slow.unwrap_or_default(),
                 }
             }
         });

@@ -34,7 +34,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::TimedOut | ServeError::LossUnconfirmed(_) => RequestTimedOut,
         // The batch may be in the log: a producer sends it again, and an idempotent one does so without a
         // duplicate.
-        ServeError::Deposed => NotLeaderOrFollower,
+        ServeError::Deposed | ServeError::CutOff => NotLeaderOrFollower,
         ServeError::ProposalUnknown(_) | ServeError::ClusterNotReady(_) => RequestTimedOut,
         ServeError::WriteFailed(_) => KafkaStorageError,
         // Retriable, and nothing was appended; another leader may have room.

@@ -60,6 +60,8 @@ enum End {
     Late(CloseReason),
     #[error("{0}")]
     Write(WriteError),
+    #[error("this node is cut off from the cluster")]
+    CutOff,
 }
 
 impl From<WriteError> for End {
@@ -92,7 +94,10 @@ impl End {
                 Refusal::Late => ("late", "; this is harmless unless it recurs with each transaction"),
                 Refusal::Encode { .. } => ("answer", ""),
             },
-            End::Frame(FrameError::Closed | FrameError::Io(_)) | End::Late(_) | End::Write(_) => return None,
+            End::Frame(FrameError::Closed | FrameError::Io(_))
+            | End::Late(_)
+            | End::Write(_)
+            | End::CutOff => return None,
         };
         Some(Cause::new(kind, format!("{self}{advice}")))
     }
@@ -112,7 +117,12 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     let host: Arc<str> = format!("/{}", host_of(&remote)).into();
     let number = front.late_commits.accept();
     let connection = Arc::new(Connection::new(host, number, front.context().image().index, recipient));
-    let Err(end) = converse(&front, reading, &mut responses, connection, login).await;
+    let Err(end) = tokio::select! {
+        biased;
+        ended = converse(&front, reading, &mut responses, connection, login) => ended,
+        // A request that waits for the metadata would keep the client here.
+        () = front.context().contacts.next_left_behind() => Err(End::CutOff),
+    };
     front.share_sessions.disconnect(number, &front.service.shares);
     if !matches!(end, End::Write(_) | End::Late(CloseReason::Unread)) {
         let _ = tokio::time::timeout(LAST_ANSWERS, responses.finish()).await;
@@ -145,6 +155,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
+    let mut has_produced = false;
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
         responses.until_few_are_outstanding().await?;
@@ -168,6 +179,15 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         let call = Call::parse(front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
+        has_produced |= call.key() == Some(ApiKey::Produce);
+        // A node that takes the others for dead still names itself, for readers. A firewall may have misled it, so a
+        // producer must try them.
+        if has_produced
+            && call.key() == Some(ApiKey::Metadata)
+            && front.context().contacts.cut_off().is_some_and(|cut_off| !cut_off.is_replaceable)
+        {
+            return Err(End::CutOff);
+        }
         connection.used(call.key(), &front.takeovers);
         let mut built = None;
         if let Some(bytes) = call.costly_bytes().filter(|_| login.is_complete()) {

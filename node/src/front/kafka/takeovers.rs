@@ -16,7 +16,7 @@ use strandline_record::BrokerId;
 /// Most periods remembered, by the node and by each connection. A restart of a node makes two.
 pub const MAX_PERIODS: usize = 64;
 
-/// A time in which the same brokers were unfenced, so that each id had the same coordinator.
+/// A time in which the same brokers were unfenced and not slow, so that each id had the same coordinator.
 #[derive(Debug)]
 struct Period {
     /// Raft index of its start.
@@ -41,7 +41,7 @@ impl Takeovers {
     }
 
     fn observe(&self, image: &Image) {
-        let now = || image.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id);
+        let now = || image.coordinators();
         let mut periods = self.periods.lock();
         let before = periods.back().map_or(&[][..], |period| &period.unfenced[..]);
         if now().eq(before.iter().copied()) {
@@ -49,8 +49,10 @@ impl Takeovers {
         }
         let unfenced: Vec<BrokerId> = now().collect();
         // The image may be many entries past the fence. A new registration fences too, and its index is the epoch.
-        let fenced_at =
-            |id: &BrokerId| image.fenced_at.get(id).copied().or_else(|| Some(image.broker(*id)?.epoch.0));
+        let fenced_at = |id: &BrokerId| match image.broker(*id)? {
+            broker if broker.fenced => Some(image.fenced_at.get(id).copied().unwrap_or(broker.epoch.0)),
+            _ => image.slow.get(id).map(|slow| slow.changed_at),
+        };
         let start = before.iter().filter(|id| !unfenced.contains(id)).filter_map(fenced_at).max();
         let start = start.unwrap_or(image.index);
         if periods.len() == MAX_PERIODS {

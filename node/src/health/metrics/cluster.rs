@@ -9,6 +9,7 @@ use crate::partition::{LeaderMetrics, PartitionMetrics};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::Image;
+use strandline_metadata::slow::SlowCause;
 use strandline_metrics::{Labels, Page};
 use strandline_record::BrokerId;
 
@@ -45,6 +46,14 @@ fn node(context: &Context, broker: &Broker, page: &mut Page) {
     let fenced = image.brokers.iter().filter(|(_, broker)| broker.fenced).count();
     page.add(&BROKERS, &[&"fenced"], fenced);
     page.add(&BROKERS, &[&"active"], image.brokers.size() - fenced);
+    for cause in SlowCause::ALL {
+        page.add(
+            &NODE_SLOW,
+            &[&cause.name()],
+            image.slowness(context.id).is_some_and(|slow| slow.cause == cause),
+        );
+    }
+    page.add(&NODE_CUT_OFF, &[], context.contacts.cut_off().is_some());
     page.add(&OFFLINE, &[], image.partitions.iter().filter(|(_, agreed)| agreed.leader.is_none()).count());
     let moving = image.partitions.iter().filter(|(_, agreed)| agreed.reassignment.is_some());
     page.add(&MOVING, &[], moving.count());

@@ -182,6 +182,9 @@ table! {
     // The node and its view of the cluster.
     NODE_INFO = gauge("strandline_node_info", &["node"], "Always 1; the label is the id of this node");
     REGISTERED = gauge("strandline_node_registered", &[], "1 once this process has registered with its cluster");
+    NODE_SLOW = gauge("strandline_node_slow", &["cause"],
+        "1 while this node is marked as slow because of its pauses, disk, network or replication");
+    NODE_CUT_OFF = gauge("strandline_node_cut_off", &[], "1 while this node is cut off from the cluster and refuses writes");
     PROBLEMS = gauge("strandline_problems", &[],
         "Lasting problems that this node reports; `strandline cluster doctor` shows them with what to do");
     OPEN_TO_STRANGERS = gauge("strandline_open_to_strangers", &[],

@@ -57,7 +57,7 @@ impl Caller {
         self.may(Describe, Resource::TransactionalId(id))?;
         check_transactional_id(id).map_err(ServeError::InvalidRequest)?;
         let image = self.service.image_with_transactions().await?;
-        Ok(group::coordinator(&image, id).and_then(|node| image.broker(node).cloned()))
+        Ok(self.service.groups.coordinator_in(&image, id).and_then(|node| image.broker(node).cloned()))
     }
 
     /// Checks the right that every request of a transactional producer needs, also one with batches, and the id.

@@ -557,6 +557,13 @@ pub enum Command {
         leader: BrokerId,
         broker_epoch: BrokerEpoch,
     },
+    /// Marks a broker as slow, or ends that. `Outdated` if its mark or registration has changed after `seen`; `Invalid` if
+    /// the slow brokers would be no minority.
+    SetSlow {
+        id: BrokerId,
+        change: crate::slow::SlowChange,
+        seen: u64,
+    },
 }
 
 /// Returns partition `number` of `topic`.

@@ -91,6 +91,7 @@ impl Command {
             | Command::ResetShareProgress { .. } => MetadataVersion::V10,
             Command::Tier(_) => MetadataVersion::V11,
             Command::ElectCompared { .. } => MetadataVersion::V12,
+            Command::SetSlow { .. } => MetadataVersion::V13,
         }
     }
 

@@ -1,4 +1,4 @@
-//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetListeners.
+//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetListeners, SetSlow.
 //!
 //! A broker's epoch is the Raft index of its registration. Commands in one entry (a batch) have the same
 //! index, so a second registration of a broker in the same entry is rejected: the epochs of one broker
@@ -10,6 +10,7 @@ use super::{election, replication};
 use crate::command::{Rejection, Response};
 use crate::configs::FlushMode;
 use crate::image::{Broker, BrokerEndpoints, BrokerListener, BrokerProcess, Delta, Image};
+use crate::slow::{SlowBroker, SlowChange};
 use crate::version::MetadataVersion;
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
@@ -61,6 +62,10 @@ pub(super) fn register(
         replication::grow(image, delta);
     }
     image.fenced_at.remove(&id);
+    // A restart may have been the cure. Otherwise the broker is soon marked again, for longer.
+    if let Some(slow) = image.slow.get_mut(&id) {
+        (slow.slowness, slow.changed_at) = (None, index);
+    }
     match *registration.process == BrokerProcess::default() {
         true => image.processes.remove(&id),
         false => image.processes.insert(id, registration.process.clone()),
@@ -130,6 +135,37 @@ pub(super) fn set_draining(image: &mut Image, id: BrokerId, draining: bool, delt
     Ok(Response::Done)
 }
 
+pub(super) fn set_slow(
+    image: &mut Image,
+    id: BrokerId,
+    change: SlowChange,
+    seen: u64,
+    delta: &mut Delta,
+) -> Applied {
+    let registered_at = image.brokers.get(&id).ok_or(Rejection::UnknownBroker(id))?.epoch.0;
+    let known = image.slow.get(&id).copied();
+    let changed = known.map_or(registered_at, |known| known.changed_at);
+    if changed > seen {
+        return Err(Rejection::Outdated { seen, changed });
+    }
+    let changed_at = image.index;
+    match (change, known) {
+        (SlowChange::Mark(_), _) if !image.may_mark_slow() => {
+            return Err(Rejection::Invalid("only a minority of the brokers can be slow".to_owned()));
+        }
+        (SlowChange::Mark(slowness), _) => {
+            let relapses = known.map_or(0, |known| known.relapses.saturating_add(1));
+            image.slow.insert(id, SlowBroker { slowness: Some(slowness), relapses, changed_at })
+        }
+        (SlowChange::Return, Some(known)) => {
+            image.slow.insert(id, SlowBroker { slowness: None, changed_at, ..known })
+        }
+        (SlowChange::Return, None) | (SlowChange::Forget, _) => image.slow.remove(&id),
+    };
+    delta.brokers.insert(id);
+    Ok(Response::Done)
+}
+
 /// Also rejected while the broker is a reassignment target, and in the entry that registered it, so that its
 /// epoch is never used twice.
 pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mut Delta) -> Applied {
@@ -155,6 +191,7 @@ pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mu
     image.listeners.remove(&id);
     image.cordoned.remove(&id);
     image.standby.remove(&id);
+    image.slow.remove(&id);
     delta.node_configs |= image.node_configs.remove(&Some(id)).is_some();
     delta.brokers.insert(id);
     Ok(Response::Done)

@@ -127,6 +127,7 @@ fn decide(
         }
         Command::UnfenceBroker { id, epoch } => brokers::unfence(image, *id, *epoch, delta),
         Command::FenceBroker { id, epoch } => brokers::fence(image, *id, *epoch, delta),
+        Command::SetSlow { id, change, seen } => brokers::set_slow(image, *id, *change, *seen, delta),
         Command::SetListeners { id, epoch, listeners } => {
             brokers::set_listeners(image, *id, *epoch, listeners, delta)
         }

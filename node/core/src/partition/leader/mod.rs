@@ -122,6 +122,8 @@ pub struct Leader {
 struct BrokerStatus {
     epoch: BrokerEpoch,
     fenced: bool,
+    /// The broker is marked as slow, and no move of replicas waits for it to be in sync.
+    slow: bool,
 }
 
 /// Why this leader has stopped.
@@ -418,7 +420,17 @@ impl Leader {
         self.brokers = (partition.replicas.iter())
             .filter_map(|&id| {
                 let broker = image.broker(id)?;
-                Some((id, BrokerStatus { epoch: broker.epoch, fenced: broker.fenced }))
+                let is_awaited = || {
+                    partition
+                        .reassignment
+                        .iter()
+                        .flatten()
+                        .copied()
+                        .chain(image.new_replicas(self.tp))
+                        .any(|to| to == id)
+                };
+                let slow = image.is_slow(id) && !is_awaited();
+                Some((id, BrokerStatus { epoch: broker.epoch, fenced: broker.fenced, slow }))
             })
             .collect();
         self.followers.retain(|id, _| partition.replicas.contains(id));
@@ -497,6 +509,7 @@ impl Leader {
     }
 
     /// The ISR that this leader wants now: itself, members that keep up, and followers that have caught up.
+    /// Slow brokers are left out while enough others remain.
     fn desired_isr(&self, now_ms: u64) -> BTreeSet<BrokerId> {
         let committed = self.isr.committed();
         let belongs = |id: &BrokerId| match committed.contains(id) {
@@ -505,7 +518,15 @@ impl Leader {
         };
         let mut wanted: BTreeSet<BrokerId> = self.followers.keys().copied().filter(belongs).collect();
         wanted.insert(self.me);
+        // Slow is better than unavailable, and than records on a single disk.
+        if wanted.iter().filter(|id| !self.is_slow(**id)).count() >= self.rules.min_insync_of_all.max(2) {
+            wanted.retain(|id| *id == self.me || !self.is_slow(*id));
+        }
         wanted
+    }
+
+    fn is_slow(&self, id: BrokerId) -> bool {
+        self.brokers.get(&id).is_some_and(|status| status.slow)
     }
 
     fn propose(&mut self, now_ms: u64, effects: &mut Effects) {

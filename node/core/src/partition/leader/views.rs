@@ -50,6 +50,15 @@ impl Leader {
         self.isr.has_pending() || self.followers.iter().any(is_behind)
     }
 
+    /// The time for which records have been waiting for each member of the ISR, and for each slow follower.
+    pub fn waits(&self, now_ms: u64) -> impl Iterator<Item = (BrokerId, u64)> + '_ {
+        let counted =
+            self.followers.iter().filter(|(id, _)| self.isr.committed().contains(id) || self.is_slow(**id));
+        counted.filter_map(move |(id, progress)| {
+            Some((*id, progress.waiting_ms(self.rules.durability, self.log_end, now_ms)?))
+        })
+    }
+
     pub fn committed_isr(&self) -> &BTreeSet<BrokerId> {
         self.isr.committed()
     }

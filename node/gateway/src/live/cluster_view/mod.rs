@@ -386,6 +386,7 @@ impl ClusterView {
                 replicas,
                 cordoned: false,
                 standby: false,
+                slow: None,
                 version: None,
                 host: None,
                 disk: None,

@@ -27,6 +27,7 @@ use kafka_protocol::messages::{
     DescribeTopicPartitionsResponse, MetadataRequest, MetadataResponse,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_core::contact::CutOff;
 use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::configs::UNKNOWN_KEY;
 use strandline_metadata::machine::check_topic_name;
@@ -54,7 +55,7 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
     }
     let image = call.context().image();
     let known = Brokers::of(call, &image);
-    let topics = match wanted {
+    let topics: Vec<MetadataResponseTopic> = match wanted {
         None => {
             call.visible_topics(&image).map(|topic| described(call, &image, &known, topic, asked)).collect()
         }
@@ -81,13 +82,22 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
             })
             .collect(),
     };
-    let brokers = live_nodes(call, &image).map(|Node { id, host, port, rack }| {
+    // Clients ask only the listed brokers for metadata, so a node that is cut off stays out unless they need it.
+    let (own, is_left_behind) = (wire_id(call.context().id), known.left_behind.is_some());
+    let is_hidden =
+        is_left_behind && !topics.iter().flat_map(|topic| &topic.partitions).any(|p| p.leader_id == own);
+    let listed = || live_nodes(call, &image).filter(|node| !(is_hidden && node.id == own));
+    let controller = match controller_of(call, &image) {
+        id if is_hidden && id == own => listed().next().map_or(WireBroker(-1), |node| node.id),
+        id => id,
+    };
+    let brokers = listed().map(|Node { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
     MetadataResponse::default()
         .with_brokers(brokers.collect())
         .with_cluster_id(image.cluster_id.map(|id| text(&id.to_string())))
-        .with_controller_id(controller_of(call, &image))
+        .with_controller_id(controller)
         .with_topics(topics)
         .with_cluster_authorized_operations(on_cluster)
 }
@@ -118,6 +128,7 @@ fn partitions<'a>(image: &'a Image, topic: &Topic, from: i32) -> impl Iterator<I
 struct Brokers {
     /// By id: whether the broker is alive, and whether Kafka clients can reach it.
     known: BTreeMap<BrokerId, (bool, bool)>,
+    left_behind: Option<CutOff>,
 }
 
 impl Brokers {
@@ -126,14 +137,20 @@ impl Brokers {
             .brokers
             .iter()
             .map(|(id, broker)| (*id, (!broker.fenced, node_of(call, image, broker).is_some())));
-        Brokers { known: known.collect() }
+        Brokers { known: known.collect(), left_behind: call.context().contacts.left_behind() }
     }
 
     /// Returns the leader, or the error code if there is none to name. `listener_not_found` says whether the
     /// client knows that code.
     fn leader_of(&self, partition: &Partition, listener_not_found: bool) -> (Code, WireBroker) {
         let nobody = WireBroker(-1);
-        match partition.leader.and_then(|leader| Some((leader, self.known.get(&leader)?.1))) {
+        // A client that is told of no leader would keep asking this node. The likely successor knows better.
+        let replaced = self
+            .left_behind
+            .as_ref()
+            .filter(|cut_off| partition.leader.is_some_and(|id| cut_off.includes(id)));
+        let leader = replaced.and_then(|cut_off| cut_off.successor(partition)).or(partition.leader);
+        match leader.and_then(|leader| Some((leader, self.known.get(&leader)?.1))) {
             None => (LeaderNotAvailable.code(), nobody),
             Some((leader, true)) => (NONE, wire_id(leader)),
             Some(_) if listener_not_found => (ListenerNotFound.code(), nobody),

@@ -349,7 +349,8 @@ async fn read_one(
     };
     let rack: &str = &request.rack_id;
     let redirects = &call.connection.redirects;
-    let partition = call.service.broker.partition_or_error(tp);
+    let partition =
+        call.service.broker.check_contact(tp).and_then(|()| call.service.broker.partition_or_error(tp));
     // Only the leader reads the bucket.
     let is_remote = || partition.as_ref().is_ok_and(|partition| partition.is_remote(whole.from));
     let near = near_replica(call, image, tp, rack)

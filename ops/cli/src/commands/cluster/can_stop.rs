@@ -46,7 +46,18 @@ pub async fn run(args: &CanStopArgs, admin: &Admin, out: Output) -> Result<(), F
         "refuse_writes": list(&found.refuse_writes), "only_replica": list(&found.only_replica),
         "loses_majority": found.loses_majority,
     });
-    let reasons = reasons(&found);
+    let mut reasons = reasons(&found);
+    if !found.refuse_writes.is_empty() {
+        // This only explains the verdict, so a failure changes nothing.
+        for other in admin.describe_nodes().await.unwrap_or_default() {
+            if let Some(why) = other.slow.filter(|_| other.id != node) {
+                reasons.push(format!(
+                    "node {} is slow ({why}): writes would resume once it is in sync, at its speed",
+                    other.id
+                ));
+            }
+        }
+    }
     out.show(&document, || match reasons.is_empty() {
         true => format!("node {node} can be stopped"),
         false => reasons.join("\n"),

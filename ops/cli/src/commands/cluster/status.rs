@@ -163,6 +163,9 @@ fn state(broker: &Broker, details: &Details) -> String {
     if details.node(broker.id).is_some_and(|node| node.standby && !broker.draining) {
         words.push("leads nothing");
     }
+    if details.node(broker.id).is_some_and(|node| node.slow.is_some()) {
+        words.push("slow");
+    }
     if details.node(broker.id).is_some_and(|node| node.cordoned) {
         words.push("cordoned");
     }
@@ -206,7 +209,7 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
                 "leads": count(broker.id).map_or(0, |c| c.leads),
                 "replicas": count(broker.id).map_or(0, |c| c.replicas),
                 "state": state(broker, details), "cordoned": node.map(|node| node.cordoned),
-                "standby": node.map(|node| node.standby),
+                "standby": node.map(|node| node.standby), "slow": node.and_then(|node| node.slow.as_ref()),
                 "replacement_suspended": node.map(|node| node.replacement_suspended),
                 "disk": disk(broker.id), "listeners": listeners.collect::<Vec<_>>(),
             })
@@ -275,7 +278,7 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
         "{summary}{warning}\n{}{}{}",
         table(["node", "state", "leads", "replicas", "grpc", "peer", "rack"], rows),
         listeners(status, details),
-        disks(status, details)
+        slow_nodes(status, details) + &disks(status, details)
     )
 }
 
@@ -291,6 +294,15 @@ fn listeners(status: &ClusterStatus, details: &Details) -> String {
         [id.to_string(), name, protocol, security_protocol, bound, advertised]
     });
     format!("\n\n{}", table(["node", "listener", "protocol", "security", "bound", "advertised"], rows))
+}
+
+/// One line for each slow node, with the reason.
+fn slow_nodes(status: &ClusterStatus, details: &Details) -> String {
+    let line = |broker: &Broker| {
+        let why = details.node(broker.id)?.slow.as_ref()?;
+        Some(format!("\nnode {} is slow: {why}; writes are acknowledged without its copy", broker.id))
+    };
+    status.brokers.iter().filter_map(line).collect()
 }
 
 /// One line for each disk with a problem, with what the operator needs to know.

@@ -1,0 +1,60 @@
+//! Sends callers away while the node of this gateway is cut off from the cluster. Their requests would wait until their
+//! timeout, although another node could serve them. Reads of what this node has still succeed.
+
+use super::problem::Problem;
+use super::registry;
+use crate::app::AppState;
+use axum::extract::{Request, State};
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use std::time::Duration;
+
+/// Intervals at which a waiting change, and a waiting read of records, look at the node. A read may first have to give up
+/// on other nodes.
+const CHANGE_PATIENCE: Duration = Duration::from_millis(250);
+const READ_PATIENCE: Duration = Duration::from_secs(5);
+const DETAIL: &str = "this node is cut off from the majority of the cluster";
+
+pub(super) async fn sent_away(State(app): State<AppState>, request: Request, next: Next) -> Response {
+    let is_cut_off = || app.host.node.as_ref().is_some_and(|node| node.is_cut_off());
+    let uri = request.uri().clone();
+    let path = uri.path();
+    let changes =
+        !(request.method().is_safe() || matches!(path, "/login" | "/logout") || path.ends_with("/search"));
+    if !(changes || path == "/consume" || path.ends_with("/records")) {
+        return next.run(request).await;
+    }
+    if changes && is_cut_off() {
+        return refusal(false, path, request.headers());
+    }
+    let becomes_cut_off = async {
+        loop {
+            tokio::time::sleep(if changes { CHANGE_PATIENCE } else { READ_PATIENCE }).await;
+            if is_cut_off() {
+                return;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        response = next.run(request) => response,
+        () = becomes_cut_off => refusal(changes, path, &HeaderMap::new()),
+    }
+}
+
+fn refusal(may_have_happened: bool, path: &str, headers: &HeaderMap) -> Response {
+    let problem = match may_have_happened {
+        true => Problem::new(StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", DETAIL)
+            .may_have_happened(true)
+            .hint("check at another node whether the request took effect"),
+        false => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "not-ready", DETAIL)
+            .retry_after(Duration::from_secs(1))
+            .hint("use another node"),
+    };
+    let mut response = registry::refusal(problem, path, headers);
+    // A load balancer can choose another node for the next connection.
+    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    response
+}

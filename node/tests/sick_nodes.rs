@@ -1,0 +1,153 @@
+//! One node of three is slow or cut off, with the default settings.
+
+use crate::common::wire::{Wire, batch};
+use crate::common::{Node, client, cluster, fetch_from};
+use kafka_protocol::error::ResponseError;
+use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
+use kafka_protocol::messages::{self, MetadataRequest};
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use strandline_kafka::requests::{create_topic, produce, produced};
+use strandline_metadata::Partition;
+use strandline_metadata::slow::SlowCause;
+use strandline_node::inspect::Inspect;
+use strandline_record::BrokerId;
+use strandline_testbed::{block_on, elapsed, run_for};
+use strandline_wire::v1;
+
+const SECOND: Duration = Duration::from_secs(1);
+const SLOW: Duration = Duration::from_millis(300);
+const QUICK: Duration = Duration::from_millis(50);
+
+/// Three nodes with one partition. The node that leads the metadata at first leads the partition too.
+struct Trio {
+    nodes: Vec<Node>,
+    views: Vec<Arc<OnceLock<Inspect>>>,
+    /// Indices of the replicas' nodes.
+    order: [usize; 3],
+}
+
+impl Trio {
+    fn start() -> Trio {
+        let mut nodes = cluster(3, 77);
+        let views: Vec<_> = nodes.iter_mut().map(Node::start_observed).collect();
+        block_on(client(&nodes[0], 3));
+        let first = views[0].get().unwrap().raft().leader.unwrap() as usize - 1;
+        let order = [0, 1, 2].map(|step| (first + step) % 3);
+        let mut request = create_topic("t", -1, -1, &[]);
+        let ids = order.map(|at| messages::BrokerId(at as i32 + 1));
+        request.topics[0].assignments =
+            vec![CreatableReplicaAssignment::default().with_broker_ids(ids.into())];
+        block_on(async { Wire::introduced(&nodes[0]).await.ask(7, &request).await });
+        run_for(SECOND);
+        Trio { nodes, views, order }
+    }
+
+    fn first(&self) -> &Node {
+        &self.nodes[self.order[0]]
+    }
+
+    fn first_id(&self) -> BrokerId {
+        self.first().config.node_id
+    }
+
+    fn view(&self) -> &Inspect {
+        self.views[self.order[2]].get().unwrap()
+    }
+
+    fn partition(&self) -> Arc<Partition> {
+        self.view().image().partitions.values().next().unwrap().clone()
+    }
+
+    fn cause(&self) -> Option<SlowCause> {
+        self.view().image().slowness(self.first_id()).map(|slowness| slowness.cause)
+    }
+
+    /// Writes one record at the leader and returns the error code.
+    fn write(&self, acks: i16) -> i16 {
+        let leader = &self.nodes[self.partition().leader.unwrap().0 as usize - 1];
+        let request = produce("t", 0, acks, batch(&["value"]));
+        let response = block_on(async { Wire::introduced(leader).await.ask(9, &request).await });
+        produced(&response).unwrap().error_code
+    }
+
+    /// Writes for some seconds. Returns the longest wait, which is endless for a write that failed.
+    fn write_for(&self, seconds: u32) -> Duration {
+        let (until, mut longest) = (elapsed() + seconds * SECOND, Duration::ZERO);
+        while elapsed() < until {
+            let began = elapsed();
+            longest = if self.write(-1) == 0 { longest.max(elapsed() - began) } else { Duration::MAX };
+            run_for(2 * QUICK);
+        }
+        longest
+    }
+
+    /// The brokers, and the partition's leader, that the first node names to Kafka clients.
+    fn named(&self) -> (usize, usize) {
+        let request = MetadataRequest::default().with_topics(None);
+        let response = block_on(async { Wire::introduced(self.first()).await.ask(9, &request).await });
+        (response.brokers.len(), response.topics[0].partitions[0].leader_id.0 as usize - 1)
+    }
+}
+
+#[test]
+fn a_node_with_a_slow_disk_leaves_the_path_and_is_back_at_once_when_another_dies() {
+    let mut trio = Trio::start();
+    trio.first().pace().set(SLOW, SLOW);
+    trio.write_for(10);
+    assert_eq!((trio.cause(), trio.partition().isr.len()), (Some(SlowCause::Disk), 2));
+    assert_ne!(trio.view().raft().leader, Some(trio.first_id().0));
+    assert!(trio.write_for(2) < QUICK);
+
+    trio.nodes[trio.order[1]].kill();
+    run_for(8 * SECOND);
+    assert!(trio.partition().isr.contains(&trio.first_id()));
+    assert_eq!(trio.write(-1), 0);
+}
+
+#[test]
+fn a_node_that_pauses_leaves_the_path_and_returns_by_itself() {
+    let trio = Trio::start();
+    for _ in 0..8 {
+        trio.first().hang(SLOW);
+        run_for(SECOND);
+    }
+    assert_eq!((trio.cause(), trio.partition().isr.len()), (Some(SlowCause::Pauses), 2));
+    run_for(20 * SECOND);
+    assert_eq!((trio.cause(), trio.partition().isr.len()), (None, 3));
+}
+
+#[test]
+fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_read() {
+    let trio = Trio::start();
+    assert_eq!(trio.write(-1), 0);
+    let mut grpc = block_on(client(trio.first(), 3));
+    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(8 * SECOND));
+    let (began, not_leader) = (elapsed(), ResponseError::NotLeaderOrFollower.code());
+    assert_eq!([trio.write(-1), trio.write(1)], [not_leader; 2]);
+    assert!(elapsed() - began < 4 * SECOND);
+    assert_eq!(trio.named(), (2, trio.order[1]));
+
+    let topic =
+        bytes::Bytes::copy_from_slice(trio.view().image().topic_by_name("t").unwrap().id.0.as_bytes());
+    let is_sent_away = [0, 1].map(|offset| {
+        let partitions = vec![fetch_from(&topic, 0, offset)];
+        let request = v1::FetchRequest { partitions, max_wait_ms: 10, ..Default::default() };
+        let mut responses = block_on(grpc.fetch(futures::stream::iter([request]))).unwrap().into_inner();
+        block_on(responses.message()).unwrap().unwrap().partitions[0].error.is_some()
+    });
+    assert_eq!(is_sent_away, [false, true]);
+
+    run_for(10 * SECOND);
+    assert_eq!((trio.named().0, trio.write(-1)), (3, 0));
+}
+
+#[test]
+fn the_survivor_of_dead_processes_still_names_itself() {
+    let mut trio = Trio::start();
+    for at in [trio.order[1], trio.order[2]] {
+        trio.nodes[at].kill();
+    }
+    run_for(5 * SECOND);
+    assert_eq!(trio.named(), (3, trio.order[0]));
+}
