@@ -75,6 +75,7 @@ kinds! {
     LETTERS_WAIT: "dead-letters-wait", "Dead letters wait", Warning;
     QUEUE_BLOCKED: "queue-blocked", "Queue blocked", Warning;
     TRANSACTION_OVERDUE: "transaction-overdue", "Transaction overdue", Warning;
+    KEYS_SPLIT: "keys-in-several-partitions", "Keys in several partitions", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
     LISTENER_MISSING: "listener-missing", "Listener missing", Warning;
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
@@ -82,6 +83,7 @@ kinds! {
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;
     OUT_OF_SERVICE: "node-taken-out-of-service", "Node taken out of service", Notice;
     ONE_REPLICA: "topics-with-one-replica", "Topics with one replica", Notice;
+    KEYS_UNEXPECTED: "keys-in-unexpected-partitions", "Keys in unexpected partitions", Notice;
     ORPHANED: "orphaned-files", "Orphaned files", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
     JOBS_HELD: "jobs-held-back", "Jobs held back", Notice;

@@ -12,6 +12,7 @@ mod damage;
 mod examine;
 mod facts;
 mod groups;
+mod keys;
 mod kinds;
 mod listeners;
 mod partitions;
@@ -72,10 +73,13 @@ impl Admin {
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
         findings.extend(queues::examine(&facts.queues));
         findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
-        let answers = listeners::ask(self, &facts).await;
+        let (answers, (misplaced, unread)) =
+            futures::join!(listeners::ask(self, &facts), keys::examine(self, &facts));
+        findings.extend(misplaced);
         let (wrong, unchecked) = listeners::examine(&facts, &answers);
         findings.extend(wrong);
         facts.skipped.extend(unchecked);
+        facts.skipped.extend(unread);
         // Stable, so that findings of one kind keep the order of their subjects.
         findings.sort_by_key(|finding| kinds::rank(finding.kind));
         Ok(Diagnosis { findings, skipped: facts.skipped, nodes: facts.nodes, moves: facts.moves })
