@@ -1,11 +1,10 @@
 //! Topic keys on this node: parsing of values, the value in force, and the node's defaults.
 
 use super::keys::{NodeConfig, key};
-use super::value::{ConfigValue, Unit};
+use super::value::plain_number;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind, NodeDefault, STORED_CONFIGS, TOPIC_CONFIGS};
 use strandline_metadata::{TopicConfigs, TopicSettings};
 
@@ -14,15 +13,10 @@ pub const STORED_ONLY: &str = "Stored without effect";
 
 /// Reads a topic's value in the notation of a node's file, which allows suffixes such as `MiB` or `d`.
 pub fn topic_value(key: &str, text: &str) -> Arc<str> {
-    let number = match (configs::find(key).map(|row| row.kind), Unit::of(key)) {
-        (Ok(ConfigKind::Number { .. }), unit @ (Unit::Milliseconds | Unit::Seconds)) => {
-            Duration::parse(text, unit).map(|value| value.render(unit))
-        }
-        (Ok(ConfigKind::Number { .. }), unit) => u64::parse(text, unit).map(|value| value.render(unit)),
-        _ => return configs::normalize(key, text),
-    };
+    let is_number = configs::find(key).is_ok_and(|row| matches!(row.kind, ConfigKind::Number { .. }));
+    let number = plain_number(key, text).filter(|_| is_number);
     // Other values, such as -1, are checked by the key itself.
-    number.map_or_else(|_| configs::normalize(key, text), Into::into)
+    number.map_or_else(|| configs::normalize(key, text), Into::into)
 }
 
 /// Source of the value in force.

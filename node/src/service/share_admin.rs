@@ -183,6 +183,11 @@ impl Caller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         let image = self.image_for(AlterConfigs, group).await?;
+        let plain = |(key, text): (String, String)| {
+            let number = crate::config::plain_number(&key, &text).filter(|_| key.ends_with(".ms"));
+            (key, number.unwrap_or(text))
+        };
+        let set: BTreeMap<String, String> = set.into_iter().map(plain).collect();
         let (set, unset) = (shared(set), unset.into_iter().map(Arc::from).collect());
         altered_group_configs(&own_configs(&image, group), &set, &unset)
             .and_then(|next| self.context().config.consumer_timeouts().check(&next))

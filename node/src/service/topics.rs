@@ -2,7 +2,7 @@
 
 use super::{Caller, TopicRef};
 use crate::access::Resource;
-use crate::config::{TopicValue, topic_values};
+use crate::config::TopicValue;
 use crate::controller::settings::Settings;
 use crate::controller::{Created, NewTopic};
 use crate::error::ServeError;
@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::AclOperation::{Alter, AlterConfigs, Create, Delete, Describe, DescribeConfigs};
 use strandline_metadata::{Image, Topic};
-use strandline_record::{BrokerId, PartitionId, TopicPartition};
+use strandline_record::BrokerId;
 
 /// Maximum topics that one request may create implicitly.
 const MAX_AUTO_CREATED: usize = 100;
@@ -117,11 +117,7 @@ impl Caller {
     pub fn topic_configs(&self, name: &str) -> Result<Vec<TopicValue>, ServeError> {
         let image = self.context().image();
         let topic = self.topic(&image, DescribeConfigs, TopicRef::Name(name))?;
-        let first = TopicPartition { topic: topic.id, partition: PartitionId(0) };
-        let replication = image.partition(first).map_or(1, |partition| partition.target_replication());
-        let inherited = image.inherited_configs.get(&topic.id);
-        let defaults = self.context().own_topic_defaults(&image);
-        Ok(topic_values(&topic.configs, inherited, &image.cluster_defaults(), defaults, replication))
+        Ok(self.values_in(&image, topic))
     }
 
     pub async fn alter_topic(

@@ -16,6 +16,7 @@ mod descriptors;
 mod exit;
 mod gateway_host;
 mod https;
+mod idle_options;
 mod limits;
 mod logging;
 mod metrics;
@@ -31,7 +32,7 @@ mod signals;
 mod table;
 mod version;
 
-use clap::Parser;
+use clap::{CommandFactory, FromArgMatches};
 use std::process::ExitCode;
 
 /// mimalloc returns memory to the system sooner than the system's allocator, which matters most for idle
@@ -41,7 +42,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     use_small_pages();
-    let cli = match cli::Cli::try_parse().map_err(node_flags::with_safe_advice) {
+    let cli = match parse().map_err(node_flags::with_safe_advice) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
             return exit::Failure::from(error).report(true);
@@ -59,6 +60,17 @@ fn main() -> ExitCode {
     };
     logging::writer::flush();
     code
+}
+
+/// Reads the command line, and warns of options without effect.
+fn parse() -> Result<cli::Cli, clap::Error> {
+    let mut command = cli::Cli::command();
+    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+    let cli = cli::Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
+    for warning in idle_options::warnings(&command, &matches) {
+        output::Output { json: cli.global.json }.remark(&warning);
+    }
+    Ok(cli)
 }
 
 /// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB

@@ -13,6 +13,7 @@ mod demo;
 mod dev;
 mod disks;
 mod doctor;
+mod dry_runs;
 mod errors;
 mod files;
 mod gateway;

@@ -146,6 +146,11 @@ fn a_move_obeys_its_start_time_filter_rate_and_pause_and_verify_finds_a_differen
     assert_eq!(status["topics"][0]["partitions"][0]["safe_offset"], 110, "{status}");
     assert_eq!(here.read("orders"), lines(100..110));
 
+    assert_eq!(here.json(&["migrate", "finish", "--force", "--dry-run"])["records_behind"], 0);
+    assert_says(&here.ok(&["migrate", "skip", "orders:0", "110", "--dry-run"]), &["has not stopped"]);
+    let again = here.json(&["migrate", "start", "--again", "orders", "--dry-run"]);
+    assert!(again["deleted_records"].as_i64() >= Some(10), "{again}");
+
     // A skip spares a batch that can be read.
     here.refuses(&["migrate", "skip", "orders:1", "0"], "", 3, &["has no partition 1"]);
     assert_eq!(here.json(&["migrate", "skip", "orders:0", "110"])["skipped_offset"], 110);
@@ -231,6 +236,7 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     east.produce_ok(&["orders"], &lines(110..120));
     let (code, shown) = outcome(&west, &["mirror", "promote"]);
     assert_eq!((code, &shown["promoted"]), (Some(2), &json!(false)), "{shown}");
+    assert_eq!(west.json(&["mirror", "promote", "--dry-run"])["promoted"], false);
     let promoted = west.json(&["mirror", "promote", "--yes"]);
     let safe = promoted["topics"][0]["partitions"][0]["safe_offset"].as_u64().expect("it is known") as u32;
     assert!(safe <= 110 && promoted["behind_ms"].as_u64() >= Some(500), "{promoted}");
@@ -240,6 +246,8 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     west.refuses(&["mirror", "rejoin", "--from", &east.bootstrap], "", 6, &["was promoted on this cluster"]);
     let warns = |cli: &Cli| outcome(cli, &["mirror", "status"]).1["problems"].to_string().contains("on both");
     wait_for("the warning", || warns(&west));
+    let cut = east.json(&["mirror", "rejoin", "--from", &west.bootstrap, "--dry-run"]);
+    assert_eq!((&cut["deleted_records"], east.read("orders")), (&json!(120 - safe), lines(0..120)), "{cut}");
     east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
     // Less than the interval of the catalog's thorough rounds. A stall counts as one second.
     let (mut waited, mut checked) = (Duration::ZERO, std::time::Instant::now());

@@ -242,6 +242,9 @@ test("a user who may not read events gets the part of the ingest page that is al
 test("settings that delete records say how many", async () => {
   await go(admin, "topics", "orders");
   let dialog = await open(admin, "Change settings");
+  await field(dialog, "retention.ms").fill("1s");
+  await loses(dialog, "older than 1 second will be deleted");
+  assert.equal(await button(dialog, "Save settings").isEnabled(), false);
   await field(dialog, "retention.ms").fill(String(30 * DAY_MS));
   await loses(dialog, /older than 30 days will be deleted: now 70 of 100 records \([\d.]+ kB\)/);
   await loses(dialog, `1 group reads it: ${GROUP}`);

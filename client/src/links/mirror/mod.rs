@@ -121,6 +121,34 @@ impl Links {
         Ok(clusters.run("the rejoin", timeout, |pairs, _| plan::rejoin(pairs, is_ordered)).await?.topics)
     }
 
+    /// Makes the checks of [`rejoin`](Self::rejoin) without a change. Returns for each topic that is not copying yet
+    /// the number of offsets that were written here beyond the end at which `primary` opened it; `None` if unknown.
+    pub async fn preview_rejoin(
+        &self,
+        primary: &Links,
+        link: &str,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, Option<i64>>> {
+        let clusters = Clusters::find(self, primary, link, topics).await?;
+        let (pairs, _) =
+            clusters.look().await?.ok_or_else(|| rejected("the state of the topics is changing"))?;
+        if let Plan::Refuse(reason) = plan::rejoin(&pairs, !topics.is_empty()) {
+            return Err(rejected(reason));
+        }
+        let here = LinkStatus::parse(self.mirror(&clusters.here.1).await?.1);
+        let there = LinkStatus::parse(primary.mirror(&clusters.there.1).await.map_err(of_other)?.1);
+        let cuts = clusters.topics.iter().filter_map(|name| {
+            let own = here.topic(name).filter(|topic| topic.state != LinkState::Copying)?;
+            let other = there.topic(name).filter(|topic| topic.state == LinkState::Open)?;
+            let beyond = own.partitions.iter().zip(&other.partitions).map(|(own, other)| {
+                let common = own.leader.and(other.opened_at)?.max(own.log_start);
+                Some((own.log_end - common).max(0))
+            });
+            Some((name.clone(), beyond.sum::<Option<i64>>()))
+        });
+        Ok(cuts.collect())
+    }
+
     /// Returns `given`, or else the Kafka listeners of this cluster.
     async fn listeners(&self, given: &[String]) -> Result<Vec<String>> {
         if !given.is_empty() {

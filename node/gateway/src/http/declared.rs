@@ -41,7 +41,7 @@ pub(crate) struct DryRunParams {
 }
 
 /// Refuses options in the body of a deletion that reads only its query.
-pub(super) fn no_body(request: &WriteRequest) -> Result<(), Problem> {
+pub fn no_body(request: &WriteRequest) -> Result<(), Problem> {
     match request.body.trim_ascii() {
         b"" | b"{}" | b"null" => Ok(()),
         _ => Err(Problem::invalid("this request takes no body")

@@ -39,6 +39,7 @@ mod upload;
 mod values;
 
 pub use admin::AccessRule;
+pub use declared::no_body;
 
 use crate::app::AppState;
 use crate::extension::GatewayExtension;

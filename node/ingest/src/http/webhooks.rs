@@ -47,6 +47,9 @@ pub(super) struct MessagesAnswer {
 pub(super) struct CountAnswer {
     /// Number of messages that have left the dead end.
     count: usize,
+    /// True if they were only counted.
+    #[serde(rename = "dryRun", skip_serializing_if = "std::ops::Not::not")]
+    dry_run: bool,
 }
 
 /// The result of resuming a webhook.
@@ -155,10 +158,10 @@ fn no_message(id: &str, place: &str) -> Problem {
         .hint("it may have been delivered or discarded")
 }
 
-fn counted(count: usize, id: Option<&str>) -> Result<Json<CountAnswer>, Problem> {
+fn counted(count: usize, id: Option<&str>, dry_run: bool) -> Result<Json<CountAnswer>, Problem> {
     match id {
         Some(id) if count == 0 => Err(no_message(id, "in the dead-letter queue")),
-        _ => Ok(Json(CountAnswer { count })),
+        _ => Ok(Json(CountAnswer { count, dry_run })),
     }
 }
 
@@ -270,7 +273,7 @@ pub(super) async fn retry(
     let view = View::open(&mounted, Write, &uri, &["id", "all"]).await?;
     let (rule, id) = (view.rule(&name)?, view.choice()?);
     let count = view.outbox().retry(view.select(rule, id.as_deref())).await.map_err(partly_written)?;
-    counted(count, id.as_deref())
+    counted(count, id.as_deref(), false)
 }
 
 /// Remove messages from the dead end without sending them
@@ -284,6 +287,7 @@ pub(super) async fn retry(
         ("id" = Option<String>, Query, description = "The id of one message"),
         ("all" = Option<bool>, Query, description = "`true` for all messages"),
         ("tenant" = Option<String>, Query, description = "Only this tenant's messages"),
+        ("dryRun" = Option<bool>, Query, description = "Only count the messages"),
     ),
     responses((status = 200, description = "The messages were removed", body = CountAnswer))
 )]
@@ -291,12 +295,17 @@ pub(super) async fn discard(
     mounted: Mounted,
     PathParams(name): PathParams<String>,
     uri: Uri,
-    _request: WriteRequest,
+    request: WriteRequest,
 ) -> Result<Json<CountAnswer>, Problem> {
-    let view = View::open(&mounted, Delete, &uri, &["id", "all"]).await?;
+    strandline_gateway::http::no_body(&request)?;
+    let view = View::open(&mounted, Delete, &uri, &["id", "all", "dryRun"]).await?;
     let (rule, id) = (view.own_rule(&name)?, view.choice()?);
-    let count = view.outbox().discard(view.select(rule, id.as_deref())).await.map_err(partly_written)?;
-    counted(count, id.as_deref())
+    let (selection, dry_run) = (view.select(rule, id.as_deref()), view.parameters.flag("dryRun")?);
+    let count = match dry_run {
+        true => view.outbox().list(selection, MessageState::Dead, 0, 0).0,
+        false => view.outbox().discard(selection).await.map_err(partly_written)?,
+    };
+    counted(count, id.as_deref(), dry_run)
 }
 
 /// Let a webhook send again after its receiver has answered 410

@@ -15,8 +15,9 @@ use strandline_core::link::pull::{Compared, Hindrance, Pull};
 use strandline_metadata::configs;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
 use strandline_record::{
-    BatchHeader, CommittedBatches, Comparison, ComparisonRules, Conversion, Difference, DifferenceKind,
-    FetchedBatches, Offset, PartitionId, ProducerId, Record, TopicId, UnreadableBatch, compare_records,
+    BatchHeader, BatchIter, CommittedBatches, Comparison, ComparisonRules, Conversion, Difference,
+    DifferenceKind, FetchedBatches, Offset, PartitionId, ProducerId, Record, TopicId, UnreadableBatch,
+    compare_records,
 };
 
 /// Fewer bytes than this are checked on the runtime's thread, because a change of threads would cost more.
@@ -174,9 +175,12 @@ pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: Par
     if let Some(unreadable) = unreadable {
         let is_mirror = puller.link().is_some_and(|link| link.kind == LinkKind::Strandline);
         let command = if is_mirror { "mirror" } else { "migrate" };
+        let mut headers = BatchIter::new(&fetched).map_while(Result::ok).map(|(header, _)| header);
+        let header = headers.find(|header| header.last_offset() >= unreadable.offset);
+        let size = header.map(|it| format!(" (records by its header: {})", it.count())).unwrap_or_default();
         step.fail(Hindrance::Stopped(format!(
-            "{unreadable}; let another replica lead the partition there, or give the batch up with `strandline {command} \
-             skip {topic}:{number} {}`",
+            "{unreadable}{size}; let another replica lead the partition there, or give the batch up with \
+             `strandline {command} skip {topic}:{number} {}`",
             unreadable.offset
         )));
     }

@@ -21,7 +21,7 @@ pub mod link;
 pub mod preview;
 pub mod produce;
 pub mod queue;
-mod reference;
+pub mod reference;
 pub mod schema;
 pub mod serve;
 pub mod topic;

@@ -20,17 +20,28 @@ const HEAD: &str = "\
 /// Prints the commands whose name contains `name`.
 pub fn list(name: &str, out: Output) -> Result<(), Failure> {
     let root = root();
-    let rows: Vec<[String; 2]> = leaves(&root)
-        .into_iter()
-        .filter(|(path, _)| path.contains(name))
-        .map(|(path, command)| [path, one_line(command.get_about())])
-        .collect();
+    let mut rows = leaves(&root);
+    rows.retain(|(path, _)| path.contains(name));
     if rows.is_empty() {
         return Err(Failure::new(Exit::NotFound, format_args!("no command has `{name}` in its name")));
     }
-    let documents: Vec<_> =
-        rows.iter().map(|[name, about]| json!({ "name": name, "documentation": about })).collect();
-    out.show(&documents, || table(["command", "purpose"], rows.iter().cloned()))
+    let argument = |argument: &Arg| {
+        let takes_value = argument.get_action().takes_values();
+        let value = argument.get_value_names().and_then(|names| names.first()).filter(|_| takes_value);
+        json!({
+            "flag": argument.get_long(), "aliases": argument.get_visible_aliases(),
+            "value": value.map(|name| name.as_str()), "required": argument.is_required_set(),
+        })
+    };
+    let documents = rows.iter().map(|(name, command)| {
+        let own = command.get_arguments().filter(|it| !it.is_global_set() && !it.is_hide_set());
+        let own = own.filter(|it| !matches!(it.get_action(), ArgAction::Help | ArgAction::Version));
+        let arguments: Vec<_> = own.map(argument).collect();
+        json!({ "name": name, "documentation": one_line(command.get_about()), "arguments": arguments })
+    });
+    out.show(&documents.collect::<Vec<_>>(), || {
+        table(["command", "purpose"], rows.iter().map(|(name, it)| [name.clone(), one_line(it.get_about())]))
+    })
 }
 
 /// Content of `ops/docs/reference/commands.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
@@ -59,7 +70,7 @@ fn root() -> Command {
 }
 
 /// The commands without subcommands, each with its full name, such as `topic create`.
-fn leaves(parent: &Command) -> Vec<(String, &Command)> {
+pub fn leaves(parent: &Command) -> Vec<(String, &Command)> {
     let mut found = Vec::new();
     for command in parent.get_subcommands().filter(|c| !c.is_hide_set() && c.get_name() != "help") {
         let name = command.get_name();

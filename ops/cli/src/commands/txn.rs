@@ -1,6 +1,7 @@
 //! `strandline txn`.
 
 use super::connect;
+use super::watch::count;
 use crate::cli::{Global, parse_time};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, human_ms, time_of_ms};
@@ -11,6 +12,7 @@ use std::time::Duration;
 use strandline_client::{
     Admin, Error, ErrorCode, Isolation, OffsetSpec, TopicPartition, TransactionDescription,
 };
+use strandline_record::BatchIter;
 
 /// Number of partitions whose ends are looked up at the same time.
 const CONCURRENCY: usize = 32;
@@ -57,6 +59,9 @@ The commit of its producer fails. Exits with 3 if the id does not exist, and wit
     Abort {
         /// The transactional id
         id: String,
+        /// Only count the records and offsets that would be discarded
+        #[arg(long)]
+        dry_run: bool,
     },
 }
 
@@ -93,7 +98,29 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
             let ends: Vec<Ends> = lookups.buffered(CONCURRENCY).collect().await;
             out.show(&details(&found, &ends, now_ms), || page(&found, &ends, now_ms))
         }
-        TxnCommand::Abort { id } => {
+        TxnCommand::Abort { id, dry_run: true } => {
+            let found = admin.describe_transaction(&id).await.map_err(failure)?;
+            let is_open = found.state == "Ongoing";
+            let (records, offsets) = match is_open {
+                true => (
+                    tokio::time::timeout(global.timeout, open_records(&admin, &found)).await.ok().flatten(),
+                    found.offsets.len(),
+                ),
+                false => (Some(0), 0),
+            };
+            let document = json!({
+                "transactional_id": id, "aborted": false, "dry_run": true, "deleted_records": records,
+                "pending_offsets": offsets,
+            });
+            let records =
+                records.map_or_else(|| "an unknown number of records".to_owned(), |n| count(n, "record"));
+            let offsets = count(offsets, "pending offset");
+            out.show(&document, || match is_open {
+                true => format!("would abort the transaction of {id}, and discard {records} and {offsets}"),
+                false => format!("{id} has no open transaction"),
+            })
+        }
+        TxnCommand::Abort { id, dry_run: false } => {
             let aborted = admin.abort_transaction(&id).await.map_err(failure)?;
             out.show(&json!({ "transactional_id": id, "aborted": aborted }), || match aborted {
                 true => format!("aborted the transaction of {id}"),
@@ -101,6 +128,27 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
             })
         }
     }
+}
+
+/// Counts the records of an open transaction: those of its producer after that producer's last marker.
+async fn open_records(admin: &Admin, found: &TransactionDescription) -> Option<usize> {
+    let (admin, mut total) = (admin.with_isolation(Isolation::Uncommitted), 0);
+    for tp in &found.partitions {
+        let ends = Ends::look_up(&admin, tp).await;
+        let (mut next, mut open) = (ends.stable?, 0);
+        while next < ends.high_watermark? {
+            let stored = admin.read_batches(tp, next, 1 << 20, Duration::ZERO).await.ok()?;
+            for batch in BatchIter::new(&stored.batches) {
+                let (header, _) = batch.ok()?;
+                if header.producer().is_some_and(|stamp| stamp.id.get() == found.producer_id) {
+                    open = if header.is_control() { 0 } else { open + header.count().max(0) as usize };
+                }
+                next = header.next_offset().get();
+            }
+        }
+        total += open;
+    }
+    Some(total)
 }
 
 fn failure(error: Error) -> Failure {

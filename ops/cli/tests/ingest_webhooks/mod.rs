@@ -173,6 +173,13 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
         let picky = state(one, "picky");
         picky["dead"] == 1 && picky["status"] == "failing"
     });
+    assert_eq!(
+        single.cli.json(&["ingest", "webhooks", "discard", "picky", "--all", "--dry-run"])["count"],
+        1
+    );
+    let counted =
+        crate::common::http::post(&one.address, "/api/webhooks/picky/discard?all=true&dryRun=true", "");
+    assert_eq!(counted.expect(200)["count"], 1);
     assert_eq!(single.cli.json(&["ingest", "webhooks", "discard", "picky", "--all"])["count"], 1);
     wait_for("the failure to be forgotten", || state(two, "picky")["status"] == "ok");
 

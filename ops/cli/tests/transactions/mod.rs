@@ -107,6 +107,7 @@ async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back(
         cli.refuses(&["txn", command, "nobody"], "", 3, &["no transactional id", "strandline txn list"]);
     }
 
+    assert_eq!(cli.json(&["txn", "abort", "stuck", "--dry-run"])["deleted_records"], 1);
     assert_eq!(cli.json(&["txn", "abort", "stuck"])["aborted"], true);
     assert_says(&cli.ok(&["txn", "abort", "stuck"]), &["no open transaction"]);
     assert_says(stuck.commit().await.unwrap_err().message(), &["operator"]);

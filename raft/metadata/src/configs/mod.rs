@@ -230,6 +230,10 @@ impl ConfigKind {
             ConfigKind::Number { min, max } => match value.parse::<i64>() {
                 Ok(n) if (min..=max).contains(&n) => Ok(()),
                 Ok(_) => refused(&format_args!("between {min} and {max}")),
+                Err(_) if key.ends_with(".ms") => refused(&"a whole number, or a time in ms, s, min, h or d"),
+                Err(_) if key.ends_with(".bytes") => {
+                    refused(&"a whole number, or a size such as 64MiB or 1GB")
+                }
                 Err(_) => refused(&"a whole number"),
             },
             ConfigKind::Ratio if millionths(value).is_some() => Ok(()),

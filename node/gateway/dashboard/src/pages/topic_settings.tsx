@@ -52,8 +52,8 @@ export function Settings({ topic, close }: { topic: string; close: () => void })
   const { data: preview, problem: refusal } = useLoaded(body, (signal) => request<Preview>(`${topicPath(topic)}/configs`, { method: "POST", body, signal }));
   const counting = edits.size > 0 && preview === undefined && refusal === undefined;
   const deletes = preview !== undefined && preview.losses.length > 0;
-  const isInvalid = refusal?.status === 400;
-  const isUnknown = refusal !== undefined && !isInvalid;
+  // A value that the dry run refuses is refused by the change too, so it needs no confirmation.
+  const isUnknown = refusal !== undefined && (refusal.status !== 400 || refusal.message.includes("dryRun"));
   const isIngest = edits.size > 0 && ingestWarning(topic) !== "";
   const losses = [
     ...(preview?.losses ?? []),
@@ -74,7 +74,7 @@ export function Settings({ topic, close }: { topic: string; close: () => void })
     return <>{meaning && <strong>{meaning}. </strong>}{documentation}</>;
   };
   return (
-    <Dialog wide title={`Settings of ${topic}`} action="Save settings" submit={submit} close={close} losses={losses} typed={deletes || isUnknown || isIngest ? topic : undefined} blocked={edits.size === 0 || counting || isInvalid}>
+    <Dialog wide title={`Settings of ${topic}`} action="Save settings" submit={submit} close={close} losses={losses} typed={deletes || isUnknown || isIngest ? topic : undefined} blocked={edits.size === 0 || counting}>
       {problem !== undefined && <ProblemMessage problem={problem} />}
       {data !== undefined && others.length === settings.length && <p className="muted">Every setting follows the cluster's default.</p>}
       {settings.filter(isShown).map((setting) => (
@@ -92,7 +92,7 @@ export function Settings({ topic, close }: { topic: string; close: () => void })
         </div>
       )}
       {unset.length > 0 && <p className="muted">Back to the default: {unset.join(", ")}</p>}
-      {refusal !== undefined && <ProblemMessage problem={refusal} />}
+      {refusal !== undefined && <p className="error" role="status">{refusal.message}</p>}
       {preview?.notes.map((note) => <p className="muted" role="note" key={note}>Note: {note}</p>)}
       {counting && <Counting />}
     </Dialog>

@@ -1,11 +1,11 @@
 //! The records that a change of a topic's settings deletes. A node has parsed the values and filled in the defaults.
 
 use super::usage::{self, Log, Offsets, distance};
-use super::{Preview, compaction, duration, notes, part, size};
+use super::{Preview, compaction, duration, notes, part, records, size};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use strandline_client::{
-    AclOperation, Admin, Client, OffsetSpec, TopicChange, TopicConfig, TopicDescription,
+    AclOperation, Admin, Client, OffsetSpec, TierDescription, TopicChange, TopicConfig, TopicDescription,
 };
 use utoipa::ToSchema;
 
@@ -95,23 +95,29 @@ impl Cut {
         let cuts = sizes.into_iter().map(|(tp, tier)| {
             let Cut::Size(limit) = self else { return Some((tp, tier.local_start)) };
             let (start, end) = (*log.starts.get(&tp)?, *log.ends.get(&tp)?);
-            let bytes =
-                if topic.is_tiered() { tier.remote_bytes + tier.backlog_bytes } else { tier.local_bytes };
+            let bytes = total_bytes(topic, &tier);
             let share = bytes.saturating_sub(limit.unsigned_abs()) as f64 / bytes.max(1) as f64;
             Some((tp, start + ((end - start) as f64 * share).ceil() as i64))
         });
         cuts.collect()
     }
 
-    fn sentence(self, count: Option<i64>, all: Option<i64>) -> String {
-        let part = part(count, all);
+    fn sentence(self, count: Option<i64>, all: Option<i64>, bytes: Option<u64>) -> String {
+        let mut part = part(count, all);
+        if let Some(bytes) = bytes.map(|bytes| bytes as f64) {
+            let units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB")];
+            let (size, unit) = units.into_iter().find(|(size, _)| bytes >= *size).unwrap_or((1e3, "kB"));
+            part = format!("{part} ({:.1} {unit})", bytes / size);
+        }
         match self {
             Cut::Age(ms) => format!("Records older than {} will be deleted: now {part}.", duration(ms)),
             Cut::Size(bytes) => {
                 let about = if count.is_some_and(|count| count > 0) { "about " } else { "" };
                 format!("Each partition loses its oldest records beyond {}: now {about}{part}.", size(bytes))
             }
-            Cut::EndOfTiering => format!("Records that only the bucket has will be deleted: now {part}."),
+            Cut::EndOfTiering => format!(
+                "Records that only the bucket has will be deleted: now {part}. Mirrors lose them too, at once."
+            ),
         }
     }
 }
@@ -161,12 +167,14 @@ async fn add_losses(
         None => None,
     };
     let (Some(topic), Some(log)) = (topic, log) else {
-        preview.losses.extend(rules.iter().map(|rule| rule.sentence(None, None)));
-        preview.losses.extend(compacts.then(|| compaction_sentence(&part(None, None))));
+        preview.losses.extend(rules.iter().map(|rule| rule.sentence(None, None, None)));
+        preview.losses.extend(compacts.then(|| compaction_sentence(None, 0, false)));
         (preview.deleted, preview.groups_complete) = (None, false);
         return;
     };
     let (all, mut cuts, mut is_known) = (Some(log.records()), log.starts.clone(), true);
+    let sizes = usage::sizes(&admin, topic).await;
+    let bytes = sizes.map(|all| all.values().map(|tier| total_bytes(topic, tier)).sum::<u64>());
     for rule in rules {
         let mut own = rule.offsets(&admin, topic, &log, now_ms).await;
         for (tp, cut) in own.iter_mut().flatten() {
@@ -174,7 +182,7 @@ async fn add_losses(
             cuts.entry(tp.clone()).and_modify(|highest| *highest = (*cut).max(*highest));
         }
         is_known &= own.is_some();
-        preview.losses.push(rule.sentence(own.map(|own| distance(&log.starts, &own)), all));
+        preview.losses.push(rule.sentence(own.map(|own| distance(&log.starts, &own)), all, bytes));
     }
     // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
     preview.count(&admin, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
@@ -183,11 +191,7 @@ async fn add_losses(
             true => compaction::superseded(client, &cuts, &log.ends).await,
             false => (0, false),
         };
-        preview.losses.push(compaction_sentence(&match (is_complete, count) {
-            (true, _) => part(Some(count), all),
-            (false, 0) => part(None, all),
-            (false, _) => format!("at least {}", part(Some(count), all)),
-        }));
+        preview.losses.push(compaction_sentence(all, count, is_complete));
         preview.deleted = (is_known && is_complete).then(|| distance(&log.starts, &cuts) + count);
     }
     if matches!(rules.first(), Some(Cut::Age(_)))
@@ -201,10 +205,21 @@ async fn add_losses(
     }
 }
 
-fn compaction_sentence(part: &str) -> String {
+/// The size of a partition's records, each counted once, whichever tier has it.
+fn total_bytes(topic: &TopicDescription, tier: &TierDescription) -> u64 {
+    if topic.is_tiered() { tier.remote_bytes + tier.backlog_bytes } else { tier.local_bytes }
+}
+
+fn compaction_sentence(all: Option<i64>, count: i64, is_complete: bool) -> String {
+    let deleted = match (is_complete, count) {
+        (true, _) => count.to_string(),
+        (false, 0) => "an unknown number".to_owned(),
+        (false, _) => format!("at least {count}"),
+    };
     format!(
-        "Compaction keeps only the newest record of each key, and will delete {part}. New records without a key are \
-         refused."
+        "Compaction keeps only the newest record of each key, out of {}: it will delete {deleted}. New records without \
+         a key are refused.",
+        records(all)
     )
 }
 

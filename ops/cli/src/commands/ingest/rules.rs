@@ -87,6 +87,9 @@ pub struct ChangeArgs {
     /// The reason for the change, in one line
     #[arg(long, value_name = "TEXT")]
     comment: Option<String>,
+    /// Only show the effect on the newest events, as `try` does
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub async fn run(command: RulesCommand, global: &Global, out: Output) -> Result<(), Failure> {
@@ -96,13 +99,7 @@ pub async fn run(command: RulesCommand, global: &Global, out: Output) -> Result<
         RulesCommand::Try(file) => {
             let draft = file.draft()?;
             let (client, topic) = read(global).await?;
-            let base = topic.history().newest();
-            let current = topic.history().document(base);
-            let new = draft.apply(&current).map_err(RulesError::Invalid)?;
-            let report = dry_run::run(&client, current, new).await?;
-            let mut document = json!(report);
-            document["base"] = base.into();
-            out.show(&document, || describe_report(&report))
+            try_out(&client, &topic, draft, None, out).await
         }
         RulesCommand::Set { file, change } => {
             let draft = file.draft()?;
@@ -116,6 +113,25 @@ pub async fn run(command: RulesCommand, global: &Global, out: Output) -> Result<
             apply(&client, topic, draft, change, out).await
         }
     }
+}
+
+async fn try_out(
+    client: &Client,
+    topic: &RulesTopic,
+    draft: Draft,
+    base: Option<u64>,
+    out: Output,
+) -> Result<(), Failure> {
+    let newest = topic.history().newest();
+    if let Some(base) = base.filter(|base| *base != newest) {
+        return Err(RulesError::Conflict { base, newest }.into());
+    }
+    let current = topic.history().document(newest);
+    let new = draft.apply(&current).map_err(RulesError::Invalid)?;
+    let report = dry_run::run(client, current, new).await?;
+    let mut document = json!(report);
+    document["base"] = newest.into();
+    out.show(&document, || describe_report(&report))
 }
 
 async fn read(global: &Global) -> Result<(Client, RulesTopic), Failure> {
@@ -206,6 +222,9 @@ async fn apply(
     change: ChangeArgs,
     out: Output,
 ) -> Result<(), Failure> {
+    if change.dry_run {
+        return try_out(client, &topic, draft, change.base, out).await;
+    }
     let principal = client.admin().who_am_i().await?.principal;
     let author = match principal.strip_prefix("User:").unwrap_or(&principal) {
         "ANONYMOUS" => "anonymous".to_owned(),

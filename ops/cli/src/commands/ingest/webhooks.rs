@@ -2,6 +2,7 @@
 
 use crate::cli::Global;
 use crate::commands::connect;
+use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped};
 use crate::table::{facts, or_dash, table};
@@ -56,7 +57,13 @@ Examples:
     Retry(Choice),
     /// Remove messages from the dead-letter queue without sending them
     #[command(after_help = "Example:\n    strandline ingest webhooks discard ops --all --tenant acme")]
-    Discard(Choice),
+    Discard {
+        #[command(flatten)]
+        choice: Choice,
+        /// Only count the messages
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Let a webhook send again after its receiver has responded with 410
     #[command(after_help = "Example:\n    strandline ingest webhooks resume ops")]
     Resume {
@@ -141,7 +148,15 @@ pub async fn run(command: WebhooksCommand, global: &Global, out: Output) -> Resu
         WebhooksCommand::Retry(choice) => {
             choice.report(outbox.retry(choice.selection(&rules)?).await?, "retrying", out)
         }
-        WebhooksCommand::Discard(choice) => {
+        WebhooksCommand::Discard { choice, dry_run: true } => {
+            match (&choice.id, outbox.list(choice.selection(&rules)?, MessageState::Dead, 0, 0).0) {
+                (Some(id), 0) => Err(no_message(&choice.name, id)),
+                (_, found) => out.show(&json!({ "count": found, "dry_run": true }), || {
+                    format!("would discard {}", count(found, "message"))
+                }),
+            }
+        }
+        WebhooksCommand::Discard { choice, dry_run: false } => {
             choice.report(outbox.discard(choice.selection(&rules)?).await?, "discarded", out)
         }
         WebhooksCommand::Resume { name } => {

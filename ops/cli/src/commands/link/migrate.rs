@@ -167,6 +167,9 @@ pub struct StartArgs {
     /// Delete the copy of this topic and copy it anew, with the link's settings; may be repeated
     #[arg(long, value_name = "TOPIC", conflicts_with_all = ["from", "KafkaLoginArgs", "CopyArgs"])]
     again: Vec<String>,
+    /// With --again, only count the records of the copy; otherwise the same as `migrate check`
+    #[arg(long)]
+    dry_run: bool,
     /// Return at once, without waiting until the copy has caught up
     #[arg(long)]
     no_wait: bool,
@@ -259,7 +262,16 @@ impl SourceArgs {
     }
 }
 
-async fn start(session: &Session, StartArgs { source, again, no_wait }: StartArgs) -> Result<(), Failure> {
+async fn start(
+    session: &Session,
+    StartArgs { source, again, dry_run, no_wait }: StartArgs,
+) -> Result<(), Failure> {
+    if dry_run && again.is_empty() {
+        return check::run(session, &source.settings()?).await;
+    }
+    if dry_run {
+        return super::dry_runs::again(session, &LinkName { link: source.link }, &again).await;
+    }
     if !again.is_empty() {
         return session.copy_again(&LinkName { link: source.link }, &again, no_wait).await;
     }

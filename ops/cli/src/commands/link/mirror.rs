@@ -151,6 +151,9 @@ pub struct StartArgs {
         "from", "from_kafka", "KafkaLoginArgs", "back_kafka", "back_config", "back_login_file", "CopyArgs",
     ])]
     again: Vec<String>,
+    /// With --again, only count the records of the copy
+    #[arg(long)]
+    dry_run: bool,
     /// Return at once, without waiting until the copy has caught up
     #[arg(long)]
     no_wait: bool,
@@ -178,6 +181,9 @@ pub struct PromoteArgs {
     /// Topics to open; all of the link if none is named
     #[arg(value_name = "TOPIC")]
     topics: Vec<String>,
+    /// Only show the loss
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
     /// Accept the loss that the command has shown
     #[arg(long)]
     yes: bool,
@@ -192,6 +198,9 @@ pub struct RejoinArgs {
     topics: Vec<String>,
     #[command(flatten)]
     primary: PrimaryArgs,
+    /// Only count the records that would be cut
+    #[arg(long)]
+    dry_run: bool,
     /// Return at once, without waiting until the copy has caught up
     #[arg(long)]
     no_wait: bool,
@@ -242,6 +251,12 @@ impl PrimaryArgs {
 }
 
 async fn start(session: &Session, args: StartArgs, global: &Global) -> Result<(), Failure> {
+    if args.dry_run && args.again.is_empty() {
+        return Err(Failure::usage("--dry-run needs --again; nothing was started"));
+    }
+    if args.dry_run {
+        return super::dry_runs::again(session, &LinkName { link: args.link }, &args.again).await;
+    }
     if !args.again.is_empty() {
         return session.copy_again(&LinkName { link: args.link }, &args.again, args.no_wait).await;
     }
@@ -290,9 +305,10 @@ async fn promote(session: &Session, args: PromoteArgs) -> Result<(), Failure> {
         topic.state != LinkState::Open && (args.topics.is_empty() || args.topics.contains(&topic.name))
     });
     let mut shown = document::link(&before);
+    shown["dry_run"] = args.dry_run.into();
     shown["promoted"] = args.yes.into();
     session.out.show(&shown, || promotion(&before, args.yes))?;
-    match args.yes || before.topics.is_empty() {
+    match args.yes || args.dry_run || before.topics.is_empty() {
         true => Ok(()),
         false => Err(Failure::usage("a promotion gives up records; nothing was promoted").hint(
             "if the primary still runs, `strandline mirror switch` loses nothing; to accept the loss, repeat the \
@@ -320,6 +336,11 @@ fn promotion(before: &LinkStatus, is_done: bool) -> String {
 async fn rejoin(session: &Session, args: RejoinArgs, global: &Global) -> Result<(), Failure> {
     let link = session.find(&args.name).await?.settings.name;
     let primary = args.primary.connect(global).await?;
+    if args.dry_run {
+        let cuts = session.links.preview_rejoin(&primary, &link, &args.topics).await?;
+        let text = "would cut these records, which only this cluster has, and keep them for `strandline mirror lost`";
+        return super::dry_runs::show(session, &cuts, text);
+    }
     let topics = session.links.rejoin(&primary, &link, &args.topics).await?;
     if !args.no_wait {
         wait::until_copying(session, &link, &topics).await?;

@@ -5,6 +5,7 @@
 
 mod check;
 mod document;
+mod dry_runs;
 mod lacks;
 pub mod migrate;
 pub mod mirror;
@@ -24,7 +25,7 @@ use crate::signals::Signals;
 use serde_json::json;
 use std::future::Future;
 use std::time::Duration;
-use strandline_client::links::{LackKind, LinkKind, LinkStatus, LinkTopic, Links};
+use strandline_client::links::{LackKind, LinkKind, LinkState, LinkStatus, LinkTopic, Links};
 use strandline_client::{Reason, TopicPartition};
 
 const NODES_GO_ON: &str = "the nodes go on; `strandline migrate status` shows how far they are";
@@ -55,6 +56,9 @@ pub struct SkipArgs {
     /// An offset in the batch, as `status` shows it; the copy will lack all records of the batch
     #[arg(value_parser = clap::value_parser!(i64).range(0..))]
     offset: i64,
+    /// Only describe the batch
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     name: LinkName,
 }
@@ -64,6 +68,9 @@ pub struct FinishArgs {
     /// Also if topics are not open, if this cluster lacks something, or if changes to the other cluster cannot be undone
     #[arg(long)]
     force: bool,
+    /// Only show what this cluster lacks, which --force would give up
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     name: LinkName,
 }
@@ -178,11 +185,14 @@ impl ResumeArgs {
 
 impl SkipArgs {
     async fn run(self, session: &Session) -> Result<(), Failure> {
-        let SkipArgs { partition, offset, name } = self;
+        let SkipArgs { partition, offset, name, dry_run } = self;
         let status = session.find(&name).await?;
         let count = find_topic(&status, &partition.topic)?.partitions.len();
         if partition.partition as usize >= count {
             return Err(super::no_partition(&partition.topic, partition.partition, count));
+        }
+        if dry_run {
+            return dry_runs::skip(session, find_topic(&status, &partition.topic)?, &partition, offset);
         }
         session.links.skip(&status.settings.name, &partition, offset).await?;
         let document = json!({
@@ -199,6 +209,28 @@ impl FinishArgs {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let status = session.find_own(&self.name).await?;
         let (link, topics) = (&status.settings.name, names(&status, &[])?);
+        if self.dry_run {
+            let lacking = session.lacks(link, &[], Duration::ZERO, |lack| !lack.there).await?;
+            let copies = status
+                .topics
+                .iter()
+                .filter(|topic| matches!(topic.state, LinkState::Copying | LinkState::Closing));
+            let behind: Option<u64> =
+                copies.flat_map(|topic| &topic.partitions).map(|p| p.records_behind).sum();
+            let document = json!({
+                "link": link, "finished": false, "dry_run": true, "topics": topics, "records_behind": behind,
+                "lacks": lacks::document(&lacking),
+            });
+            return session.out.show(&document, || {
+                let lacks = status::lines("lacks", lacking.iter().map(|lack| lack.message.clone()));
+                let behind =
+                    behind.map_or_else(|| "an unknown number of records".to_owned(), |n| plural(n, "record"));
+                let is_done =
+                    lacking.is_empty() && status.topics.iter().all(|topic| topic.state == LinkState::Open);
+                let condition = if is_done || self.force { "" } else { "with --force, " };
+                format!("{lacks}{condition}would finish link {link}, and leave {behind} uncopied")
+            });
+        }
         // The nodes decide. This gives the link time for the last offsets, and tells what --force gives up.
         let wait = if self.force { Duration::ZERO } else { lacks::PATIENCE };
         let lacking = match self.force || session.kind == LinkKind::Kafka {

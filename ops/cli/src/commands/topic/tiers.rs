@@ -46,6 +46,7 @@ impl Tiers {
                     "local_bytes": tier.local_bytes, "remote_bytes": tier.remote_bytes,
                     "backlog_bytes": tier.backlog_bytes, "backlog_age_ms": tier.backlog_age.as_millis() as u64,
                     "held_by": tier.held_by, "upload_error": tier.upload_error, "damage": tier.damage,
+                    "upkeep_error": tier.upkeep_error,
                 })
             });
         }
@@ -73,7 +74,10 @@ impl Tiers {
         let header = ["partition", "local start", "remote end", "local", "remote", "to upload", "held by"];
         let mut text = format!("{totals}\n{}", table(header, rows));
         for (partition, tier) in &self.0 {
-            for problem in tier.iter().flat_map(|tier| tier.upload_error.iter().chain(&tier.damage)) {
+            for problem in tier
+                .iter()
+                .flat_map(|tier| tier.upload_error.iter().chain(&tier.upkeep_error).chain(&tier.damage))
+            {
                 text += &format!("\npartition {partition}: {problem}");
             }
         }
@@ -108,7 +112,8 @@ pub async fn alter(
             let records = tiers.sum(TierDescription::remote_only_records);
             let count = records.map_or_else(|| "all".to_owned(), grouped);
             out.remark(&format!(
-                "without tiering, topic {name} would lose {count} records that only the bucket has"
+                "without tiering, topic {name} would lose {count} records that only the bucket has; its mirrors lose \
+                 them too, at once"
             ));
             document["deleted_records"] = json!(records);
         }
