@@ -96,8 +96,14 @@ fn empty_nodes_do_not_hold_a_member_while_another_has_a_backlog() {
             assert_eq!(sessions[0].acknowledge(&[(offset, offset, &[ACCEPT])]).await, 0);
             let began = Instant::now();
             assert_eq!((sessions[1].take(1).await, sessions[2].take(1).await), (vec![], vec![]));
-            assert_eq!(began.elapsed() < SECOND / 50, offset < 10, "{offset}: {:?}", began.elapsed());
+            // The first save shows the backlog, and the last one its end.
+            assert!(began.elapsed() < SECOND / 50 || offset % 10 == 0, "{offset}: {:?}", began.elapsed());
+            sleep(SECOND / 5 * (offset as u32 % 2)).await;
         }
+        sleep(SECOND).await;
+        let began = Instant::now();
+        assert_eq!(sessions[1].take(1).await, []);
+        assert!(began.elapsed() >= SECOND / 2);
     });
 }
 

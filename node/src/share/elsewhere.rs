@@ -40,9 +40,14 @@ impl Shares {
             return std::future::pending().await;
         }
         let began = Instant::now();
+        if self.wait_beside_backlog(request).is_some_and(|(stillness, _)| !stillness.is_zero()) {
+            // A follower learns of the last save only with the next one, or with a heartbeat.
+            _ = Box::pin(self.common.context.metadata.linearize()).await;
+        }
         loop {
-            let (wait, waited) =
-                (self.wait_beside_backlog(request).unwrap_or(Duration::MAX), began.elapsed());
+            let wait =
+                self.wait_beside_backlog(request).map_or(Duration::MAX, |(still, crowd)| still + crowd);
+            let waited = began.elapsed();
             if waited >= wait {
                 return;
             }
@@ -50,7 +55,8 @@ impl Shares {
         }
     }
 
-    fn wait_beside_backlog(&self, request: &Receive) -> Option<Duration> {
+    /// If another node has a backlog, returns the wait for the time since it moved, and that for the members.
+    fn wait_beside_backlog(&self, request: &Receive) -> Option<(Duration, Duration)> {
         let (image, now_ms) = (self.common.context.image(), self.common.context.clock.wall_ms());
         let members = &image.share_group(&request.group)?.members;
         let topics = &members.get(request.member.as_ref()?)?.topics;
@@ -68,10 +74,8 @@ impl Shares {
         if newest.0 > seen.0 {
             *seen = newest;
         }
-        Some(
-            seen.1.elapsed().saturating_sub(FRESH) / WAIT_RATIO
-                + WAIT_PER_MEMBER * (members.len() as u32 - 1),
-        )
+        let others = members.len() as u32 - 1;
+        Some((seen.1.elapsed().saturating_sub(FRESH) / WAIT_RATIO, WAIT_PER_MEMBER * others))
     }
 
     /// Whether the metadata has a lock of this member in a partition.
@@ -81,14 +85,14 @@ impl Shares {
     }
 }
 
-/// Whether a member holds a suspect in another partition of the queue's group.
-pub(super) fn holds_suspect(queue: &Queue, member: &str) -> bool {
+/// The first other partition of the queue's group in which a member holds a suspect.
+pub(super) fn other_suspect(queue: &Queue, member: &str) -> Option<TopicPartition> {
     let (image, now_ms) = (queue.common.context.image(), queue.common.now().wall_ms);
     let rules = queue.inspect(|core| core.rules());
     // A partition without a leader keeps its locks beyond their time.
     let is_suspect = |lock: &SavedLock| rules.is_suspect(lock.delivery) && lock.until_ms > now_ms;
     let mut others = image.progress.of_group(&queue.group).filter(|(tp, _)| *tp != queue.partition.tp());
-    others.any(|(_, progress)| holds(progress, member, &is_suspect))
+    others.find(|(_, progress)| holds(progress, member, &is_suspect)).map(|(tp, _)| tp)
 }
 
 fn holds(progress: &ShareProgress, member: &str, is_wanted: &dyn Fn(&SavedLock) -> bool) -> bool {

@@ -1,6 +1,6 @@
 //! One request for records, from its arrival until it has locked some or its time is over.
 
-use super::elsewhere::holds_suspect;
+use super::elsewhere::other_suspect;
 use super::queue::Queue;
 use super::reader::{Prepared, Reader};
 use super::saves::SAVE_TIMEOUT;
@@ -25,6 +25,8 @@ const FURTHER_READ_TIMEOUT: Duration = Duration::from_millis(100);
 const SMALL_BYTES: usize = 64 << 10;
 /// Longest random pause of a fetch whose member holds a suspect. It parts the nodes that offer one at once.
 const SUSPECT_PAUSE_MS: u64 = 50;
+/// Pauses between the looks at whether the other nodes have given their suspects back.
+const YIELD_PAUSES_MS: [u64; 5] = [2, 8, 30, 100, 0];
 /// The bits of a serial that have the lock's duration, so that a later leader renews it by as much.
 pub(super) const LOCK_MS_MASK: u64 = (1 << 26) - 1;
 
@@ -171,19 +173,29 @@ impl Fetch<'_> {
         let (holds, is_next) = queue.inspect(|core| {
             (core.holds_suspect(member), core.choose(1, true).first().is_some_and(|it| core.is_suspect(*it)))
         });
-        holds || is_next && holds_suspect(queue, member)
+        holds || is_next && other_suspect(queue, member).is_some()
     }
 
     /// Gives a suspect back unless it is the member's only one. Clients fetch from all nodes at once, so each
     /// node saves its lock first and then looks for others; of two nodes, the later one sees both locks.
+    /// If both do, the lower partition waits for the other to yield.
     async fn confirm_suspect(&mut self) {
         let (Some(member), Some((queue, _))) = (&self.request.member, self.deliveries.first()) else {
             return;
         };
         let is_alone = async {
-            queue.save_all_locks().await
-                && queue.common.context.metadata.linearize().await.is_ok()
-                && !holds_suspect(queue, member)
+            let is_saved = queue.save_all_locks().await;
+            for pause_ms in YIELD_PAUSES_MS {
+                if !is_saved || queue.common.context.metadata.linearize().await.is_err() {
+                    break;
+                }
+                match other_suspect(queue, member) {
+                    None => return true,
+                    Some(other) if other < queue.partition.tp() => break,
+                    Some(_) => tokio::time::sleep(Duration::from_millis(pause_ms)).await,
+                }
+            }
+            false
         };
         if !tokio::time::timeout(SAVE_TIMEOUT, is_alone).await.unwrap_or(false) {
             self.give_back();

@@ -338,7 +338,8 @@ impl Queue {
         let end = if is_committed { stable_end } else { offsets.high_watermark };
         let state = self.state.lock();
         QueueStatus {
-            letters_error: state.letters_error.clone(),
+            // An operator may have ended the last dead record.
+            letters_error: state.letters_error.clone().filter(|_| state.core.dead().next().is_some()),
             ..state.core.status(end, self.common.now())
         }
     }

@@ -1,4 +1,4 @@
-//! Queues with transactions, deduplication, compaction, retention, ACLs and quotas.
+//! Queues with transactions, deduplication, compaction, retention, tiers, ACLs and quotas.
 
 use super::*;
 use crate::secured::{ADMIN, admin, on_a_secured_node};
@@ -126,6 +126,33 @@ fn retention_waits_for_the_longest_delay_and_not_for_a_group() {
         bed.send([record("new")]).await;
         assert_eq!(values(&bed.drain().await), ["new"]);
         assert_eq!(bed.describe().await.start_offset, 3);
+    });
+}
+
+#[test]
+fn open_jobs_in_a_failing_bucket_do_not_stop_local_ones() {
+    use crate::common::tiered::{LOCAL_START, TIERED, on_tiered_cluster};
+    on_tiered_cluster(3, async |side, bucket| {
+        let bed = Bed { nodes: Vec::new(), client: side.sdk() };
+        let topic = NewTopic::new("t").partitions(1).replication_factor(3);
+        let topic = TIERED.iter().fold(topic, |topic, (key, value)| topic.config(*key, *value));
+        bed.client.admin().create_topic(topic).await.unwrap();
+        side.fill("t", 0, 6).await;
+        let held = [bed.one().await, bed.one().await];
+        bed.drain().await;
+        bed.acknowledge(&held[0], Outcome::ReleaseAfter(900 * SECOND)).await.unwrap();
+        bed.acknowledge(&held[1], Outcome::Release).await.unwrap();
+        side.await_offset("t", 0, LOCAL_START, 6).await;
+        sleep(3 * SECOND).await;
+        bucket.set_outage(true);
+        let to = (bed.leader().await as u64 + 1) % 3 + 1;
+        bed.client.admin().move_leadership(&first_partition(), Some(to)).await.unwrap();
+        bed.send([record("local")]).await;
+        assert_eq!(values(&[bed.one().await]), ["local"]);
+        let hold = bed.status().await.holds.remove(0);
+        assert_eq!((&*hold.cause, hold.records), ("unreadable", 1));
+        bucket.set_outage(false);
+        assert_eq!(bed.one().await.record.offset, 1);
     });
 }
 

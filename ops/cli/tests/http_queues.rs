@@ -338,3 +338,24 @@ async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
         page.lines().filter_map(|line| line.strip_prefix(metric)).any(|count| count.parse::<f64>() != Ok(0.0))
     });
 }
+
+#[test]
+fn an_operator_finds_the_job_that_holds_its_key_and_rejects_it() {
+    let (_dev, worker) = start(1, &["--ordered"]);
+    worker.post(RECORDS, json!([{ "key": "k", "value": 1 }, { "key": "k", "value": 2 }]));
+    worker.take(1, "");
+    let partition = || worker.get(QUEUE).expect(200)["partitions"][0].clone();
+    wait_for("the hold", || partition()["holds"][0]["cause"] == "key");
+    let settle = |query: &str, offset: i64, action: &str| {
+        worker.post(
+            &format!("{QUEUE}/settle{query}"),
+            json!({ "partition": 0, "offset": offset, "action": action }),
+        )
+    };
+    refused(settle("", 1, "run"), 409, "job-state", "waits for offset 0");
+    settle("", 0, "release").expect(400);
+    assert_eq!(settle("?dryRun=true", 0, "reject").expect(200)["dryRun"], true);
+    assert_eq!(partition()["jobs"][0]["state"], "locked");
+    assert_eq!(settle("", 0, "reject").expect(200)["before"]["state"], "locked");
+    assert_eq!(worker.take(1, "")[0]["offset"], 1);
+}

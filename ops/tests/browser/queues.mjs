@@ -125,6 +125,25 @@ test("the address of the list keeps its order and search", async () => {
   await listed(["senders", "printers"]);
 });
 
+test("an operator runs a job from the list, and ends one that blocks its key", async () => {
+  await go("queues/mail/senders?tab=jobs");
+  await page.getByRole("row").filter({ hasText: "in backoff" }).waitFor();
+  await pictures(page, shots, "queue-jobs");
+  await page.getByRole("row").filter({ hasText: "in backoff" }).click();
+  await page.getByRole("button", { name: "Run job" }).click();
+  await stat("In backoff", 0);
+
+  await go("queues/invoices/printers");
+  await page.getByText("offset 0 waits for its dead letter").waitFor();
+  await page.getByRole("button", { name: "Settle a job" }).click();
+  await page.getByLabel("Decision").selectOption("accept");
+  await page.getByText("writes no dead letter").waitFor();
+  await pictures(page, shots, "queue-settle");
+  await page.getByRole("button", { name: "Accept job" }).click();
+  await stat("Dead", 0);
+  await page.getByText("Dead letters wait").waitFor({ state: "detached" });
+});
+
 test("a queue that is deleted no longer shows figures", async () => {
   await go("queues/mail/senders");
   await stat("Delayed", 4);

@@ -329,6 +329,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("rebalanced", "409: the partitions were assigned to other members; poll again"),
     ("rebalance-in-progress", "409: the group is rebalancing; poll, then commit again"),
     ("no-common-assignor", "409: the group is of another type, or its members use other assignors"),
+    ("job-state", "409: the offset has no unfinished job, or the job's state does not allow the action"),
     ("stale-receipt", "409: the delivery has ended, for example because its lock expired; do not retry"),
     ("queue-full", "409: a partition has too many open records, and none is available; receive again later"),
     ("consumer-busy", "409: the consumer is serving another request"),

@@ -14,7 +14,7 @@ from typing import Any
 from .. import check, kafka
 from ..clients import PYTHON3, SDK, Ecosystem, home
 from ..cluster import Cluster, wait
-from ..exactly_once.bed import NODES, PATIENCE, Bed, Program
+from ..exactly_once.bed import PATIENCE, Bed, Program
 from .judge import DELIVERY_LIMIT, Job, Jobs, add_notes
 
 CLIENTS = ("java", "franz-go", "confluent-kafka", "sdk", "http")
@@ -43,15 +43,15 @@ def worker_command(client: str, cluster: Cluster) -> list[str | Path]:
 
 
 class Queue:
-    """An ordered queue of six partitions, whose topic and group have the same name. `cluster` changes when it moves."""
+    """An ordered queue, whose topic and group have the same name. `cluster` changes when it moves."""
 
-    def __init__(self, bed: Bed, name: str, lock_ms: int = 30_000) -> None:
-        self.bed, self.name, self.cluster = bed, name, bed.cluster
+    def __init__(self, bed: Bed, name: str, lock_ms: int = 30_000, partitions: int = 6, cluster: Cluster | None = None) -> None:
+        self.bed, self.name, self.cluster = bed, name, cluster or bed.cluster
         self.workers: list[Program] = []
         self.sent: set[str] = set()
         self.numbers = itertools.count()
         settings = {"record.lock.duration.ms": lock_ms, "retry.backoff.ms": 100, "delivery.count.limit": DELIVERY_LIMIT}
-        self.cluster.cli("queue", "create", name, name, "--partitions=6", "--ordered", "--max-delay=1h",
+        self.cluster.cli("queue", "create", name, name, f"--partitions={partitions}", "--ordered", "--max-delay=1h",
                          *(f"--config=share.{key}={value}" for key, value in settings.items()))
 
     def job(self, plan: str = "a", work_ms: int = 0, key: str | None = None, delay: float = 0) -> dict[str, Any]:
@@ -68,7 +68,7 @@ class Queue:
     def post(self, route: str, body: object = None) -> dict[str, Any]:
         """Repeats a request until one of the gateways has served it."""
         def attempt() -> dict[str, Any] | None:
-            connection = http.client.HTTPConnection(self.cluster.address("http", random.choice(NODES)), timeout=PATIENCE)
+            connection = http.client.HTTPConnection(self.cluster.address("http", random.choice(self.cluster.nodes)), timeout=PATIENCE)
             with closing(connection), suppress(ConnectionError, http.client.HTTPException):
                 connection.request("POST", f"/v1/{route}", json.dumps(body) if body else None, {"Content-Type": "application/json"})
                 response = connection.getresponse()

@@ -1,16 +1,20 @@
 // Work queues: the unfinished records of each share group in each of its topics.
 
+import { useState } from "react";
 import { query, useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, compact, count, elapsed, plural } from "../format";
+import { Action, announce } from "../forms";
 import type { Column } from "../paged";
+import { useRights } from "../rights";
 import { go, link, recordLink, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Prose, SearchBox, Stat, Tabs } from "../ui";
 import { RowsTable } from "../visible";
+import { Holds, Jobs, SettleDialog, type JobsOfPartition, type Place } from "./queue_jobs";
 import type { Setting } from "./topic_settings";
 import { useSettled } from "./topic_usage";
 
-const TABS: [string, string][] = [["partitions", "Partitions"], ["members", "Members"], ["settings", "Settings"]];
+const TABS: [string, string][] = [["partitions", "Partitions"], ["members", "Members"], ["settings", "Settings"], ["jobs", "Jobs"]];
 const STATES = [
   ["available", "Available", "wait for a worker or key"],
   ["locked", "Locked", "held by workers"],
@@ -21,16 +25,17 @@ const STATES = [
 const RELOAD_MS = 2_000;
 
 /// Empty if a leader has not reported.
-type Figures = Partial<Record<(typeof STATES)[number][0] | "lag", number> & { oldestAgeMs: number | null; blocked: boolean; lettersProblem: string | null }>;
+type Figures = Partial<Record<(typeof STATES)[number][0] | "lag", number> & { oldestAgeMs: number | null; blocked: boolean; estimate: boolean; lettersProblem: string | null }>;
 type WithStatus<T> = T & { status: Figures | null };
 
 interface Described {
-  partitions: WithStatus<{ partition: number; leader: number | null; startOffset: number; blockingOffset: number | null }>[];
+  partitions: WithStatus<JobsOfPartition & { leader: number | null; startOffset: number; blockingOffset: number | null }>[];
   members: { memberId: string; clientId: string; clientHost: string }[];
   configs: Setting[] | null;
 }
 
 const age = (ms: number | null | undefined) => (typeof ms === "number" ? elapsed(0, ms) : NONE);
+const figure = (figures: Figures | null, state: (typeof STATES)[number][0]) => (state === "delayed" && figures?.estimate ? NONE : compact(figures?.[state]));
 
 function Trouble({ lag, blocked, lettersProblem }: Figures) {
   if (lag === undefined) return <Badge tone="warn">no report</Badge>;
@@ -38,7 +43,7 @@ function Trouble({ lag, blocked, lettersProblem }: Figures) {
 }
 
 const FIGURES: Column<Figures>[] = [
-  ...STATES.map(([sort, title]) => ({ title, sort, cell: (row: Figures) => compact(row[sort]), width: "minmax(3rem, 5rem)", number: true, extra: true })),
+  ...STATES.map(([sort, title]) => ({ title, sort, cell: (row: Figures) => figure(row, sort), width: "minmax(3rem, 5rem)", number: true, extra: true })),
   { title: "Oldest", sort: "oldestAgeMs", cell: (row) => age(row.oldestAgeMs), width: "4rem", number: true, extra: true },
   { title: "Unfinished", sort: "lag", cell: (row) => compact(row.lag), width: "5rem", number: true },
 ];
@@ -70,7 +75,7 @@ function List() {
   );
 }
 
-function Views({ topic, queue }: { topic: string; queue: Described }) {
+function Views({ topic, queue, settle }: { topic: string; queue: Described; settle: (place: Place) => void }) {
   const wanted = useParameters()("tab");
   const tab = TABS.find(([id]) => id === wanted)?.[0] ?? "partitions";
   const rows = queue.partitions.map((one) => ({ ...one, ...one.status, address: recordLink(topic, one.partition, one.startOffset) }));
@@ -91,6 +96,7 @@ function Views({ topic, queue }: { topic: string; queue: Described }) {
           ]}
         />
       )}
+      {tab === "jobs" && <Jobs partitions={queue.partitions} settle={settle} />}
       {tab === "members" && queue.members.length === 0 && <Empty title="No members">Only Kafka's share consumers join the group. Workers that use the SDK or HTTP are not listed.</Empty>}
       {tab === "members" && (
         <ul className="members">
@@ -103,7 +109,11 @@ function Views({ topic, queue }: { topic: string; queue: Described }) {
 }
 
 function Detail({ topic, group }: { topic: string; group: string }) {
-  const { data, problem } = useLoad<WithStatus<Described>>(`/v1/queues/${encodeURIComponent(topic)}/${encodeURIComponent(group)}`, RELOAD_MS);
+  const path = `/v1/queues/${encodeURIComponent(topic)}/${encodeURIComponent(group)}`;
+  const { data, problem } = useLoad<WithStatus<Described>>(path, RELOAD_MS);
+  const [place, setPlace] = useState<Place>();
+  const [onGroup, onTopic] = [useRights("group", group), useRights("topic", topic)];
+  const refusal = onGroup.refusal("read") ?? onTopic.refusal("read");
   const queue = problem?.status === 404 ? undefined : data;
   const letters = queue?.configs?.find((setting) => setting.name === "errors.deadletterqueue.topic.name")?.value;
   const lettersProblem = queue?.partitions.find((one) => one.status?.lettersProblem)?.status?.lettersProblem;
@@ -113,7 +123,9 @@ function Detail({ topic, group }: { topic: string; group: string }) {
       <div className="page-head">
         <p className="crumbs"><a href={link("queues")}>Queues</a> / <a href={link("topics", topic)}>{topic}</a> / <strong>{group}</strong></p>
         {letters !== undefined && <p className="muted">{letters === "" ? "No dead-letter topic: dead records are skipped" : <a href={link("topics", letters)} title={letters}>Show dead letters</a>}</p>}
+        {queue !== undefined && <Action refusal={refusal} onClick={() => setPlace(blocked === undefined ? { partition: 0 } : { partition: blocked.partition, offset: blocked.blockingOffset ?? 0 })}>Settle a job</Action>}
       </div>
+      {place !== undefined && <SettleDialog path={path} topic={topic} letters={letters} place={place} close={() => setPlace(undefined)} />}
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       {lettersProblem && <p className="notice bad" role="alert"><strong>Dead letters wait.</strong> <Prose text={lettersProblem} /></p>}
       {blocked !== undefined && (
@@ -124,10 +136,11 @@ function Detail({ topic, group }: { topic: string; group: string }) {
       {queue !== undefined && (
         <>
           <div className="stats">
-            {STATES.map(([state, label, note]) => <Stat key={state} label={label} value={compact(queue.status?.[state])} note={note} />)}
+            {STATES.map(([state, label, note]) => <Stat key={state} label={label} value={figure(queue.status, state)} note={note} />)}
             <Stat label="Oldest" value={age(queue.status?.oldestAgeMs)} note="unfinished record" />
           </div>
-          <Views topic={topic} queue={queue} />
+          <Views topic={topic} queue={queue} settle={(job) => (refusal === undefined ? setPlace(job) : announce(refusal, "warn"))} />
+          <Holds partitions={queue.partitions} />
         </>
       )}
     </>

@@ -2,6 +2,7 @@
 
 mod acknowledge;
 mod receive;
+mod settle;
 pub(super) mod status;
 
 use super::declaration::{Route, Rule, Usage};
@@ -22,6 +23,7 @@ pub(super) fn routes() -> Vec<Route> {
         route!(status::describe, Rule::Group(Describe, Describe), Usage::Administration),
         route!(receive::receive, Rule::Group(Read, Read), Usage::Deliver),
         route!(acknowledge::acknowledge, Rule::Group(Read, Read), Usage::Application),
+        route!(settle::settle, Rule::Group(Read, Read), Usage::Administration),
     ]
 }
 

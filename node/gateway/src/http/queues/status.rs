@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use strandline_client::queue::{QueueDescription, QueuePartition, QueueStatus};
+use strandline_client::queue::{QueueDescription, QueueHold, QueueJob, QueuePartition, QueueStatus};
 use strandline_client::{AccessQuestion, AclOperation, AclResource};
 use utoipa::{IntoParams, ToSchema};
 
@@ -58,6 +58,8 @@ pub(crate) struct QueueFigures {
     blocked: bool,
     /// The reason why dead letters cannot be written.
     letters_problem: Option<String>,
+    /// The figures come from saved progress alone, as in a mirror, and `delayed` is unknown.
+    estimate: bool,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -81,6 +83,54 @@ struct PartitionOfQueue {
     /// The record for which a blocked partition waits.
     blocking_offset: Option<i64>,
     status: Option<QueueFigures>,
+    /// The reasons why a waiting worker does not get some records.
+    holds: Vec<HoldOfQueue>,
+    /// Up to ten records that are locked, dead, in backoff or delayed.
+    jobs: Vec<JobOfQueue>,
+}
+
+#[derive(Serialize, ToSchema)]
+struct HoldOfQueue {
+    /// Such as `key`, `transaction` or `unreadable`.
+    cause: String,
+    records: u64,
+    /// The record for which they wait, or else the first of them.
+    offset: i64,
+    explanation: String,
+    /// Whether an operator should act.
+    fault: bool,
+}
+
+impl From<&QueueHold> for HoldOfQueue {
+    fn from(hold: &QueueHold) -> Self {
+        let QueueHold { cause, records, offset, explanation, is_fault, .. } = hold.clone();
+        HoldOfQueue { cause, records, offset, explanation, fault: is_fault }
+    }
+}
+
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct JobOfQueue {
+    offset: i64,
+    /// `available`, `locked`, `backoff`, `delayed` or `dead`.
+    state: String,
+    deliveries: u32,
+    /// Time until its lock, backoff or delay ends.
+    #[schema(required = true)]
+    remaining_ms: Option<u64>,
+    /// The Kafka client that holds it.
+    #[schema(required = true)]
+    member: Option<String>,
+    /// The record with the same key for which it waits.
+    #[schema(required = true)]
+    behind_offset: Option<i64>,
+}
+
+impl From<&QueueJob> for JobOfQueue {
+    fn from(job: &QueueJob) -> Self {
+        let QueueJob { offset, state, deliveries, remaining_ms, member, behind_offset, .. } = job.clone();
+        JobOfQueue { offset, state, deliveries, remaining_ms, member, behind_offset }
+    }
 }
 
 #[derive(Serialize, ToSchema)]
@@ -171,6 +221,8 @@ pub(super) async fn describe(
         start_offset: one.start_offset,
         blocking_offset: one.status.as_ref().and_then(|status| status.blocking_offset),
         status: figures(&[*one]),
+        holds: one.status.iter().flat_map(|status| &status.holds).map(HoldOfQueue::from).collect(),
+        jobs: one.status.iter().flat_map(|status| &status.jobs).map(JobOfQueue::from).collect(),
     });
     let (status, partitions) = (figures(&read), partitions.collect());
     let members = group.members.into_iter().map(|member| MemberOfQueue {
@@ -214,5 +266,6 @@ fn figures(partitions: &[&QueuePartition]) -> Option<QueueFigures> {
         oldest_age_ms: all.iter().filter_map(|status| status.oldest_age_ms).max(),
         blocked: all.iter().any(|status| status.blocking_offset.is_some()),
         letters_problem: all.iter().find_map(|status| status.letters_problem.clone()),
+        estimate: all.iter().any(|status| status.is_estimate),
     })
 }
