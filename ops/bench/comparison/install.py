@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from harness import kafka
-from harness.clients import Ecosystem, cache
+from harness.clients import PYTHON, Ecosystem, cache
 
 SOURCES = Path(__file__).resolve().parent / "clients"
 STEPS = {
@@ -16,6 +16,7 @@ STEPS = {
     "librdkafka": ["./build"],
     "loopback": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "loopback.so", "loopback.c"],
     "nats": ["go", "build", "-o", "bin/", ".", "github.com/nats-io/nats-server/v2"],
+    "sick-node": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"],
 }
 
 
@@ -24,6 +25,8 @@ def home(part: str) -> Path:
 
 
 def install(part: str) -> None:
+    if part == "sick-node":
+        PYTHON.install(sys.stderr)
     if part == "kafka":
         kafka.install(kafka.NEWEST)
     else:

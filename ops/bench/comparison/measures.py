@@ -34,9 +34,10 @@ MEASURES = {
     "roofline": "the same bytes without a broker",
     "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted; once, after the rounds",
     "crowd": "latency, processor time and memory with up to 1 000 small services; after the rounds",
+    "sick-node": "latency while one node of three is slow, paused, cut off or dead; after the rounds",
 }
 THROUGH_LIBRDKAFKA = {"produce", "consume", "latency", "after-bulk", "old-reader", "sync"}
-AFTER_ROUNDS = {"steady", "crowd"}
+AFTER_ROUNDS = {"steady", "crowd", "sick-node"}
 
 
 @dataclass
@@ -206,11 +207,11 @@ class Turns:
         with self.new_system(name, "steady", steady.RETENTION_CHECK_MS) as system:
             return steady.measure(system, self.binary, mb_per_s, plan)
 
-    def new_system(self, name: str, purpose: str, retention_check_ms: int | None = None) -> System:
+    def new_system(self, name: str, purpose: str, retention_check_ms: int | None = None, faults: bool = False) -> System:
         """One of the systems that speak Kafka's protocol."""
         directory = self.directory / f"{name}-{purpose}"
         if name in self.builds:
-            return Strandline(directory, self.port, self.builds[name], retention_check_ms)
+            return Strandline(directory, self.port, self.builds[name], retention_check_ms, faults)
         if name == "kafka":
             return Kafka(directory, self.port + 400, retention_check_ms)
         assert self.krabka_programs

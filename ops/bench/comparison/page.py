@@ -4,7 +4,7 @@ import textwrap
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from comparison import crowd, readers
+from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
 from comparison.drawing import picture
 from comparison.plot import plot
@@ -138,6 +138,26 @@ def crowd_section(runs: list[CrowdRun]) -> str:
     return f"### With many small services\n\n{textwrap.fill(setting, 110)}\n\n{crowd_table(runs)}"
 
 
+def sick_table(runs: list[sick.SickRun]) -> str:
+    """Empty without runs."""
+    lines = ["| The node is | System | p50 | p99 | Longest write | Commits, p50 |", "|---|---|---|---|---|---|"]
+    for run in sorted(runs, key=lambda run: (list(sick.CASES).index(run.case), list(sick.NAMES).index(run.system))):
+        waits = ("no response" if ms is None else latency(ms) for ms in (run.p50_ms, run.p99_ms, run.longest_ms, run.commit_p50_ms))
+        lines.append(f"| {sick.CASES[run.case].title} | {sick.NAMES[run.system]} {run.version} | {' | '.join(waits)} |")
+    return "\n".join(lines) + "\n\n" if runs else ""
+
+
+def sick_section(runs: list[sick.SickRun]) -> str:
+    """Empty without runs."""
+    if not runs:
+        return ""
+    setting = (f"{runs[0].machine}. librdkafka writes 100 records a second to 12 partitions × 3, and commits five times a second. The node "
+               f"that leads the metadata is [sick](slow-nodes.md) for {sick.SECONDS} s, and percentiles count from second {sick.SETTLED_SECONDS} on. "
+               "The faults of disks delay only syncs, for which Kafka by default does not wait. Strandline's connections pass the proxies of "
+               "`strandline dev --faults`. Each row is one run of the measure `sick-node`.")
+    return f"### With one sick node\n\n{textwrap.fill(setting, 110, break_on_hyphens=False)}\n\n{sick_table(runs)}"
+
+
 def headline(found: Results) -> str:
     """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured, and the rows that compare two of them."""
     systems = [system for system in HEADLINE_SYSTEMS if found.spread("produce-1k", system, "mb_per_s")]
@@ -180,5 +200,5 @@ def write(found: Results) -> None:
                f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the results of all rounds.")
     replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}"
-                  f"{crowd_section(found.crowd)}{steady_section(found.steady)}")
+                  f"{crowd_section(found.crowd)}{sick_section(found.sick)}{steady_section(found.steady)}")
     replace(README, headline(found))

@@ -14,6 +14,7 @@ from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
 from comparison.measures import Round
+from comparison.sick import SickRun
 from comparison.steady import NAMES, SteadyRun
 from comparison.systems import Krabka, program_version
 
@@ -90,6 +91,7 @@ class Results:
     failures: list[str] = field(default_factory=list)
     steady: list[SteadyRun] = field(default_factory=list)
     crowd: list[CrowdRun] = field(default_factory=list)
+    sick: list[SickRun] = field(default_factory=list)
 
     @classmethod
     def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:
@@ -105,6 +107,7 @@ class Results:
         stored: dict[str, Any] = json.loads(file.read_text())
         stored["steady"] = [SteadyRun(**run) for run in stored.get("steady", [])]
         stored["crowd"] = [CrowdRun(**run) for run in stored.get("crowd", [])]
+        stored["sick"] = [SickRun(**run) for run in stored.get("sick", [])]
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__})
 
     def merge(self, run: SteadyRun) -> None:

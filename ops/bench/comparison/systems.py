@@ -52,10 +52,10 @@ class System:
 class Strandline(System):
     """`strandline dev`. Every acknowledged record is on the disks of all replicas, unless a topic has another `flush`."""
 
-    def __init__(self, directory: Path, port: int, binary: Path, retention_check_ms: int | None = None) -> None:
+    def __init__(self, directory: Path, port: int, binary: Path, retention_check_ms: int | None = None, faults: bool = False) -> None:
         super().__init__(directory, port)
         flags = ("--log-retention-check-interval-ms", str(retention_check_ms)) if retention_check_ms else ()
-        self.cluster = Cluster(binary, directory / "strandline", port + 1, flags)
+        self.cluster = Cluster(binary, directory / "strandline", port + 1, flags, faults=faults)
 
     @property
     def grpc(self) -> str:

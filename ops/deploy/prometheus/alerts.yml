@@ -122,6 +122,15 @@ groups:
           summary: "Disk slow on {{ $labels.instance }}: a sync takes {{ $value | humanizeDuration }}"
           description: "This is the 99th percentile of journal flushes, and every acknowledgement waits for one. Find what else uses the disk, and check its health."
 
+      - alert: StrandlineNodeSlow
+        expr: strandline_node_slow == 1
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          finding: node-slow
+          summary: "Node slow: {{ $labels.instance }}, because of its {{ $labels.cause }}"
+          description: "Writes do not wait for this node, so they are acknowledged with one copy less. Check its machine, and stop no other node meanwhile."
+
       - alert: StrandlineProblem
         expr: strandline_problems > 0
         for: 5m

@@ -344,6 +344,16 @@ tests:
         eval_time: 12m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlineNoSpareVoter",alertstate="firing",severity="warning"}', value: 1}]
 
+  - name: StrandlineNodeSlow
+    interval: 15s
+    input_series:
+      - {series: 'strandline_node_slow{instance="a",cause="disk"}', values: "1x50"}
+      - {series: 'strandline_node_slow{instance="a",cause="network"}', values: "0x50"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlineNodeSlow",alertstate="firing"}
+        eval_time: 2m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineNodeSlow",alertstate="firing",cause="disk",instance="a",severity="warning"}', value: 1}]
+
   - name: StrandlineProblem
     interval: 15s
     input_series:

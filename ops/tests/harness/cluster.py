@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tempfile
 import time
+import urllib.request
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -27,17 +28,19 @@ class Cluster:
     """
 
     def __init__(self, binary: str | Path, directory: str | Path | None = None, port: int | None = None, flags: Sequence[str] = (),
-                 secure: bool = False, spacing: int = 100, size: int = 3, dev: bool = True) -> None:
+                 secure: bool = False, spacing: int = 100, size: int = 3, dev: bool = True, faults: bool = False) -> None:
         """Without `directory` the cluster has a temporary one, and without `port` it takes free ports. `flags` are for the nodes.
-        `secure`: with TLS, logins and access rules (`dev --secure`). `spacing`: between the first ports of two listeners."""
+        `secure`: with TLS, logins and access rules (`dev --secure`). `spacing`: between the first ports of two listeners.
+        `faults`: with the proxies that `fault` needs."""
         assert dev or not secure, "only `strandline dev` secures a cluster"
         self.binary, self.flags, self.secure, self.uses_dev = str(Path(binary).absolute()), list(flags), secure, dev
         self.is_temporary = directory is None
         self.directory = Path(directory or tempfile.mkdtemp(prefix="strandline-cluster-")).absolute()
         if port is None:
-            port, spacing = free_ports(20), 5
+            port, spacing = free_ports(21), 5
         self.ports = {name: port + n * spacing for n, name in enumerate(("kafka", "grpc", "peer", "http"))}
         self.kafka_port, self.grpc_port, self.peer_port, self.http_port = self.ports.values()
+        self.faults_port = port + 3 * spacing + size if faults else None
         # The nodes that form the cluster.
         self.nodes = range(1, size + 1)
         self.bootstrap = self.addresses("kafka")
@@ -77,6 +80,8 @@ class Cluster:
     def _start_dev(self) -> None:
         command = [self.binary, "dev", f"--nodes={len(self.nodes)}", f"--data-dir={self.directory / 'data'}",
                    *(f"--{name}-port={port}" for name, port in self.ports.items()), *(["--secure"] if self.secure else [])]
+        if self.faults_port:
+            command += ["--faults", f"--faults-port={self.faults_port}"]
         self.dev = dev = Server(command + (["--", *self.flags] if self.flags else []), self.directory / "dev.txt")
 
         def is_ready() -> bool:
@@ -117,6 +122,14 @@ class Cluster:
     def kill(self, node: int, how: signal.Signals = signal.SIGKILL) -> None:
         self.killed[node] = self.pid(node)
         os.kill(self.killed[node], how)
+
+    def fault(self, name: str, node: int | None = None) -> None:
+        """Injects a fault of `strandline dev --faults`, or ends it with "heal"."""
+        body = {"fault": name} | ({"target": str(node)} if node else {})
+        urllib.request.urlopen(f"http://127.0.0.1:{self.faults_port}/v1/faults", json.dumps(body).encode(), timeout=120).close()
+
+    def metadata_leader(self) -> int:
+        return json.loads(self.cli("cluster", "status", "--json"))["raft"]["leader"]
 
     def has_returned(self, node: int) -> bool:
         """Whether a new process of a killed node serves. It opens its Kafka port when the cluster has accepted it."""

@@ -116,6 +116,8 @@ class Driver(driver.Driver):
             settings["enable.idempotence"] = request["idempotent"]
         if request["idempotent"] is False:
             settings["max.in.flight.requests.per.connection"] = 1
+        if timeout_ms := request.get("timeout_ms"):
+            settings |= dict.fromkeys(("socket.timeout.ms", "request.timeout.ms", "socket.connection.setup.timeout.ms"), timeout_ms)
         producer, pace = Producer(settings), driver.Pace(request.get("rate"))
         for number in range(request["count"]):
             while pace.due(number):

@@ -88,6 +88,9 @@ func produce(r driver.Request) (driver.Answer, error) {
 	if r.Idempotent != nil && !*r.Idempotent {
 		options = append(options, kgo.DisableIdempotentWrite(), kgo.MaxProduceRequestsInflightPerBroker(1))
 	}
+	if half := time.Duration(r.TimeoutMs) * time.Millisecond / 2; half > 0 {
+		options = append(options, kgo.ProduceRequestTimeout(half), kgo.RequestTimeoutOverhead(half), kgo.MetadataMinAge(time.Second))
+	}
 	client, err := kgo.NewClient(options...)
 	if err != nil {
 		return nil, err

@@ -26,6 +26,10 @@ final class Produce {
                 settings.put("max.in.flight.requests.per.connection", "1");
             }
         }
+        if (request.has("timeout_ms")) {
+            settings.put("request.timeout.ms", request.get("timeout_ms").asText());
+            settings.put("socket.connection.setup.timeout.ms", request.get("timeout_ms").asText());
+        }
         int count = request.get("count").asInt();
         double rate = request.path("rate").asDouble(0);
         String tag = request.get("tag").asText();
