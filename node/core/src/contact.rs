@@ -119,7 +119,8 @@ pub struct Reach<'a> {
 
 impl Reach<'_> {
     fn is_silent(&self, contact: &Contact) -> bool {
-        contact.silent_ms >= self.session_timeout_ms
+        // On a slow network, a new connection takes further round trips.
+        contact.silent_ms >= self.session_timeout_ms + 2 * contact.round_trip_ms.min(self.session_timeout_ms)
     }
 
     fn silent_voters(&self) -> impl Iterator<Item = &Contact> {

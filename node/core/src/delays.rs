@@ -49,6 +49,13 @@ impl Window {
         }
     }
 
+    /// Records a pause that has just ended, also for the seconds in which it prevented samples.
+    pub fn record_pause(&mut self, paused_ms: u64, now_ms: u64) {
+        for seconds_ago in (0..=paused_ms.min(ONGOING_MAX_MS) / 1000).rev() {
+            self.record(paused_ms, now_ms.saturating_sub(1000 * seconds_ago));
+        }
+    }
+
     /// `None` if nothing was measured.
     pub fn delay(&self, now_ms: u64) -> Option<Delay> {
         let recent = self.longest.iter().filter(|(at, _)| at + WINDOW_SECONDS > now_ms / 1000);
@@ -82,7 +89,9 @@ mod tests {
         for stall_ms in [500, 2_900, 9_000] {
             let mut window = Window::default();
             (0..=stall_ms).step_by(100).for_each(|ms| window.record_ongoing(ms, 850 + ms));
-            window.record(stall_ms, 850 + stall_ms);
+            let mut pauses = Window::default();
+            pauses.record_pause(stall_ms, 850 + stall_ms);
+            assert_eq!(pauses.delay(850 + stall_ms).unwrap().lasting_ms, 0);
             assert_eq!(window.delay(850 + stall_ms).unwrap().lasting_ms, 0);
         }
     }

@@ -137,7 +137,7 @@ impl ShareMembers {
     }
 
     fn check_coordinator(&self, image: &Image, group: &str) -> Result<(), ServeError> {
-        let found = coordinator(image, group);
+        let found = coordinator(image, group).filter(|_| self.context.contacts.left_behind().is_none());
         if found == Some(self.context.id) { Ok(()) } else { Err(ServeError::NotCoordinator(found)) }
     }
 

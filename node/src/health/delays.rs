@@ -7,7 +7,7 @@
 
 use crate::context::Context;
 use crate::env::clock::every;
-use crate::membership::session::peer_address;
+use crate::membership::session::{overtake, peer_address};
 use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -17,7 +17,8 @@ use strandline_core::contact::{Pong, Reach};
 use strandline_record::BrokerId;
 use strandline_wire::peer::{PingReply, PingRequest};
 
-const PING_DEADLINE: Duration = Duration::from_secs(5);
+/// Time for a connection and a round trip on a slow network.
+const PING_DEADLINE: Duration = Duration::from_secs(8);
 /// Longest interval between pings. Each second needs a sample.
 const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 const PROBLEM: &str = "majority:cut-off";
@@ -49,7 +50,7 @@ impl Sampler {
         let index = context.image().index;
         let cut_off = {
             let measured = &mut *context.contacts.measured.lock();
-            measured.pauses.record(paused_ms, now_ms);
+            measured.pauses.record_pause(paused_ms, now_ms);
             if let Some(disk_ms) = disk_ms {
                 measured.disk.record_ongoing(disk_ms, now_ms);
             }
@@ -132,8 +133,13 @@ fn begin_round(context: &Context) -> BTreeSet<BrokerId> {
 async fn ping(context: Arc<Context>, id: BrokerId) -> BrokerId {
     let address = peer_address(&context, id.0).unwrap_or_default();
     let call = async { context.peers.client(&address)?.ping(PingRequest { broker_id: context.id.0 }).await };
-    let outcome = match tokio::time::timeout(PING_DEADLINE, call).await {
-        Ok(Ok(reply)) => {
+    let response = tokio::select! {
+        biased;
+        response = call => Some(response),
+        _ = tokio::time::timeout(PING_DEADLINE, overtake(&context, &address)) => None,
+    };
+    let outcome = match response {
+        Some(Ok(reply)) => {
             let PingReply { broker_id, cluster_id, metadata_index, asker_fenced, has_majority } =
                 reply.into_inner();
             // Another node may have taken the address.
@@ -141,12 +147,15 @@ async fn ping(context: Arc<Context>, id: BrokerId) -> BrokerId {
             is_meant.then_some(Pong { metadata_index, is_fenced: asker_fenced, has_majority }).ok_or(true)
         }
         // An earlier release.
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok(Pong::default()),
-        Ok(Err(_)) => {
+        Some(Err(status)) if status.code() == tonic::Code::Unimplemented => Ok(Pong::default()),
+        Some(Err(_)) => {
             let connected = context.peers.connect(&address).await;
             Err(connected.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused))
         }
-        Err(_) => Err(false),
+        None => {
+            context.peers.reconnect(&address);
+            Err(false)
+        }
     };
     if let Some(contact) = context.contacts.measured.lock().others.get_mut(&id) {
         match outcome {

@@ -176,7 +176,7 @@ impl Session {
 
 /// Completes when a new connection to `addr` gets a prompt answer or refusal. A request that still waits then is on a
 /// dead connection, and not on a slow network.
-async fn overtake(context: &Context, addr: &str) {
+pub async fn overtake(context: &Context, addr: &str) {
     tokio::time::sleep(SILENCE).await;
     while !matches!(
         context.peers.probe(addr, context.id.0, SILENCE).await,

@@ -328,7 +328,11 @@ pub const SLOW_DISK: Scenario = Scenario {
     about: "one disk is a thousand times slower: its replicas leave the ISR, and the others continue without it",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
-        plan.overrides.node = short_replica_lag;
+        // The rule of the lag must suffice. The condition `sick-minority` has the defaults.
+        plan.overrides.node = |config| {
+            short_replica_lag(config);
+            config.node_slow = ms(0);
+        };
     },
     script: slow_disk,
 };
