@@ -70,7 +70,7 @@ impl Shares {
             let (later, sooner) =
                 request.partitions.split_at(random as usize % request.partitions.len().max(1));
             for &tp in sooner.iter().chain(later) {
-                match self.open(&request.group, tp) {
+                match self.broker.check_contact(tp).and_then(|()| self.open(&request.group, tp)) {
                     Ok(queue) => fetch.queues.push(queue),
                     Err(error) => _ = errors.entry(tp).or_insert(error),
                 }

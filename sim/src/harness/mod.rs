@@ -390,7 +390,11 @@ impl Harness<'_> {
     pub fn converge(&mut self) -> Result<(), Failure> {
         let healed = self.world.now_us();
         let (mut led_after, mut waits) = (None, LeaderWaits::since(healed));
-        self.until(self.recovers_within, "the cluster did not recover", |harness| {
+        // A node that was slow again and again returns later on purpose.
+        let nodes = self.world.node_ids().into_iter().filter_map(|id| self.world.node(id).inspect());
+        let relapses = nodes.filter_map(|node| node.image().slow.values().map(|slow| slow.relapses).max()).max();
+        let calm = Duration::from_secs((10 << relapses.unwrap_or(0).min(4)) - 10);
+        self.until(self.recovers_within + calm, "the cluster did not recover", |harness| {
             if led_after.is_none()
                 && let Some(leaderless) = i19_liveness::leaderless(harness.world.views())
             {

@@ -15,6 +15,7 @@ export interface ClusterNode {
   replicas: number;
   cordoned: boolean;
   standby: boolean;
+  slow?: string;
   version?: string;
   host?: string;
   disk?: NodeDisk;

@@ -48,7 +48,7 @@ serve({
   async produce(request) {
     const client = request.timeout_ms
       ? new Kafka({ ...settings(logLevel.WARN), requestTimeout: request.timeout_ms, enforceRequestTimeout: true }) : kafka
-    const producer = client.producer({ idempotent: request.idempotent === true, maxInFlightRequests: 1,
+    const producer = client.producer({ idempotent: request.idempotent === true, maxInFlightRequests: 1, metadataMaxAge: request.timeout_ms,
       createPartitioner: Partitioners.DefaultPartitioner, retry: { retries: 50, initialRetryTime: 100, maxRetryTime: 1000 } })
     await producer.connect()
     const send = messages => producer.send({ topic: request.topic, acks: -1, compression: codecs[request.codec], messages })

@@ -25,6 +25,7 @@ function nodeStatus(node: ClusterNode, now: number): [Tone, string] {
   if (!node.answers) return ["bad", `Not responding for ${elapsed(node.silentSince ?? now, now)}`];
   const states: string[] = [];
   const disk = node.disk?.health ?? "healthy";
+  if (node.slow) states.push("Slow");
   if (disk !== "healthy") states.push(`Disk ${disk}`);
   if (node.state === "draining") states.push("Draining");
   else if (node.standby) states.push("Drained of leaders");
@@ -98,6 +99,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
               </header>
               <p className={`verdict ${tone}`}>{words}</p>
               {node.error !== undefined && <p className="why" title={node.error}>{node.error}</p>}
+              {node.slow && <p className="disk-trouble">Writes do not wait for this node: {node.slow}.</p>}
               {node.disk !== undefined && node.disk.health !== "healthy" && (
                 <p className="disk-trouble">{node.disk.reason || `${node.disk.path} has ${space(node.disk)}`}</p>
               )}

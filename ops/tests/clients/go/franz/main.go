@@ -89,7 +89,8 @@ func produce(r driver.Request) (driver.Answer, error) {
 		options = append(options, kgo.DisableIdempotentWrite(), kgo.MaxProduceRequestsInflightPerBroker(1))
 	}
 	if half := time.Duration(r.TimeoutMs) * time.Millisecond / 2; half > 0 {
-		options = append(options, kgo.ProduceRequestTimeout(half), kgo.RequestTimeoutOverhead(half), kgo.MetadataMinAge(time.Second))
+		options = append(options, kgo.ProduceRequestTimeout(half), kgo.RequestTimeoutOverhead(half),
+			kgo.MetadataMinAge(time.Second), kgo.MetadataMaxAge(2*half))
 	}
 	client, err := kgo.NewClient(options...)
 	if err != nil {
