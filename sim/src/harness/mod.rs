@@ -392,7 +392,8 @@ impl Harness<'_> {
         let (mut led_after, mut waits) = (None, LeaderWaits::since(healed));
         // A node that was slow again and again returns later on purpose.
         let nodes = self.world.node_ids().into_iter().filter_map(|id| self.world.node(id).inspect());
-        let relapses = nodes.filter_map(|node| node.image().slow.values().map(|slow| slow.relapses).max()).max();
+        let relapses =
+            nodes.filter_map(|node| node.image().slow.values().map(|slow| slow.relapses).max()).max();
         let calm = Duration::from_secs((10 << relapses.unwrap_or(0).min(4)) - 10);
         self.until(self.recovers_within + calm, "the cluster did not recover", |harness| {
             if led_after.is_none()
