@@ -1,7 +1,7 @@
 //! Recognises a list of events inside an object, such as `{"events":[…],"count":2}`, whatever the list is called.
 //!
-//! Only a gateway that admits an event asks this. Records that are in the log already keep their meaning, so that all
-//! stores agree.
+//! Only a gateway that admits an event rejects one. Records that are in the log already keep their meaning, so that
+//! all stores agree.
 
 use super::fields::{Fields, is_alike};
 use super::nested::DATA_FIELDS;
@@ -25,7 +25,7 @@ impl Rules {
     }
 
     /// Describes a list of events that `outer` hides. The items of an order with its own amount are no such list.
-    pub(super) fn batch(&self, text: &str, outer: &Normalised) -> Option<String> {
+    pub fn batch(&self, text: &str, outer: &Normalised) -> Option<String> {
         if outer.is_log_line || !text.contains('[') {
             return None;
         }

@@ -6,12 +6,13 @@ use strandline_metadata::{Image, Topic, configs};
 use strandline_wire::v1::{ConfigEntry, PreviewResponse, TopicChange};
 
 /// The keys that decide which records a change of the cluster's defaults deletes.
-const RETENTION_KEYS: [&str; 5] = [
+const RETENTION_KEYS: [&str; 6] = [
     configs::CLEANUP_POLICY,
     configs::DELIVERY_DELAY_MAX_MS,
     configs::RETENTION_BYTES,
     configs::RETENTION_MS,
     "segment.bytes",
+    "segment.ms",
 ];
 
 /// Lists the keys that have an effect, and the others if the topic sets them.

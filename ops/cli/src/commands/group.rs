@@ -155,7 +155,9 @@ fn show_moves(reset: &Reset, to: OffsetSpec, out: Output) -> Result<(), Failure>
     })?;
     let (will, skipped) =
         (if *dry_run { "would" } else { "will" }, count(*skipped as usize, "unread record"));
-    out.remark(&format!("group {group} {will} skip {skipped}, and read {read_again} again"));
+    if partitions.iter().any(|p| p.committed.is_some()) {
+        out.remark(&format!("group {group} {will} skip {skipped}, and read {read_again} again"));
+    }
     Ok(())
 }
 

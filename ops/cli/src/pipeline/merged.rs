@@ -18,11 +18,13 @@ pub struct Merged<'a> {
     count: usize,
     /// Events that count as one with an earlier one of the same text.
     equal: usize,
+    /// The warning about the first event that hides a list of events.
+    batch: Option<String>,
 }
 
 impl<'a> Merged<'a> {
     pub fn new(rules: &'a Rules) -> Self {
-        Merged { rules, texts: HashMap::new(), compared: 0, count: 0, equal: 0 }
+        Merged { rules, texts: HashMap::new(), compared: 0, count: 0, equal: 0, batch: None }
     }
 
     /// Adds events, one in each line.
@@ -33,6 +35,15 @@ impl<'a> Merged<'a> {
             }
             self.compared += 1;
             let found = std::str::from_utf8(line).ok().and_then(|text| self.rules.identify(text, 0).ok());
+            if self.batch.is_none()
+                && let Some(found) = &found
+                && let Some(list) = self.rules.batch(&String::from_utf8_lossy(line), found)
+            {
+                self.batch = Some(format!(
+                    "warning: event {} counts as one although {list}; if those are events, send the list alone",
+                    self.compared
+                ));
+            }
             // Without a time and an id, each arrival is another event.
             let Some(found) = found.filter(|found| found.has_time || found.own_id.is_some()) else {
                 continue;
@@ -48,13 +59,14 @@ impl<'a> Merged<'a> {
     /// A warning if there are such events. In a table, equal rows are among them.
     pub fn warning(&self, is_table: bool) -> Option<String> {
         let count = self.count + if is_table { self.equal } else { 0 };
-        (count > 0).then(|| {
+        let merged = (count > 0).then(|| {
             format!(
                 "warning: {} of the first {} events agree with an earlier one in client, metric, amount and time, and \
                  will count once with it; if they are different events, give each an id (ops/docs/develop/ingest.md)",
                 count, self.compared
             )
-        })
+        });
+        self.batch.clone().into_iter().chain(merged).reduce(|one, other| format!("{one}\n{other}"))
     }
 }
 

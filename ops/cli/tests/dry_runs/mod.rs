@@ -53,6 +53,11 @@ fn previews_agree_with_each_other_and_with_the_operation() {
         assert_says(&reset.to_string(), &[note, r#""skipped":8"#, r#""previous_offset":2"#]);
         assert_eq!(cli.fails(&words(&format!("topic purge t --before {to}")), "").0, 6);
     }
+    let sooner = "topic alter t --config segment.ms=1s --dry-run";
+    assert_eq!(run(sooner)["losses"], json!([]));
+    run("topic alter t --config retention.bytes=0");
+    assert_eq!(run(sooner)["deleted_records"], 10, "only the open segment keeps them");
+    run("topic alter t --unset retention.bytes");
     for flag in ["--dry-run", ""] {
         assert_eq!(run(&format!("topic purge t --before @2000 {flag}"))["deleted_records"], 6);
     }

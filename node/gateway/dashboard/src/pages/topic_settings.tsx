@@ -92,7 +92,7 @@ export function Settings({ topic, close }: { topic: string; close: () => void })
         </div>
       )}
       {unset.length > 0 && <p className="muted">Back to the default: {unset.join(", ")}</p>}
-      {refusal !== undefined && <p className="error" role="status">{refusal.message}</p>}
+      {refusal !== undefined && <p className="wrong" role="status">{refusal.message}</p>}
       {preview?.notes.map((note) => <p className="muted" role="note" key={note}>Note: {note}</p>)}
       {counting && <Counting />}
     </Dialog>

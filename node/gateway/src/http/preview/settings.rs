@@ -141,14 +141,26 @@ pub fn change_settings<'a>(
             notes: notes(&change.after, named, replicas),
             ..Preview::harmless()
         };
-        let mut rules = Vec::new();
-        rules.extend(lowered(before.max_age_ms(), after.max_age_ms()).map(Cut::Age));
-        rules.extend(lowered(before.max_bytes(), after.max_bytes()).map(Cut::Size));
-        rules.extend((before.is_tiered() && !after.is_tiered()).then_some(Cut::EndOfTiering));
+        let falls = |key: &str| after.limit(key) < before.limit(key);
+        let age = lowered(before.max_age_ms(), after.max_age_ms());
+        let bytes = lowered(before.max_bytes(), after.max_bytes());
+        let ends_tiering = before.is_tiered() && !after.is_tiered();
         let lag = "min.compaction.lag.ms";
-        let compacts = lowered(before.of_compaction(lag), after.of_compaction(lag)).is_some();
+        let compacts_more = lowered(before.of_compaction(lag), after.of_compaction(lag)).is_some();
+        // Records beyond the present limits may be there only because their segment is still open.
+        let closes_sooner = falls("segment.ms") || falls("segment.bytes");
+        let compacts =
+            compacts_more || after.has_policy("compact") && (closes_sooner || falls("max.compaction.lag.ms"));
+        let mut rules = Vec::new();
+        rules.extend(age.or(after.max_age_ms().filter(|_| closes_sooner)).map(Cut::Age));
+        rules.extend(bytes.or(after.max_bytes().filter(|_| closes_sooner)).map(Cut::Size));
+        rules.extend(ends_tiering.then_some(Cut::EndOfTiering));
         if compacts || !rules.is_empty() {
             add_losses(&mut preview, client, topic.as_ref(), &rules, compacts).await;
+        }
+        let keeps_less = age.or(bytes).is_some() || ends_tiering || compacts_more;
+        if !keeps_less && preview.deleted == Some(0) {
+            (preview.losses, preview.groups, preview.groups_complete) = (Vec::new(), Vec::new(), true);
         }
         preview
     })
