@@ -31,23 +31,16 @@ const ARGUMENTS: &[(&str, &str)] = &[
     ("group reset", "g --topic t --to latest"),
     ("ingest rules revert", "0"),
     ("ingest rules set", "-"),
+    ("queue accept", "t workers --partition 1 --offset 0"),
     ("queue delete", "workers"),
+    ("queue reject", "t workers --partition 1 --offset 0"),
+    ("queue redrive", "workers"),
     ("queue reset", "workers --topic t --to latest"),
     ("topic create", "new"),
 ];
 /// Commands that fail in this cluster, which lacks their object. The tests of their subjects have successful dry runs.
-const WITHOUT_OBJECT: &[&str] = &[
-    "cluster re",
-    "config import",
-    "ingest webhooks",
-    "migrate",
-    "mirror",
-    "queue redrive",
-    "queue skip",
-    "tier",
-    "topic accept-loss",
-    "txn",
-];
+const WITHOUT_OBJECT: &[&str] =
+    &["cluster replace-node", "config import", "ingest webhooks", "migrate", "mirror", "queue run", "txn"];
 
 /// Two nodes with a topic `t`, and one of everything that can be deleted.
 fn start() -> Dev {
@@ -172,6 +165,7 @@ fn walk_routes(dev: &Dev) -> Vec<String> {
                 "configs" => r#"{"set":{"retention.ms":"1"}}"#,
                 "reset" => r#"{"topic":"t","to":"latest"}"#,
                 "offsets" => r#"{"offsets":[{"topic":"t","partition":1,"offset":3}]}"#,
+                "settle" => r#"{"partition":1,"offset":0,"action":"accept"}"#,
                 "erase" => r#"{"tenant":"default"}"#,
                 _ => r#"{"value":1}"#,
             };
@@ -195,7 +189,7 @@ fn walk_routes(dev: &Dev) -> Vec<String> {
                 check(!(is_own && deletes) || WITHOUT_RECORDS.contains(&route.as_str()), "has no dry run");
                 continue;
             }
-            let mut has_run = route.starts_with("/api/webhooks") || route.starts_with("/v1/queues");
+            let mut has_run = route.starts_with("/api/webhooks");
             for parameter in parameters {
                 let is_flag = parameter["schema"]["type"].to_string().contains("boolean");
                 let other = match parameter["name"].as_str().unwrap() {
