@@ -99,6 +99,12 @@ pub enum Turn {
 }
 
 impl Admin {
+    /// Whether its calls are for the client's own user, and not [for another](Client::on_behalf_of).
+    #[doc(hidden)]
+    pub fn acts_for_itself(&self) -> bool {
+        matches!(self.client.inner.behalf, Behalf::Own)
+    }
+
     /// Counts bytes for the quota of a caller. A node of an older release refuses nothing, and delays its response
     /// instead.
     ///

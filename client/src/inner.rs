@@ -42,7 +42,7 @@ pub(crate) struct Options {
 /// A client's state, and the user for whom it acts.
 pub(crate) struct Inner {
     pub(crate) state: Arc<State>,
-    behalf: Behalf,
+    pub(crate) behalf: Behalf,
 }
 
 impl std::ops::Deref for Inner {

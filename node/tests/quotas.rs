@@ -10,7 +10,7 @@ use kafka_protocol::messages::AlterClientQuotasRequest;
 use kafka_protocol::messages::alter_client_quotas_request::{EntityData, EntryData, OpData};
 use std::time::Duration;
 use strandline_kafka::acl::{ALLOW, LITERAL, READ, TOPIC, WRITE, rule};
-use strandline_kafka::requests::{metadata_of, produce, text};
+use strandline_kafka::requests::{fetch, metadata_of, produce, text};
 use strandline_testbed::block_on;
 use strandline_wire::v1::access_client::AccessClient;
 use strandline_wire::v1::strandline_client::StrandlineClient;
@@ -39,9 +39,9 @@ fn log_in_by_grpc(node: &Node, user: &str, password: &str) -> Authorized {
     }))
 }
 
-async fn limit(admin: &mut Wire, user: &str) {
+async fn limit_to(admin: &mut Wire, user: &str, rate: f64) {
     let entity = EntityData::default().with_entity_type(text("user")).with_entity_name(Some(text(user)));
-    let limit = |key| OpData::default().with_key(text(key)).with_value(RATE);
+    let limit = |key| OpData::default().with_key(text(key)).with_value(rate);
     let ops = vec![limit("producer_byte_rate"), limit("consumer_byte_rate")];
     let entry = EntryData::default().with_entity(vec![entity]).with_ops(ops);
     let answer = admin.ask(1, &AlterClientQuotasRequest::default().with_entries(vec![entry])).await;
@@ -63,7 +63,7 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
                 let rights = [READ, WRITE].map(|right| rule(user, TOPIC, LITERAL, "t", right, ALLOW));
                 add_rules(&mut admin, rights.to_vec()).await;
             }
-            limit(&mut admin, "alice").await;
+            limit_to(&mut admin, "alice", RATE).await;
 
             let large = "x".repeat(LARGE);
             let write = |id, value: &str| ProduceRequest {
@@ -115,6 +115,60 @@ fn a_user_over_its_quota_waits_at_every_listener_and_gets_no_error() {
             let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
             assert!(answers.message().await.unwrap().unwrap().partitions[0].error.is_none());
             assert!(began.elapsed() >= PAID, "{:?}", began.elapsed());
+        },
+    );
+}
+
+#[test]
+fn further_connections_do_not_raise_a_quota() {
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let mut admin = admin(node).await;
+            assert_eq!(admin.create_topic("t", 1, &[]).await, 0);
+            let value = "x".repeat(10_000);
+            let write = produce("t", 0, -1, batch(&[&value]));
+            admin.produce_until_taken(9, &write).await;
+            let topic_id =
+                Bytes::copy_from_slice(admin.ask(12, &metadata_of("t")).await.topics[0].topic_id.as_bytes());
+            set_password(&mut admin, "alice", "x").await;
+            add_rules(
+                &mut admin,
+                [READ, WRITE].map(|right| rule("alice", TOPIC, LITERAL, "t", right, ALLOW)).to_vec(),
+            )
+            .await;
+            // One record takes 100 seconds to pay.
+            limit_to(&mut admin, "alice", 100.0).await;
+            for is_first in [true, false] {
+                let written = log_in(node, "alice", "x").await.ask(9, &write).await;
+                assert_eq!(written.responses[0].partition_responses[0].error_code == 0, is_first);
+                let read = log_in(node, "alice", "x").await.ask(11, &fetch("t", 0, 0)).await;
+                assert_eq!((read.responses.len(), read.throttle_time_ms), (usize::from(is_first), 30_000));
+            }
+
+            let mut client = StrandlineClient::new(log_in_by_grpc(node, "alice", "x"));
+            let (requests, stream) = tokio::sync::mpsc::channel(1);
+            let partition = ProducePartition {
+                topic_id: topic_id.clone(),
+                partition: 0,
+                leader_epoch: -1,
+                batches: batch(&["x"]),
+            };
+            requests
+                .send(ProduceRequest { partitions: vec![partition], ..Default::default() })
+                .await
+                .unwrap();
+            let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+            let written = answers.message().await.unwrap().unwrap().partitions.remove(0);
+            assert_eq!(written.error.unwrap().code(), ErrorCode::Throttled);
+            let (requests, stream) = tokio::sync::mpsc::channel(1);
+            requests
+                .send(FetchRequest { partitions: vec![fetch_from(&topic_id, 0, 0)], ..Default::default() })
+                .await
+                .unwrap();
+            let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
+            let read = answers.message().await.unwrap().unwrap().partitions.remove(0);
+            assert_eq!((read.batches.len(), read.error.unwrap().code()), (0, ErrorCode::Throttled));
         },
     );
 }

@@ -18,9 +18,7 @@ use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_client::{
-    AclOperation, AclResource, Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription,
-};
+use strandline_client::{Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription};
 use strandline_metrics::Source;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -29,7 +27,7 @@ use tokio::sync::{Mutex, Semaphore};
 pub struct App {
     /// The configuration.
     pub config: GatewayConfig,
-    /// Client of the cluster.
+    /// Client with the gateway's own permissions, for work that is not one caller's. Handlers use [`App::client()`].
     pub client: Client,
     /// Producer for the records of all requests, which it gathers into batches. Waits for every in-sync
     /// replica.
@@ -241,9 +239,8 @@ impl App {
             Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => {}
             Err(error) => return Err(Problem::from(error).may_have_happened(false)),
         }
-        // The gateway may create topics, and this caller perhaps not.
-        access::require_on_cluster_or(AclOperation::Create, AclResource::Topic, &self.default_topic).await?;
-        match self.client.admin().create_topic(NewTopic::new(&*self.default_topic)).await {
+        access::may_create(&self.default_topic).await?;
+        match self.client().admin().create_topic(NewTopic::new(&*self.default_topic)).await {
             Ok(_) => tracing::info!(topic = %self.default_topic, "default topic created"),
             Err(error) if error.code() == Some(ErrorCode::TopicExists) => {}
             // The topic may have been created after all, which is harmless. No record has been written.

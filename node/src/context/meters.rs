@@ -153,120 +153,15 @@ impl ByNumber {
 pub struct Grpc {
     pub produce: Requests,
     pub fetch: Requests,
-    calls: ByNumber,
+    calls: Mutex<BTreeMap<&'static str, u64>>,
     errors: ByNumber,
 }
 
-/// Methods of the services, except for the two streams, whose requests are counted individually.
-const METHODS: &[&str] = &[
-    "ListOffsets",
-    "InitProducerId",
-    "DeleteRecords",
-    "Metadata",
-    "CreateTopic",
-    "DeleteTopic",
-    "AddPartitions",
-    "AlterTopic",
-    "DescribeTopicConfigs",
-    "ElectLeader",
-    "Reassign",
-    "ClusterStatus",
-    "RemoveNode",
-    "TransferLeadership",
-    "Upgrade",
-    "RestoreRecords",
-    "DescribeQuotas",
-    "AlterQuota",
-    "FindCoordinator",
-    "JoinGroup",
-    "SyncGroup",
-    "Heartbeat",
-    "LeaveGroup",
-    "OffsetCommit",
-    "OffsetFetch",
-    "ListGroups",
-    "DescribeGroup",
-    "DeleteGroup",
-    "DeleteOffsets",
-    "DescribeNodes",
-    "SetReplication",
-    "DescribeReplication",
-    "Rebalance",
-    "ListMoves",
-    "CancelMoves",
-    "Elect",
-    "DescribeElection",
-    "AcceptLoss",
-    "Cordon",
-    "Drain",
-    "DrainProgress",
-    "ReplaceNode",
-    "ListSettings",
-    "AlterSettings",
-    "PreviewSettings",
-    "PreviewTopicConfigs",
-    "WhoAmI",
-    "ListUsers",
-    "ExportUsers",
-    "PutUser",
-    "DeleteUser",
-    "ListAcls",
-    "AddAcls",
-    "RemoveAcls",
-    "CheckAccess",
-    "CountTraffic",
-    "GetSchema",
-    "RegisterSchema",
-    "CheckSchema",
-    "ListRegistry",
-    "DeleteSchemas",
-    "Scope",
-    "BeginProducer",
-    "AddTransactionOffsets",
-    "EndTransaction",
-    "ListTransactions",
-    "DescribeTransaction",
-    "AbortTransaction",
-    "CheckLink",
-    "StartLink",
-    "ChangeLink",
-    "FinishLink",
-    "Cutover",
-    "GoBack",
-    "StepMirror",
-    "SkipBatch",
-    "CopyAgain",
-    "ReturnGroup",
-    "LinkStatus",
-    "VerifyLink",
-    "ListLost",
-    "ReadLost",
-    "ReadStrays",
-    "AddStrays",
-    "CompareLink",
-    "AcceptLosses",
-    "Receive",
-    "Acknowledge",
-    "SettleJob",
-    "ListQueues",
-    "DescribeQueues",
-    "CreateQueue",
-    "DeleteQueue",
-    "ListGroupConfigs",
-    "DescribeGroupConfigs",
-    "AlterGroupConfigs",
-    "ResetQueue",
-    "DeleteQueueOffsets",
-    "ExportQueue",
-    "ImportQueue",
-];
-
 impl Grpc {
-    /// Counts a call at `path`, which may be any text.
-    pub fn called(&self, path: &str) {
-        let method = path.rsplit('/').next().unwrap_or_default();
-        if let Some(at) = METHODS.iter().position(|known| *known == method) {
-            self.calls.inc(at as i32);
+    /// Counts a call of a method, except for the two streams, whose requests are counted individually.
+    pub fn called(&self, method: &'static str) {
+        if !matches!(method, "Produce" | "Fetch") {
+            *self.calls.lock().entry(method).or_default() += 1;
         }
     }
 
@@ -276,7 +171,8 @@ impl Grpc {
     }
 
     pub fn calls(&self) -> impl Iterator<Item = (String, u64)> {
-        self.calls.counted().map(|(at, count)| (snake(METHODS[at as usize]), count))
+        let calls = self.calls.lock().clone();
+        calls.into_iter().map(|(method, count)| (snake(method), count))
     }
 
     pub fn errors(&self) -> impl Iterator<Item = (String, u64)> {
@@ -374,27 +270,10 @@ mod tests {
     use strandline_record::{BatchBuilder, Compression};
 
     #[test]
-    fn every_method_of_the_services_is_counted() {
-        let services = [
-            include_str!("../../../client/wire/proto/strandline.proto"),
-            include_str!("../../../client/wire/proto/operations.proto"),
-            include_str!("../../../client/wire/proto/access.proto"),
-            include_str!("../../../client/wire/proto/registry.proto"),
-            include_str!("../../../client/wire/proto/transactions.proto"),
-            include_str!("../../../client/wire/proto/links.proto"),
-            include_str!("../../../client/wire/proto/queues.proto"),
-        ];
-        let methods: Vec<&str> = services
-            .iter()
-            .flat_map(|service| service.lines())
-            .filter_map(|line| line.trim().strip_prefix("rpc ")?.split('(').next())
-            .filter(|method| !["Produce", "Fetch"].contains(method))
-            .collect();
-        assert_eq!(methods, METHODS);
+    fn calls_are_counted_by_method_except_for_streams() {
         let grpc = Grpc::default();
-        grpc.called("/strandline.v1.Strandline/OffsetCommit");
-        grpc.called("/somewhere/Else");
-        grpc.called("/strandline.v1.Strandline/Produce");
+        grpc.called("OffsetCommit");
+        grpc.called("Produce");
         assert_eq!(grpc.calls().collect::<Vec<_>>(), [("offset_commit".to_owned(), 1)]);
     }
 

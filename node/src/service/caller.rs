@@ -110,6 +110,22 @@ impl Caller {
         self.context().access.audit_changes(self.identity(), self.request, command);
     }
 
+    /// Writes an audit line for each of the `changes`, if they were made or may have been.
+    pub(super) fn audit_outcome(
+        &self,
+        outcome: &Result<(), ServeError>,
+        operation: AclOperation,
+        resource: Resource<'_>,
+        changes: &[String],
+    ) {
+        if matches!(outcome, Ok(()) | Err(ServeError::ProposalUnknown(_))) {
+            for change in changes {
+                let asked = Asked { request: self.request, change };
+                self.context().access.audit(self.identity(), asked, operation, resource, true);
+            }
+        }
+    }
+
     /// The name under which quotas apply to the client. They do not apply to the gateway in a node, which reports
     /// the traffic of each of its callers; but where nobody logs in, it is one more anonymous client.
     fn quota_client(&self) -> Option<quota::Client<'_>> {

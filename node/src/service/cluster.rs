@@ -5,12 +5,15 @@
 //! request. The controller then decides on elections, reassignments and quotas.
 
 use super::Caller;
+use crate::access::Resource;
 use crate::controller::settings::{self, SettingsChange};
 use crate::controller::switching;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::access::MAX_ACCESS_CHANGES;
+use strandline_metadata::quotas::{QuotaEntity, QuotaName};
 use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
 
 /// The right to elect leaders and to reassign replicas.
@@ -38,9 +41,39 @@ pub fn check_version(image: &Image, things: &str, since: MetadataVersion) -> Res
     ))))
 }
 
+/// Names the owner of a quota, such as `user alice with any client id`.
+fn describe(entity: &QuotaEntity) -> String {
+    let parts = [("user", &entity.user), ("client id", &entity.client_id)].map(|(kind, name)| {
+        match name.as_ref()? {
+            QuotaName::Default => Some(format!("any {kind}")),
+            QuotaName::Named(name) => Some(format!("{kind} {name}")),
+        }
+    });
+    parts.into_iter().flatten().collect::<Vec<_>>().join(" with ")
+}
+
 impl Caller {
     pub async fn alter_settings(&self, change: SettingsChange) -> Result<(), ServeError> {
         settings::alter(self.context(), change, |command| self.audit_changes(command)).await
+    }
+
+    /// Sets quotas, and removes those without a value.
+    pub async fn alter_quotas(
+        &self,
+        entity: QuotaEntity,
+        changes: BTreeMap<Arc<str>, Option<u64>>,
+        validate_only: bool,
+    ) -> Result<(), ServeError> {
+        let whom = describe(&entity);
+        let lines = Vec::from_iter(changes.iter().map(|(key, rate)| match rate {
+            Some(rate) => format!("set {key}={rate} for {whom}"),
+            None => format!("unset {key} for {whom}"),
+        }));
+        let outcome = self.service.controller.alter_quotas(entity, changes, validate_only).await;
+        if !validate_only {
+            self.audit_outcome(&outcome, ALTER_SETTINGS, Resource::Cluster, &lines);
+        }
+        outcome
     }
 
     /// Returns the newest image, if it can have users and rules.

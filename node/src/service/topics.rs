@@ -110,7 +110,16 @@ impl Caller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         self.may(Alter, Resource::Topic(name))?;
-        self.service.controller.add_partitions(name, total, chosen, validate_only).await
+        let outcome = self.service.controller.add_partitions(name, total, chosen, validate_only).await;
+        if !validate_only {
+            self.audit_outcome(
+                &outcome,
+                Alter,
+                Resource::Topic(name),
+                &[format!("raised the partitions to {total}")],
+            );
+        }
+        outcome
     }
 
     /// Returns every key of a topic with its value in force.
@@ -128,6 +137,13 @@ impl Caller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         self.may(AlterConfigs, Resource::Topic(name))?;
-        self.service.controller.alter_topic(name, set, unset, validate_only).await
+        let mut changes: Vec<String> =
+            set.iter().map(|(key, value)| format!("set {key}={}", value.trim())).collect();
+        changes.extend(unset.iter().map(|key| format!("unset {key}")));
+        let outcome = self.service.controller.alter_topic(name, set, unset, validate_only).await;
+        if !validate_only {
+            self.audit_outcome(&outcome, AlterConfigs, Resource::Topic(name), &changes);
+        }
+        outcome
     }
 }

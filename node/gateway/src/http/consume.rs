@@ -204,7 +204,7 @@ async fn read(
     };
     app.check_partition(&topic, params.partition).await?;
     let partition = &TopicPartition { topic, partition: params.partition };
-    let client = app.client.with_isolation(params.isolation.into());
+    let client = app.client().with_isolation(params.isolation.into());
     let mut taken = None;
     let body = loop {
         let reader = app.decompression.reader(&client);

@@ -67,6 +67,7 @@ pub(super) fn api(extensions: &[Arc<dyn GatewayExtension>]) -> utoipa::openapi::
     for description in super::table(extensions).into_iter().filter_map(|route| route.description) {
         api.merge(description);
     }
+    api.merge(crate::live::Messages::openapi());
     super::registry::document(&mut api);
     add_problem_responses(&mut api);
     api

@@ -188,7 +188,7 @@ pub(super) fn check_group(group: &str) -> Result<(), Problem> {
     responses((status = 200, description = "All groups", body = Groups))
 )]
 pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Groups>, Problem> {
-    let groups = app.client.admin().list_groups().await?;
+    let groups = app.client().admin().list_groups().await?;
     let groups = access::visible(AclResource::Group, groups, |group| group.group.clone()).await?;
     let groups = groups.into_iter().map(|g| GroupEntry {
         group: g.group,
@@ -212,7 +212,7 @@ pub(crate) async fn describe(
     _: ReadRequest,
 ) -> Result<Json<Group>, Problem> {
     check_group(&group)?;
-    let group = app.client.admin().describe_group(&group).await?;
+    let group = app.client().admin().describe_group(&group).await?;
     let members = group.members.into_iter().map(|member| Member {
         member_id: member.member_id,
         instance_id: member.instance_id,
@@ -251,9 +251,9 @@ pub(crate) async fn delete(
     check_group(&group)?;
     no_body(&request)?;
     if params.dry_run {
-        return Ok(Json(preview::delete_group(&app.client.admin(), &group).await?).into_response());
+        return Ok(Json(preview::delete_group(&app.client().admin(), &group).await?).into_response());
     }
-    app.client.admin().delete_group(&group).await?;
+    app.client().admin().delete_group(&group).await?;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -271,7 +271,7 @@ pub(crate) async fn offsets(
     _: ReadRequest,
 ) -> Result<Json<Offsets>, Problem> {
     check_group(&group)?;
-    let committed = app.client.admin().group_offsets(&group).await?.into_iter().collect();
+    let committed = app.client().admin().group_offsets(&group).await?.into_iter().collect();
     let seen = access::visible(AclResource::Topic, committed, |(tp, _)| tp.topic.to_string()).await?;
     Ok(Json(Offsets::of(seen.iter().map(|(tp, committed)| (tp, committed.position.offset)))))
 }
@@ -299,11 +299,11 @@ pub(crate) async fn set_offsets(
     if params.dry_run {
         let targets: preview::Offsets =
             offsets.into_iter().map(|(tp, position)| (tp, position.offset)).collect();
-        return Ok(Json(preview::move_group(&app.client.admin(), &group, &targets).await?).into_response());
+        return Ok(Json(preview::move_group(&app.client().admin(), &group, &targets).await?).into_response());
     }
     let answer = Offsets::of(offsets.iter().map(|(tp, position)| (tp, position.offset)));
     if !offsets.is_empty() {
-        app.client.admin().set_group_offsets(&group, offsets).await?;
+        app.client().admin().set_group_offsets(&group, offsets).await?;
     }
     Ok(Json(answer).into_response())
 }
@@ -330,8 +330,7 @@ pub(crate) async fn join(
     for topic in &join.topics {
         app.topic(topic).await?;
     }
-    let consumer = app
-        .client
+    let consumer = access::lasting_client(&app)
         .with_read_limits(app.decompression.limits.clone())
         .consumer()
         .group(group.as_str())
@@ -378,6 +377,7 @@ pub(crate) async fn poll(
     let max = max_records(params.max)?;
     let wait = wait(params.wait_ms)?;
     let instance = app.instances.get(&group, &id)?;
+    // The consumer has fetched ahead, perhaps before the caller lost a permission.
     access::topics(instance.topics()).await?;
     let decoder = params.decode.then(|| Decoder::new(&app));
     let memory = app.admission.reservation(&permit);

@@ -42,7 +42,7 @@ const ENDS: Duration = Duration::from_secs(2);
     tag = "cluster",
     params(("Last-Event-ID" = Option<String>, Header, description = "Id of the last message received")),
     responses(
-        (status = 200, description = "An endless stream of events", body = String, content_type = "text/event-stream")
+        (status = 200, description = "An endless stream of events with the schemas LiveSnapshot, Tick and LiveChange", body = String, content_type = "text/event-stream")
     )
 )]
 pub(crate) async fn stream(
@@ -244,7 +244,7 @@ pub(crate) async fn figures(
     State(app): State<AppState>,
     _: ReadRequest,
 ) -> Result<Json<ClusterFigures>, Problem> {
-    let nodes = app.client.admin().node_figures().await?.into_iter().map(|(id, figures)| {
+    let nodes = app.client().admin().node_figures().await?.into_iter().map(|(id, figures)| {
         let figures = figures.into_iter().map(|(name, f)| (name, Figure { value: f.value, help: f.help }));
         NodeFigures { id, figures: figures.collect() }
     });
@@ -286,16 +286,17 @@ pub(crate) async fn lag(
     _: ReadRequest,
 ) -> Result<Json<GroupLag>, Problem> {
     super::groups::check_group(&group)?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let committed = admin.group_offsets(&group).await?.into_iter().collect();
     let committed = access::visible(AclResource::Topic, committed, |(tp, _)| tp.topic.to_string()).await?;
     let mut topics = Vec::new();
     for (tp, _) in &committed {
         if topics.last().is_none_or(|last: &TopicDescription| last.name != tp.topic) {
-            topics.push((*app.client.topic(&tp.topic).await?).clone());
+            topics.push((*app.client().topic(&tp.topic).await?).clone());
         }
     }
-    let brokers = admin.cluster_status().await?.brokers;
+    // The caller may lack the permission for this, and gets nothing of it.
+    let brokers = app.client.admin().cluster_status().await?.brokers;
     let ends = admin.high_watermarks(&brokers, &topics, ENDS).await;
     let row = |(tp, at): &(TopicPartition, CommittedOffset)| {
         let high_watermark = ends.get(tp).copied();

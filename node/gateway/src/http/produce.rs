@@ -300,7 +300,7 @@ async fn check_partition(app: &App, topic: &TopicDescription, partition: i32) ->
         return Ok(());
     }
     // The topic may have been extended since the gateway looked it up.
-    let count = app.client.admin().describe_topic(&topic.name).await?.partitions.len();
+    let count = app.client().admin().describe_topic(&topic.name).await?.partitions.len();
     if (partition as usize) < count {
         return Ok(());
     }

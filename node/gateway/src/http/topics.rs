@@ -13,8 +13,8 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_client::{
-    AclOperation, AclResource, Broker, Isolation, NewTopic, OffsetSpec, PartitionDescription,
-    TopicDescription, TopicPartition,
+    AclResource, Broker, Isolation, NewTopic, OffsetSpec, PartitionDescription, TopicDescription,
+    TopicPartition,
 };
 use utoipa::{IntoParams, ToSchema};
 
@@ -115,7 +115,7 @@ pub(crate) struct OffsetsParams {
     responses((status = 200, description = "All topics", body = Topics))
 )]
 pub(crate) async fn list(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Topics>, Problem> {
-    let topics = app.client.admin().list_topics().await?;
+    let topics = app.client().admin().list_topics().await?;
     let topics = access::visible(AclResource::Topic, topics, |topic| topic.name.to_string()).await?;
     let entry =
         |t: &TopicDescription| TopicEntry { name: t.name.to_string(), partitions: t.partitions.len() };
@@ -136,7 +136,7 @@ pub(crate) async fn create(
 ) -> Result<(StatusCode, Json<Topic>), Problem> {
     let create: CreateTopic = request.json()?;
     check_topic_name(&create.name)?;
-    access::require_on_cluster_or(AclOperation::Create, AclResource::Topic, &create.name).await?;
+    access::may_create(&create.name).await?;
     let mut topic = NewTopic::new(create.name.as_str());
     if let Some(partitions) = create.partitions {
         topic = topic.partitions(positive("partitions", partitions)?);
@@ -147,9 +147,9 @@ pub(crate) async fn create(
     for (key, value) in create.configs {
         topic = topic.config(key, value);
     }
-    app.client.admin().create_topic(topic).await?;
+    app.client().admin().create_topic(topic).await?;
     // The topic exists now, even if its description cannot be fetched.
-    let described = app.client.topic(&create.name).await;
+    let described = app.client().topic(&create.name).await;
     let described = described.map_err(|error| Problem::from(error).may_have_happened(true))?;
     Ok((StatusCode::CREATED, Json(Topic::from(&*described))))
 }
@@ -175,7 +175,7 @@ pub(crate) async fn describe(
     _: ReadRequest,
 ) -> Result<Json<Topic>, Problem> {
     check_topic_name(&name)?;
-    Ok(Json(Topic::from(&app.client.admin().describe_topic(&name).await?)))
+    Ok(Json(Topic::from(&app.client().admin().describe_topic(&name).await?)))
 }
 
 /// Delete a topic and its records
@@ -198,9 +198,9 @@ pub(crate) async fn delete(
     check_topic_name(&name)?;
     no_body(&request)?;
     if params.dry_run {
-        return Ok(Json(preview::delete_topic(&app.client.admin(), &name).await?).into_response());
+        return Ok(Json(preview::delete_topic(&app.client().admin(), &name).await?).into_response());
     }
-    app.client.admin().delete_topic(&name).await?;
+    app.client().admin().delete_topic(&name).await?;
     app.topic_is_gone(&name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }
@@ -226,12 +226,12 @@ pub(crate) async fn offsets(
     }
     app.topic(&name).await?;
     // The cached topic may lack partitions.
-    let topic = app.client.admin().describe_topic(&name).await?;
+    let topic = app.client().admin().describe_topic(&name).await?;
     let all = |spec| -> Vec<_> {
         let place = |p: &PartitionDescription| (TopicPartition::new(topic.name.clone(), p.partition), spec);
         topic.partitions.iter().map(place).collect()
     };
-    let admin = app.client.admin().with_isolation(Isolation::Uncommitted);
+    let admin = app.client().admin().with_isolation(Isolation::Uncommitted);
     let starts = admin.list_offsets(all(OffsetSpec::Earliest)).await?;
     let ends = admin.list_offsets(all(OffsetSpec::Latest)).await?;
     // Asked later, so that it is lower only because of a transaction.
@@ -289,7 +289,7 @@ struct Node {
     responses((status = 200, description = "The cluster", body = Cluster))
 )]
 pub(crate) async fn cluster(State(app): State<AppState>, _: ReadRequest) -> Result<Json<Cluster>, Problem> {
-    let status = app.client.admin().cluster_status().await?;
+    let status = app.client().admin().cluster_status().await?;
     let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
     let node = |broker: &Broker| {
         let broker = super::access::as_seen_by_caller(broker);

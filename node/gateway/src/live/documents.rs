@@ -7,34 +7,46 @@ use serde::Serialize;
 use std::collections::VecDeque;
 use utoipa::ToSchema;
 
+/// The messages of the stream, for the OpenAPI document.
+#[derive(utoipa::OpenApi)]
+#[openapi(components(schemas(Snapshot, Change, Tick)))]
+pub(crate) struct Messages;
+
 /// Rounds a rate to one decimal place for display.
 pub(super) fn rounded(rate: f64) -> f64 {
     (rate * 10.0).round() / 10.0
 }
 
 /// The complete state, for new viewers.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = LiveSnapshot)]
 pub(super) struct Snapshot<'a> {
     pub(super) cluster: Cluster,
+    #[schema(value_type = Vec<Event>)]
     pub(super) events: &'a VecDeque<Event>,
     /// Missing during the first second.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Tick>)]
     pub(super) tick: Option<&'a Tick>,
     /// Points of the last five minutes, oldest first.
+    #[schema(value_type = Vec<Point>)]
     pub(super) history: &'a VecDeque<Point>,
 }
 
 /// Sent when the cluster changes: its new summary, and the events that caused the change.
-#[derive(Serialize)]
+#[derive(Serialize, ToSchema)]
+#[schema(as = LiveChange)]
 pub(super) struct Change<'a> {
     pub(super) cluster: Cluster,
+    #[schema(value_type = Vec<Event>)]
     pub(super) events: &'a [Event],
 }
 
 /// Summary of the cluster. It does not list the partitions, whose number is unbounded.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = LiveCluster)]
 pub(super) struct Cluster {
     pub(super) cluster_id: String,
     /// Increases with every change of the topics, after which pages that were fetched separately are stale.
@@ -62,7 +74,7 @@ fn is_zero(number: &usize) -> bool {
 }
 
 /// A finding of the doctor.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 pub(super) struct Finding {
     /// `critical`, `warning` or `notice`.
     pub(super) urgency: String,
@@ -73,7 +85,7 @@ pub(super) struct Finding {
 }
 
 /// Moves of replicas under way.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Moves {
     pub(super) count: usize,
@@ -84,7 +96,7 @@ pub(super) struct Moves {
     pub(super) listed: Vec<Move>,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Move {
     pub(super) topic: String,
@@ -98,7 +110,7 @@ pub(super) struct Move {
 }
 
 /// The disk with a node's data directory.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct NodeDisk {
     pub(super) path: String,
@@ -111,8 +123,9 @@ pub(super) struct NodeDisk {
     pub(super) reason: String,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = ClusterNode)]
 pub(super) struct Node {
     pub(super) id: u64,
     pub(super) grpc: String,
@@ -146,7 +159,7 @@ pub(super) struct Node {
 }
 
 /// Figures of one second.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Tick {
     #[serde(flatten)]
@@ -164,7 +177,7 @@ pub(super) struct Tick {
 }
 
 /// One point of the charts. Missing values are unknown, or have no data.
-#[derive(Clone, Debug, Default, PartialEq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Point {
     pub(super) t: i64,
@@ -191,7 +204,8 @@ pub(super) struct Point {
     pub(super) lag: i64,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
+#[schema(as = PartitionDepth)]
 pub(super) struct Queue {
     pub(super) topic: String,
     pub(super) partition: i32,

@@ -4,20 +4,23 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::TopicDescription;
+use utoipa::ToSchema;
 
 /// Maximum number of events of one kind per change. Further ones are only counted.
 const EACH: usize = 12;
 
 /// An event and the time at which this gateway noticed it.
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
+#[schema(as = ClusterEvent)]
 pub(super) struct Event {
     pub(super) t: i64,
     #[serde(flatten)]
     pub(super) kind: EventKind,
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
 #[serde(tag = "kind", rename_all = "camelCase")]
+#[schema(as = ClusterEventKind)]
 pub(super) enum EventKind {
     /// The state of a node changed. `joined`, `serving`, `fenced`, `draining` and `removed` come from the
     /// metadata; `silent` and `answering` are what this gateway observes.
@@ -30,6 +33,7 @@ pub(super) enum EventKind {
         to: Option<u64>,
     },
     Election {
+        #[schema(value_type = String)]
         topic: Arc<str>,
         partition: i32,
         from: Option<u64>,
@@ -41,6 +45,7 @@ pub(super) enum EventKind {
         more: usize,
     },
     Isr {
+        #[schema(value_type = String)]
         topic: Arc<str>,
         partition: i32,
         isr: Vec<u64>,
@@ -51,6 +56,7 @@ pub(super) enum EventKind {
         more: usize,
     },
     Topic {
+        #[schema(value_type = String)]
         topic: Arc<str>,
         state: &'static str,
     },

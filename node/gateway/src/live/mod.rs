@@ -26,7 +26,7 @@ mod meters;
 mod ring;
 
 pub(crate) use cluster_view::{ClusterView, PartitionFilter};
-pub(crate) use documents::{GroupSummary, PartitionRow, TopicSummary};
+pub(crate) use documents::{GroupSummary, Messages, PartitionRow, TopicSummary};
 pub(crate) use meters::Meters;
 
 use crate::extension::GatewayExtension;

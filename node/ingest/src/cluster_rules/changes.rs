@@ -4,9 +4,11 @@ use super::ClusterRules;
 use serde::Serialize;
 use serde_json::Value;
 use std::collections::BTreeSet;
+use utoipa::ToSchema;
 
 /// A key whose value differs.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = IngestRulesDifference)]
 pub struct Change {
     /// Path of the key, such as `rules.decimal_comma`. A list is one value.
     pub key: String,

@@ -19,6 +19,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_gateway::extension::run_schema_work;
+use utoipa::ToSchema;
 
 /// Time for reading the events of one topic.
 const READ_WITHIN: Duration = Duration::from_secs(5);
@@ -28,8 +29,9 @@ const MAX_EXAMPLES: usize = 5;
 const MAX_EXAMPLE_CHARS: usize = 2_000;
 
 /// The result of a dry run. Each event counts in one of `unchanged`, `changed`, `newly_rejected` and `newly_accepted`.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = IngestRulesReport)]
 pub struct Report {
     /// The keys of the rules that differ.
     pub changes: Vec<Change>,
@@ -42,6 +44,7 @@ pub struct Report {
     /// Events that get other fields or another identity.
     pub changed: u64,
     /// Number of changed events by the field that differs.
+    #[schema(value_type = BTreeMap<String, u64>)]
     pub fields: BTreeMap<&'static str, u64>,
     /// Changed events that would count again if they were sent again.
     pub new_identity: u64,
@@ -54,8 +57,9 @@ pub struct Report {
 }
 
 /// The effect of a change on one event.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
+#[schema(as = IngestRulesEffect)]
 pub enum Effect {
     /// It gets other fields or another identity.
     Changed,
@@ -66,15 +70,18 @@ pub enum Effect {
 }
 
 /// An event on which the change has an effect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = IngestRulesExample)]
 pub struct Example {
     /// The effect.
     pub effect: Effect,
     /// The event as it was sent, cut after 2 000 characters.
     pub original: String,
     /// The result of the current rules: `tenant`, `clientId`, `metric`, `amount`, `timestamp` and `id`, or `reason`.
+    #[schema(value_type = BTreeMap<String, String>)]
     pub before: BTreeMap<&'static str, String>,
     /// The result of the new rules.
+    #[schema(value_type = BTreeMap<String, String>)]
     pub after: BTreeMap<&'static str, String>,
 }
 

@@ -239,7 +239,8 @@ pub(super) async fn change(mounted: Mounted, request: WriteRequest) -> Result<Js
 }
 
 /// The result of a dry run.
-#[derive(Serialize)]
+#[derive(Serialize, utoipa::ToSchema)]
+#[schema(as = IngestRulesDryRun)]
 pub(super) struct Tried {
     /// The revision with which the new rules were compared.
     base: u64,
@@ -257,7 +258,7 @@ pub(super) struct Tried {
     operation_id = "try_ingest_rules",
     tag = "ingest",
     request_body = Request,
-    responses((status = 200, description = "The number of events by effect, with examples", body = Object))
+    responses((status = 200, description = "The number of events by effect, with examples", body = Tried))
 )]
 pub(super) async fn try_out(mounted: Mounted, request: WriteRequest) -> Result<Json<Tried>, Problem> {
     let ingest: &Ingest = pipeline(&mounted)?;

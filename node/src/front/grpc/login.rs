@@ -75,7 +75,6 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let service = self.layer.service.clone();
-        service.context().meters.grpc.called(request.uri().path());
         let (mut head, body) = produce::keep_body(body::limit(request, &self.layer.receiving)).into_parts();
         // The clone takes the place of the service that `poll_ready` has made ready.
         let next = self.inner.clone();
@@ -110,6 +109,7 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
     let path = request.uri.path();
     let (method, needs) =
         rules::find(path).ok_or_else(|| Status::unimplemented(format!("there is no method {path}")))?;
+    context.meters.grpc.called(method);
     check_cluster(context, &request.headers)?;
     let remote = request.extensions.get::<Remote>();
     let proof = match request.headers.get(header::AUTHORIZATION) {

@@ -312,7 +312,8 @@ impl Strandline for GrpcFront {
     }
 
     async fn alter_quota(&self, request: Request<AlterQuotaRequest>) -> Answer<AdminResponse> {
-        self.done(restore::set_quota(&self.service, request.into_inner().quota.unwrap_or_default()).await)
+        let (caller, request) = split(request);
+        self.done(restore::set_quota(&caller, request.quota.unwrap_or_default()).await)
     }
 
     async fn find_coordinator(

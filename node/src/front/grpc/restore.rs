@@ -71,13 +71,13 @@ pub async fn list_quotas(service: &Service) -> Result<v1::DescribeQuotasResponse
     Ok(v1::DescribeQuotasResponse { error: None, quotas: quotas.collect() })
 }
 
-pub async fn set_quota(service: &Service, quota: v1::Quota) -> Result<(), ServeError> {
+pub async fn set_quota(caller: &Caller, quota: v1::Quota) -> Result<(), ServeError> {
     let entity = QuotaEntity {
         user: name(quota.user, quota.default_user),
         client_id: name(quota.client_id, quota.default_client_id),
     };
     let changes = quota.limits.into_iter().map(|(key, limit)| (key.into(), Some(limit))).collect();
-    service.controller.alter_quotas(entity, changes, false).await
+    caller.alter_quotas(entity, changes, false).await
 }
 
 fn wire_name(name: Option<&QuotaName>) -> (Option<String>, bool) {

@@ -1,5 +1,6 @@
 //! The methods of the gRPC services, and the right on the cluster that each needs.
 //! [`LoginLayer`](super::LoginLayer) checks it before the request is read, and refuses a method without a row.
+//! The row also names the method in the metrics and the audit log.
 //!
 //! Rights on topics, groups and transactional ids depend on the request.
 //! [`crate::service`] checks them, for both protocols.

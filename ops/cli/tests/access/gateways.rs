@@ -3,6 +3,7 @@
 use super::doors::http_as;
 use super::{ADMIN_PASSWORD, Secured};
 use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, http, wait_for};
+use strandline_client::{NewTopic, OffsetSpec, ReadOptions, Reason, TopicPartition};
 
 const DEMANDS: [&str; 4] = ["--client-authentication", "required", "--authorizer-enable", "true"];
 
@@ -39,6 +40,44 @@ fn a_gateway_does_not_lend_its_own_rights_whatever_its_flags_say() {
     let unreachable = Gateway::start(&format!("127.0.0.1:{}", free_ports(1)));
     let problem = http::get(&unreachable.address, "/v1/topics").expect(503);
     assert_eq!(problem["type"], "/docs#cluster-unreachable", "{problem}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_for_a_caller_may_do_only_what_both_the_caller_and_the_gateway_may() {
+    let cluster = Secured::start();
+    let admin = cluster.client("admin", ADMIN_PASSWORD).connect().await.unwrap().admin();
+    for topic in ["both", "of-web", "of-ann"] {
+        admin.create_topic(NewTopic::new(topic).partitions(1)).await.unwrap();
+    }
+    cluster.add_user("web", "x");
+    for user in ["web", "ann"] {
+        let own = format!("of-{user}");
+        cluster.admin(&["acl", "add", "--user", user, "--topic", "both", "--topic", &own, "--allow", "all"]);
+    }
+    let web = cluster.client("web", "x").connect().await.unwrap();
+    let ann = web.on_behalf_of("User:ann", "127.0.0.1", "POST /test", true);
+    let refused = ann.admin().topic_configs("both").await.unwrap_err();
+    assert!(refused.message().contains("web may not cluster-action"), "{refused}");
+    cluster.admin(&["acl", "add", "--user", "web", "--cluster", "--allow", "cluster-action,describe"]);
+
+    let listed = ann.admin().list_topics().await.unwrap();
+    assert_eq!(listed.iter().map(|topic| &*topic.name).collect::<Vec<_>>(), ["both"]);
+    let partition = TopicPartition::new("of-web", 0);
+    let read = ann.read(&partition, OffsetSpec::Offset(0), ReadOptions::default()).await;
+    assert_eq!(read.unwrap_err().reason(), Some(Reason::CallerDenied));
+    assert_eq!(ann.admin().cluster_status().await.unwrap_err().reason(), Some(Reason::CallerDenied));
+    for principal in ["User:ann", "User:admin", "Node:1"] {
+        let deleted = web.on_behalf_of(principal, "", "", true).admin().delete_topic("of-ann").await;
+        assert!(deleted.unwrap_err().is_access_denied(), "{principal}");
+    }
+
+    let body = r#"{"set":{"retention.ms":"86400000"}}"#;
+    assert_eq!(http_as(&cluster, "web", "x", "POST", "/v1/topics/both/configs", body).status, 204);
+    let says =
+        ["principal=User:web", "POST /v1/topics/{topic}/configs", "set retention.ms=86400000", "Node:1"];
+    wait_for("the audit line", || {
+        cluster.log().lines().any(|line| says.iter().all(|part| line.contains(part)))
+    });
 }
 
 #[test]

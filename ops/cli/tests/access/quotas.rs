@@ -36,7 +36,7 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
     // 1.8 MB, of which one second's worth is free and the last request is not waited for.
     assert!(began.elapsed() > Duration::from_secs(2), "{:?}", began.elapsed());
 
-    // HTTP has the same account, and the gateway reports what it has transferred with the next request.
+    // HTTP has the same account.
     let http = |user, password, method, path: &str, body: &str| {
         let answer = doors::http_as(&cluster, user, password, method, path, body);
         assert_eq!(answer.status, 200, "{method} {path}: {answer:?}");
@@ -66,6 +66,16 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
             throttled("fetch") > before
         });
     });
+
+    // A write counts even if it fails, and nobody is served while a long debt lasts.
+    let quota = Quota { limits: [("producer_byte_rate".to_owned(), 1000)].into(), ..quota };
+    let write =
+        |body: &str| doors::http_as(&cluster, "alice", "x", "POST", "/v1/topics/events/records", body);
+    write(r#"{"value":"this waits for the last debt"}"#).expect(200);
+    admin.admin().set_quota(&quota).await.expect("it is valid");
+    write(&large[..200_000]).expect(400);
+    assert_eq!(write(r#"{"value":1}"#).expect(429)["type"], "/docs#over-quota");
+    wait_for("the audit line", || cluster.log().contains("set producer_byte_rate=1000 for user alice"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,11 +1,16 @@
-//! Logins and rights of HTTP callers. The cluster decides about both, with the users and rules that apply to
-//! Kafka and SDK clients too; the gateway only asks.
+//! Logins and permissions of HTTP callers. The nodes decide about both, with the users and rules that apply to Kafka
+//! and SDK clients too.
 //!
 //! ```text
-//! request ─▶ Authorization header, or the cookie of the dashboard's login ─▶ rule of the route ─▶ handler
-//!                                                                                │                 │ each topic
-//!                                                                                └──── cluster ────┘ it touches
+//! request ─▶ Authorization header, or the dashboard's cookie ─▶ rule of the route ─▶ handler
+//!                                                                 │ CheckAccess        │ calls that name the caller
+//!                                                                 └─────── nodes ──────┘
 //! ```
+//!
+//! Invariants
+//! - A call of [`client`] may do only what both the caller and the gateway may do.
+//! - The producers and the cache of topics serve all callers, so [`topic`] asks about each topic that is looked up.
+//! - A task without a caller has no permissions.
 //!
 //! Answers are remembered for [`REMEMBER`]. In a cluster without logins and access rules (`demands`) nothing is asked
 //! about a caller.
@@ -14,6 +19,7 @@ mod codecs;
 mod demands;
 mod listener;
 mod login;
+mod older_nodes;
 mod origin;
 mod requester;
 mod rules;
@@ -22,6 +28,7 @@ pub(crate) use codecs::codec;
 pub(crate) use listener::Via;
 pub use listener::{Accepted, HttpListener, as_seen_by_caller};
 pub(crate) use login::routes;
+pub(crate) use older_nodes::{may_create, visible};
 pub use requester::Requester;
 pub(crate) use requester::until_refused;
 pub(super) use rules::in_query;
@@ -464,9 +471,19 @@ fn current() -> Result<Option<Caller>, Problem> {
 
 /// See [`App::client()`].
 pub(crate) fn client(app: &App) -> Client {
+    client_of_caller(app, true)
+}
+
+/// A client of the caller that outlasts the request, and so perhaps the cluster's ACLs. Each request that uses it must
+/// check its [`topics`].
+pub(super) fn lasting_client(app: &App) -> Client {
+    client_of_caller(app, false)
+}
+
+fn client_of_caller(app: &App, relies_on_nodes: bool) -> Client {
     match current() {
-        Ok(Some(caller)) => {
-            app.client.on_behalf_of(&caller.principal, &caller.host, &caller.request, caller.nodes_decide)
+        Ok(Some(Caller { principal, host, request, nodes_decide, .. })) => {
+            app.client.on_behalf_of(&principal, &host, &request, nodes_decide && relies_on_nodes)
         }
         Ok(None) => app.client.clone(),
         Err(_) => app.client.on_behalf_of_nobody(),
@@ -522,20 +539,6 @@ pub(crate) async fn topics<'a>(names: impl IntoIterator<Item = &'a str>) -> Resu
     }
 }
 
-/// Checks a right of the caller on the cluster, or else on the resource.
-pub(crate) async fn require_on_cluster_or(
-    operation: AclOperation,
-    resource: AclResource,
-    name: &str,
-) -> Result<(), Problem> {
-    let Some(caller) = current()? else { return Ok(()) };
-    let question = match caller.sees_cluster(operation).await? {
-        true => AccessQuestion { name: format!("{resource} {name}"), ..on_cluster(operation) },
-        false => AccessQuestion { operation, resource, name: name.to_owned() },
-    };
-    caller.check(vec![question]).await.map(|_| ())
-}
-
 /// Checks that the caller may change users and access rules. The audit log gets a line for each of the `changes`.
 pub(super) async fn alter_cluster(changes: impl IntoIterator<Item = String>) -> Result<(), Problem> {
     let Some(caller) = current()? else { return Ok(()) };
@@ -559,38 +562,6 @@ pub(super) async fn sees_cluster(operation: AclOperation) -> Result<bool, Proble
 /// The cluster's demands when the request began.
 pub(super) fn demands() -> Demands {
     CALLER.try_with(|caller| caller.demands).unwrap_or_default()
-}
-
-/// Keeps the things whose names the caller may see.
-pub(crate) async fn visible<T>(
-    resource: AclResource,
-    things: Vec<T>,
-    name: impl Fn(&T) -> String,
-) -> Result<Vec<T>, Problem> {
-    let Some(caller) = current()? else { return Ok(things) };
-    let names: Vec<String> = things.iter().map(name).collect();
-    // Partitions of one topic have the same name.
-    let distinct: BTreeSet<&String> = names.iter().collect();
-    if distinct.is_empty() {
-        return Ok(things);
-    }
-    let ask = |name: &&String| AccessQuestion {
-        operation: AclOperation::Describe,
-        resource,
-        name: (*name).clone(),
-    };
-    // As over Kafka, the right to describe the cluster shows every group.
-    if resource == AclResource::Group && caller.sees_cluster(AclOperation::Describe).await? {
-        return Ok(things);
-    }
-    let (_, allowed) = caller.ask(&distinct.iter().map(ask).collect::<Vec<_>>(), true).await?;
-    let seen: BTreeSet<&String> =
-        distinct.into_iter().zip(allowed).filter_map(|(name, allowed)| allowed.then_some(name)).collect();
-    Ok(things
-        .into_iter()
-        .zip(&names)
-        .filter_map(|(thing, name)| seen.contains(name).then_some(thing))
-        .collect())
 }
 
 #[cfg(test)]

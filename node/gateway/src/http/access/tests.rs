@@ -39,3 +39,12 @@ fn programs_are_asked_for_credentials_and_browsers_are_not() {
     assert!(asks("Mozilla/5.0 (Windows NT; Windows NT 10.0; en-US) WindowsPowerShell/5.1.19041.1"));
     assert!(!asks("Mozilla/5.0 (X11; Linux x86_64; rv:140.0) Gecko/20100101 Firefox/140.0"));
 }
+
+#[tokio::test]
+async fn a_task_without_a_caller_has_no_permissions() {
+    let app = app();
+    assert!(topic("t").await.is_err() && may_create("t").await.is_err());
+    assert!(visible(AclResource::Topic, vec!["t".to_owned()], String::clone).await.is_err());
+    assert!(allowed(vec![on_cluster(AclOperation::Describe)]).await.is_err());
+    assert!(app.client().admin().delete_topic("t").await.unwrap_err().is_access_denied());
+}

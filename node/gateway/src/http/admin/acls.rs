@@ -155,7 +155,7 @@ pub(super) async fn list(
     State(app): State<AppState>,
     _request: ReadRequest,
 ) -> Result<Json<AccessRules>, Problem> {
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let general = admin.list_acls(&AclFilter::default()).await?;
     Ok(AccessRules::of(general, admin.list_subject_acls(&SubjectRuleFilter::default()).await?))
 }
@@ -175,7 +175,7 @@ pub(super) async fn add(State(app): State<AppState>, request: WriteRequest) -> R
     let rules: AccessRules = request.json()?;
     let (general, subjects) = rules.parse()?;
     rules.authorize("add").await?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     // A cluster without a registry refuses these before anything is done.
     if !subjects.is_empty() {
         admin.add_subject_acls(&subjects).await?;
@@ -202,7 +202,7 @@ pub(super) async fn remove(
     let rules: AccessRules = request.json()?;
     let (mut general, mut subjects) = rules.parse()?;
     rules.authorize("remove").await?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     if !subjects.is_empty() {
         let filters: Vec<_> = subjects.iter().map(SubjectRuleFilter::from).collect();
         subjects = admin.remove_subject_acls(&filters, false).await?;

@@ -126,7 +126,7 @@ pub(super) async fn list(
     QueryParams(params): QueryParams<LinkParams>,
     _request: ReadRequest,
 ) -> Result<Json<LinkList>, Problem> {
-    let all = app.client.admin().links().list().await?;
+    let all = app.client().admin().links().list().await?;
     Ok(Json(LinkList {
         links: all.into_iter().map(|status| link(status, params.topic.as_deref())).collect(),
     }))

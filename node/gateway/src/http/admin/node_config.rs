@@ -47,8 +47,9 @@ pub(super) async fn show(
     PathParams(node): PathParams<u64>,
     _request: ReadRequest,
 ) -> Result<Json<NodeConfiguration>, Problem> {
-    let admin = app.client.admin();
-    let (nodes, settings) = tokio::try_join!(admin.describe_nodes(), admin.node_settings())?;
+    // The nodes' reports need Describe, which the caller may lack. It gets only the configuration from them.
+    let (own, admin) = (app.client.admin(), app.client().admin());
+    let (nodes, settings) = tokio::try_join!(own.describe_nodes(), admin.node_settings())?;
     let found = nodes.into_iter().find(|status| status.id == node).ok_or_else(|| {
         Problem::new(StatusCode::NOT_FOUND, "unknown-node", format!("the cluster has no node {node}"))
     })?;

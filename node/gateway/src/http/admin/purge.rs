@@ -50,7 +50,7 @@ pub(super) async fn purge(
 ) -> Result<Response, Problem> {
     no_body(&request)?;
     check_topic_name(&name)?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let chosen = match params.partition {
         None => partitions(&admin.describe_topic(&name).await?),
         Some(partition) => {

@@ -67,7 +67,7 @@ pub(super) async fn reset(
     };
     check_topic_name(&topic)?;
     access::topic(&topic).await?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let mut chosen = partitions(&admin.describe_topic(&topic).await?);
     if let Some(mut wanted) = wanted {
         if wanted.is_empty() {

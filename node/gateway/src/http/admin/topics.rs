@@ -67,7 +67,7 @@ pub(super) async fn configs(
     _request: ReadRequest,
 ) -> Result<Json<TopicSettings>, Problem> {
     check_topic_name(&name)?;
-    let configs = app.client.admin().topic_configs(&name).await?.into_iter().map(|config| TopicSetting {
+    let configs = app.client().admin().topic_configs(&name).await?.into_iter().map(|config| TopicSetting {
         name: config.name,
         value: config.value,
         is_default: config.is_default,
@@ -105,14 +105,14 @@ pub(super) async fn alter(
     if let Some(key) = unset.iter().find(|key| set.contains_key(*key)) {
         return Err(Problem::invalid(format!("{key} is in both set and unset")));
     }
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     if dry_run || params.dry_run {
         let named: Vec<String> = set.keys().cloned().collect();
         let change = admin.preview_alter_topic(&name, set, unset).await?;
-        return Ok(Json(change_settings(&app.client, &change, &named).await).into_response());
+        return Ok(Json(change_settings(&app.client(), &change, &named).await).into_response());
     }
     admin.alter_topic(&name, set, unset).await?;
-    refresh(&admin, &name).await;
+    refresh(&app.client.admin(), &name).await;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -134,9 +134,9 @@ pub(super) async fn add_partitions(
 ) -> Result<StatusCode, Problem> {
     check_topic_name(&name)?;
     let AddPartitions { partitions } = request.json()?;
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     admin.add_partitions(&name, partitions).await?;
-    refresh(&admin, &name).await;
+    refresh(&app.client.admin(), &name).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

@@ -69,7 +69,7 @@ pub(super) async fn list(
     State(app): State<AppState>,
     _request: ReadRequest,
 ) -> Result<Json<OpenTransactions>, Problem> {
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let mut listed = admin.list_transactions().await?;
     listed.retain(is_open);
     let mut listed =

@@ -73,7 +73,7 @@ pub(super) async fn show(
     if params.before.is_some_and(|before| before < 0) {
         return Err(Problem::invalid("before must not be negative"));
     }
-    let admin = app.client.admin();
+    let admin = app.client().admin();
     let topic = admin.describe_topic(&name).await?;
     let before = async { offsets(&admin, &topic, OffsetSpec::Timestamp(params.before?)).await };
     let (log, before) = tokio::join!(Log::of(&admin, &topic), before);

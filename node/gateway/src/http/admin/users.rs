@@ -78,7 +78,7 @@ fn check_password(password: &str) -> Result<(), Problem> {
     responses((status = 200, description = "Users, ordered by name", body = Users))
 )]
 pub(super) async fn list(State(app): State<AppState>, _request: ReadRequest) -> Result<Json<Users>, Problem> {
-    let users = app.client.admin().list_users().await?.into_iter();
+    let users = app.client().admin().list_users().await?.into_iter();
     let users = users.map(|user| UserEntry { name: user.name, mechanisms: user.mechanisms });
     Ok(Json(Users { users: users.collect() }))
 }
@@ -97,7 +97,7 @@ pub(super) async fn add(State(app): State<AppState>, request: WriteRequest) -> R
     check_password(&password)?;
     access::alter_cluster([format!("add user {name}")]).await?;
     // Hashing the password takes milliseconds.
-    aside::run(app.client.admin().add_user(&name, &password)).await?;
+    aside::run(app.client().admin().add_user(&name, &password)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -120,7 +120,7 @@ pub(super) async fn set_password(
     let NewPassword { password } = secret_body(&request, r#"{"password":"TEXT"}"#)?;
     check_password(&password)?;
     access::alter_cluster([format!("set the password of user {name}")]).await?;
-    aside::run(app.client.admin().set_password(&name, &password)).await?;
+    aside::run(app.client().admin().set_password(&name, &password)).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -142,6 +142,6 @@ pub(super) async fn remove(
     _request: WriteRequest,
 ) -> Result<Json<RemovedUser>, Problem> {
     access::alter_cluster([format!("remove user {name}")]).await?;
-    let rules_removed = app.client.admin().remove_user(&name, params.keep_rules).await?;
+    let rules_removed = app.client().admin().remove_user(&name, params.keep_rules).await?;
     Ok(Json(RemovedUser { rules_removed }))
 }

@@ -1,8 +1,7 @@
 //! The records that a group skips or reads again when its offsets are moved or deleted.
 
-use super::usage::{Log, Offsets, WITHIN};
+use super::usage::{Log, Offsets, WITHIN, visible};
 use super::{Preview, plural, records};
-use crate::http::access;
 use futures::future::BoxFuture;
 use serde::Serialize;
 use strandline_client::{AclResource, Admin, Error, OffsetAndMetadata, OffsetSpec, TopicPartition};
@@ -158,7 +157,7 @@ pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Resul
         let committed = admin.group_offsets(group).await?;
         let count = async {
             let all: Vec<TopicPartition> = committed.keys().cloned().collect();
-            let seen = access::visible(AclResource::Topic, all, |tp| tp.topic.to_string()).await.ok()?;
+            let seen = visible(admin, AclResource::Topic, all, |tp| tp.topic.to_string()).await?;
             let (log, _) = Log::around(admin, &seen, OffsetSpec::Earliest).await.ok()?;
             let (mut read, mut unread) = (0, 0);
             for tp in &seen {

@@ -130,7 +130,7 @@ pub fn change_settings<'a>(
 ) -> BoxFuture<'a, Preview> {
     Box::pin(async move {
         let (admin, before, after) = (client.admin(), Values(&change.before), Values(&change.after));
-        let topic = match usage::may(AclOperation::Describe, &change.topic).await {
+        let topic = match usage::may(&admin, AclOperation::Describe, &change.topic).await {
             true => admin.describe_topic(&change.topic).await.ok(),
             false => None,
         };
@@ -199,7 +199,7 @@ async fn add_losses(
     // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
     preview.count(&admin, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
     if compacts {
-        let (count, is_complete) = match usage::may(AclOperation::Read, &topic.name).await {
+        let (count, is_complete) = match usage::may(&admin, AclOperation::Read, &topic.name).await {
             true => compaction::superseded(client, &cuts, &log.ends).await,
             false => (0, false),
         };

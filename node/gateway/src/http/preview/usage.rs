@@ -98,13 +98,23 @@ pub(crate) fn distance(from: &Offsets, to: &Offsets) -> i64 {
 }
 
 /// Whether the caller of the HTTP request, if there is one, has this right on a topic.
-pub(super) async fn may(operation: AclOperation, topic: &str) -> bool {
+pub(super) async fn may(admin: &Admin, operation: AclOperation, topic: &str) -> bool {
     let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
-    access::allowed(vec![question]).await.is_ok_and(|allowed| !allowed.is_empty())
+    admin.acts_for_itself() || access::allowed(vec![question]).await.is_ok_and(|allowed| !allowed.is_empty())
 }
 
-async fn sees_cluster() -> bool {
-    access::sees_cluster(AclOperation::Describe).await.unwrap_or(false)
+/// Keeps what the caller may see. A command makes its calls as itself, so the nodes have left the rest out.
+pub(super) async fn visible<T>(
+    admin: &Admin,
+    resource: AclResource,
+    things: Vec<T>,
+    name: impl Fn(&T) -> String,
+) -> Option<Vec<T>> {
+    if admin.acts_for_itself() { Some(things) } else { access::visible(resource, things, name).await.ok() }
+}
+
+async fn sees_cluster(admin: &Admin) -> bool {
+    admin.acts_for_itself() || access::sees_cluster(AclOperation::Describe).await.unwrap_or(false)
 }
 
 /// The size of each partition. Without tiering, only `local_bytes` is set.
@@ -112,7 +122,7 @@ pub(crate) async fn sizes(
     admin: &Admin,
     topic: &TopicDescription,
 ) -> Option<BTreeMap<TopicPartition, TierDescription>> {
-    if !sees_cluster().await {
+    if !sees_cluster(admin).await {
         return None;
     }
     let brokers = timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers;
@@ -141,7 +151,7 @@ pub(crate) fn readers<'a>(
         );
         let ((mut groups, has_all), queues) = (groups.unwrap_or_default(), queues.ok().flatten());
         // Whether groups were hidden from the caller is not for it to know.
-        let is_complete = has_all && queues.is_some() && sees_cluster().await;
+        let is_complete = has_all && queues.is_some() && sees_cluster(admin).await;
         groups.extend(queues.unwrap_or_default());
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         (groups, is_complete)
@@ -152,7 +162,7 @@ async fn queues(admin: &Admin, topic: &str, cuts: Option<(&Log, &Offsets)>) -> O
     let mut listed = admin.list_queues().await.ok()?;
     listed.retain(|queue| queue.topics.iter().any(|name| name == topic));
     let names: Vec<String> = listed.into_iter().map(|queue| queue.group).collect();
-    let names = access::visible(AclResource::Group, names, String::clone).await.ok()?;
+    let names = visible(admin, AclResource::Group, names, String::clone).await?;
     let described = admin.describe_queues(&names).await.ok()?;
     let readers = names.into_iter().zip(described).map(|(group, described)| {
         let sums = described.ok().and_then(|queue| {
@@ -178,7 +188,7 @@ async fn consumers(
 ) -> Option<(Vec<TopicReader>, bool)> {
     let deadline = Instant::now() + WITHIN;
     let groups = timeout_at(deadline, admin.list_groups()).await.ok()?.ok()?;
-    let mut groups = access::visible(AclResource::Group, groups, |group| group.group.clone()).await.ok()?;
+    let mut groups = visible(admin, AclResource::Group, groups, |group| group.group.clone()).await?;
     let mut unanswered = groups.len();
     groups.truncate(MAX_GROUPS);
     let asked: Vec<_> = groups.into_iter().map(|group| consumer(admin, group, topic, log, cuts)).collect();

@@ -78,7 +78,7 @@ pub(super) async fn acknowledge(
         let refusal = |problem: Problem| problem.with("index", index).hint("nothing was acknowledged");
         outcomes.push(acknowledgement.parse().map_err(refusal)?);
     }
-    let results = app.client.acknowledge(&queue.topic, &queue.group, outcomes).await;
+    let results = app.client().acknowledge(&queue.topic, &queue.group, outcomes).await;
     let problems: Vec<_> = results.into_iter().map(|result| result.err().map(Problem::from)).collect();
     // A failure that a retry can mend comes first, for callers that look only at the status.
     let Some(first) = problems.iter().flatten().min_by_key(|problem| !problem.status().is_server_error())

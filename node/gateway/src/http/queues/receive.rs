@@ -89,13 +89,13 @@ pub(super) async fn receive(
     }
     let deadline = Instant::now() + wait + app.config.request_timeout;
     // As for `/consume`, the first attempt holds no memory. No lock runs while the request waits for some.
-    let mut taken = None;
+    let (client, mut taken) = (app.client(), None);
     let body = loop {
-        let (reader, name) = (app.decompression.reader(&app.client), &queue);
+        let (reader, name) = (app.decompression.reader(&client), &queue);
         let read =
             reader.read(move |client| async move { client.receive(&name.topic, &name.group, options).await });
         let records = read.await?.map_err(decompression::problem)?;
-        let mut unsent = Unsent { client: &app.client, queue: &queue, records };
+        let mut unsent = Unsent { client: &client, queue: &queue, records };
         let (count, body) = encode(&app, &unsent.records, params.decode, max_bytes as usize).await?;
         if count == 0 {
             break body;

@@ -172,7 +172,7 @@ pub(crate) async fn find(
     app: &App,
     wanted: &(dyn Fn(&str, &str) -> bool + Sync),
 ) -> Result<QueueList, Problem> {
-    let (admin, mut queues) = (app.client.admin(), Vec::new());
+    let (admin, mut queues) = (app.client().admin(), Vec::new());
     for listed in admin.list_queues().await? {
         let topics = listed.topics.into_iter().filter(|topic| wanted(topic, &listed.group));
         queues.extend(topics.map(|topic| QueueSummary { topic, group: listed.group.clone(), status: None }));
@@ -208,7 +208,7 @@ pub(super) async fn describe(
 ) -> Result<Json<QueueDetail>, Problem> {
     queue.check(&app).await?;
     let configs = settings(&app, &queue.group).await?;
-    let mut group = app.client.admin().describe_queue(&queue.group).await?;
+    let mut group = app.client().admin().describe_queue(&queue.group).await?;
     group.members.retain(|member| member.topics.contains(&queue.topic));
     let read = partitions(&group, &queue.topic);
     if read.is_empty() && group.members.is_empty() {
@@ -239,7 +239,7 @@ async fn settings(app: &App, group: &str) -> Result<Option<Vec<SettingOfQueue>>,
     {
         return Ok(None);
     }
-    let configs = app.client.admin().group_configs(group).await?.into_iter().map(|config| SettingOfQueue {
+    let configs = app.client().admin().group_configs(group).await?.into_iter().map(|config| SettingOfQueue {
         name: config.name,
         value: config.value.unwrap_or_default(),
         is_default: config.is_default,

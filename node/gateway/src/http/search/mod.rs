@@ -14,6 +14,7 @@ mod merge;
 mod ranges;
 mod scan;
 mod stored;
+mod turns;
 
 use super::consume::{IsolationLevel, at_most, json, records_response};
 use super::extract::{PathParams, ReadRequest, text_of};
@@ -35,8 +36,8 @@ use std::time::Duration;
 use stored::{RecordWriter, StoredRecord};
 use strandline_client::TopicPartition;
 use strandline_limits::Position;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
+use turns::Turns;
 use utoipa::ToSchema;
 
 /// Searches that a gateway runs at once, which bounds their memory. Others wait for [`QUEUE_TIMEOUT`].
@@ -136,7 +137,7 @@ struct UnavailablePartition {
 
 /// Limits the searches that a handler runs at once.
 pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppState> {
-    handler.route_layer(Extension(Arc::new(Semaphore::new(MAX_SEARCHES))))
+    handler.route_layer(Extension(Arc::new(Turns::new(MAX_SEARCHES))))
 }
 
 /// Search the records of a topic
@@ -155,15 +156,16 @@ pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppSta
 pub(super) async fn search(
     State(app): State<AppState>,
     PathParams(name): PathParams<String>,
-    Extension(turns): Extension<Arc<Semaphore>>,
+    Extension(turns): Extension<Arc<Turns>>,
     ReadRequest(permit): ReadRequest,
     request: Request,
 ) -> Result<Response, Problem> {
     check_topic_name(&name)?;
     let has_quota = request.extensions().get::<HasQuota>().is_some();
     let request = parse(&app, request).await?;
-    let _turn = timeout(QUEUE_TIMEOUT, turns.acquire()).await.map_err(|_| {
-        let detail = format!("this gateway already runs {MAX_SEARCHES} searches");
+    let _turn = timeout(QUEUE_TIMEOUT, turns.take(super::access::principal())).await.map_err(|_| {
+        let detail =
+            format!("this gateway runs {MAX_SEARCHES} searches at once, and keeps one turn for other users");
         Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-in-flight", detail)
             .hint("try again in a moment, or use another gateway")
             .retry_after(Duration::from_secs(1))
@@ -214,7 +216,7 @@ async fn run(
     if let Some(partition) = request.partition {
         app.check_partition(name, partition).await?;
     }
-    let client = app.client.with_isolation(request.isolation.into());
+    let client = app.client().with_isolation(request.isolation.into());
     let topic = client.admin().describe_topic(name).await?;
     let located = ranges::locate(&client, &topic, request).await?;
 

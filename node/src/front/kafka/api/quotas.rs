@@ -152,7 +152,7 @@ async fn alter_one(call: &Call, entry: &Asked, validate_only: bool) -> (Code, Op
         Err(why) => (InvalidRequest.code(), Some(text(&why))),
         Ok((entity, changes)) => {
             let only_checks = validate_only || changes.is_empty();
-            let altered = call.service.controller.alter_quotas(entity, changes, only_checks).await;
+            let altered = call.alter_quotas(entity, changes, only_checks).await;
             altered.err().map_or((NONE, None), |error| refused(&error))
         }
     }
