@@ -47,9 +47,11 @@ pub(crate) struct Status {
     max_rate_per_minute: u32,
     /// The gateway that runs it, if it is not this one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     elsewhere: Option<Holder>,
     /// The demonstration of this gateway, or the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     here: Option<Report>,
 }
 

@@ -49,6 +49,7 @@ pub struct Holder {
     /// Start time in milliseconds since 1970; 0 if unknown.
     pub started_at: i64,
     /// Time at which it stops automatically, in milliseconds since 1970.
+    #[schema(required = true)]
     pub ends_at: Option<i64>,
 }
 

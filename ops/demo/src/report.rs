@@ -47,11 +47,13 @@ pub struct Report {
     pub by: String,
     /// Why it ended, if it has.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub ended: Option<Ended>,
     /// Start time, in milliseconds since 1970.
     pub started_at: i64,
     /// Time at which it stops automatically, in milliseconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub ends_at: Option<i64>,
     /// Requested payments per minute.
     pub rate_per_minute: u32,
@@ -82,9 +84,11 @@ pub struct Written {
     /// Time from when a payment was due to its acknowledgement, over the last five seconds: 50th, 95th and
     /// 99th percentile in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub latency_ms: Option<[f64; 3]>,
     /// Last error.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub last_error: Option<String>,
 }
 
@@ -100,6 +104,7 @@ pub struct Group {
     /// Current number of members.
     pub members: usize,
     /// Number of payments between the group and the end of the topic; `null` until that is known.
+    #[schema(required = true)]
     pub lag: Option<u64>,
     /// Payments read per second, over the last five seconds.
     pub per_second: u64,
@@ -115,6 +120,7 @@ pub struct Group {
     pub errors: u64,
     /// Last error.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub last_error: Option<String>,
     /// Result of the group's work. Each payment counts once.
     pub work: Work,
@@ -132,6 +138,7 @@ pub enum Work {
         /// Sum of all payments, in cents.
         total_cents: u64,
         /// The account with the highest sum.
+        #[schema(required = true)]
         most: Option<Paid>,
     },
     /// Large payments.

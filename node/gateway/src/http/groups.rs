@@ -64,6 +64,7 @@ pub(crate) struct Group {
 #[serde(rename_all = "camelCase")]
 struct Member {
     member_id: String,
+    #[schema(required = true)]
     instance_id: Option<String>,
     client_id: String,
     client_host: String,

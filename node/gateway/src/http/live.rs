@@ -266,9 +266,12 @@ struct PartitionLag {
     topic: String,
     partition: i32,
     committed: i64,
+    #[schema(required = true)]
     high_watermark: Option<i64>,
+    #[schema(required = true)]
     lag: Option<i64>,
     /// Time of the commit, in milliseconds since 1970.
+    #[schema(required = true)]
     committed_at: Option<i64>,
 }
 

@@ -105,6 +105,7 @@ pub(crate) struct ProduceResult {
     topic: Arc<str>,
     partition: i32,
     /// Missing only if a retry found the record written earlier, too long ago to know its offset.
+    #[schema(required = true)]
     offset: Option<i64>,
     /// True if the topic has a `dedup.key` and already contains a record with the same key. Nothing was
     /// written; `offset` is that of the existing record.

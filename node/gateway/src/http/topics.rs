@@ -42,6 +42,7 @@ pub(crate) struct Topic {
 #[serde(rename_all = "camelCase")]
 struct Partition {
     partition: i32,
+    #[schema(required = true)]
     leader: Option<u64>,
     leader_epoch: i32,
     replicas: Vec<u64>,
@@ -88,12 +89,16 @@ pub(crate) struct TopicOffsets {
 #[serde(rename_all = "camelCase")]
 struct PartitionEnds {
     partition: i32,
+    #[schema(required = true)]
     log_start_offset: Option<i64>,
+    #[schema(required = true)]
     high_watermark: Option<i64>,
     /// Offset at which the oldest open transaction begins; the high watermark if there is none.
+    #[schema(required = true)]
     stable_end: Option<i64>,
     /// Offset of the first record at or after the requested timestamp.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     offset: Option<i64>,
 }
 
@@ -256,6 +261,7 @@ pub(crate) async fn offsets(
 pub(crate) struct Cluster {
     cluster_id: String,
     /// Node that leads the metadata Raft group.
+    #[schema(required = true)]
     metadata_leader: Option<u64>,
     voters: Vec<u64>,
     nodes: Vec<Node>,
@@ -271,8 +277,11 @@ pub(crate) struct Cluster {
 struct Node {
     id: u64,
     grpc: String,
+    #[schema(required = true)]
     kafka: Option<String>,
+    #[schema(required = true)]
     http: Option<String>,
+    #[schema(required = true)]
     rack: Option<String>,
     /// Whether the node is excluded from service: it is down, or has not caught up since its start.
     fenced: bool,

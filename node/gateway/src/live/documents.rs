@@ -27,7 +27,7 @@ pub(super) struct Snapshot<'a> {
     pub(super) events: &'a VecDeque<Event>,
     /// Missing during the first second.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Tick>)]
+    #[schema(value_type = Option<Tick>, nullable = false)]
     pub(super) tick: Option<&'a Tick>,
     /// Points of the last five minutes, oldest first.
     #[schema(value_type = Vec<Point>)]
@@ -51,6 +51,7 @@ pub(super) struct Cluster {
     pub(super) cluster_id: String,
     /// Increases with every change of the topics, after which pages that were fetched separately are stale.
     pub(super) version: u64,
+    #[schema(required = true)]
     pub(super) controller: Option<u64>,
     pub(super) nodes: Vec<Node>,
     pub(super) topics: usize,
@@ -61,11 +62,13 @@ pub(super) struct Cluster {
     pub(super) reachable: bool,
     /// Findings, most urgent first, as in `strandline cluster doctor`. Missing until it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) findings: Option<Vec<Finding>>,
     /// Number of findings that are left out of the list.
     #[serde(skip_serializing_if = "is_zero")]
     pub(super) more_findings: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) moves: Option<Moves>,
 }
 
@@ -91,6 +94,7 @@ pub(super) struct Moves {
     pub(super) count: usize,
     /// Bytes that are still to be copied, if known for all of them.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) bytes_left: Option<u64>,
     /// The first ones.
     pub(super) listed: Vec<Move>,
@@ -106,6 +110,7 @@ pub(super) struct Move {
     /// Whether it copies, or waits for other moves.
     pub(super) copying: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) bytes_left: Option<u64>,
 }
 
@@ -137,8 +142,10 @@ pub(super) struct Node {
     /// Whether the node answers this gateway. If not, since when, and the error.
     pub(super) answers: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) silent_since: Option<i64>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) error: Option<String>,
     pub(super) leads: usize,
     pub(super) replicas: usize,
@@ -148,13 +155,17 @@ pub(super) struct Node {
     pub(super) standby: bool,
     /// The reason why the node is marked as slow.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) slow: Option<String>,
     /// Version of the program and name of the machine; missing until the node has reported them.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) version: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) host: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) disk: Option<NodeDisk>,
 }
 
@@ -195,8 +206,10 @@ pub(super) struct Point {
     pub(super) http_out: f64,
     /// Latency of writes through this gateway: 50th, 95th and 99th percentile.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) produce: Option<[f64; 3]>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) ingest: Option<[f64; 3]>,
     /// Sum over all partitions of the distance from the high watermark to the slowest reader.
     pub(super) depth: i64,
@@ -245,6 +258,7 @@ pub(crate) struct TopicSummary {
     /// Records a second, of the last one.
     pub(crate) rate: f64,
     /// Sum of the queues of its partitions; missing if the topic has no reader.
+    #[schema(required = true)]
     pub(crate) depth: Option<i64>,
 }
 
@@ -254,12 +268,16 @@ pub(crate) struct TopicSummary {
 pub(crate) struct PartitionRow {
     pub(crate) topic: String,
     pub(crate) partition: i32,
+    #[schema(required = true)]
     pub(crate) leader: Option<u64>,
     pub(crate) leader_epoch: i32,
     pub(crate) replicas: Vec<u64>,
     pub(crate) isr: Vec<u64>,
+    #[schema(required = true)]
     pub(crate) high_watermark: Option<i64>,
     /// Distance from the high watermark to the slowest reader; missing if the partition has no reader.
+    #[schema(required = true)]
     pub(crate) depth: Option<i64>,
+    #[schema(required = true)]
     pub(crate) slowest: Option<String>,
 }

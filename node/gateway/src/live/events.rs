@@ -29,14 +29,18 @@ pub(super) enum EventKind {
         state: &'static str,
     },
     Controller {
+        #[schema(required = true)]
         from: Option<u64>,
+        #[schema(required = true)]
         to: Option<u64>,
     },
     Election {
         #[schema(value_type = String)]
         topic: Arc<str>,
         partition: i32,
+        #[schema(required = true)]
         from: Option<u64>,
+        #[schema(required = true)]
         to: Option<u64>,
         epoch: i32,
     },

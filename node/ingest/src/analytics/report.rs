@@ -16,22 +16,27 @@ pub(crate) struct Report {
     group_by: &'static str,
     /// `minute`, `hour`, `day`, `week` or `month`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     interval: Option<&'static str>,
     /// With `interval` or `compare`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     time_zone: Option<String>,
     /// With `interval` or `compare`, unless an end is open and there are no events.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     period: Option<Dates>,
     /// With `compare`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     previous_period: Option<Dates>,
     /// Largest error of a percentile, relative to its exact value.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     percentile_error: Option<f64>,
     /// With `interval=auto`: the number of events with stray times that the period leaves out.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     events_outside: Option<u64>,
     pub(super) aggregations: Vec<Group>,
 }
@@ -51,13 +56,16 @@ struct Dates {
 #[serde(rename_all = "camelCase")]
 pub(super) struct Group {
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) client_id: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) metric: Option<String>,
     #[serde(flatten)]
     pub(super) total: Comparison,
     /// With `interval`: one for each, including those without events.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) points: Option<Vec<Comparison>>,
 }
 
@@ -69,6 +77,7 @@ pub(super) struct Comparison {
     pub(super) figures: Figures,
     /// With `compare`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) previous: Option<Figures>,
 }
 
@@ -79,22 +88,25 @@ pub(super) struct Comparison {
 pub(super) struct Figures {
     /// Start of the interval; absent in totals.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     start: Option<String>,
     #[serde(skip)]
     pub(super) start_ms: Option<i64>,
     pub(super) count: u64,
     #[schema(value_type = f64)]
     pub(super) sum: Amount,
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, required = true)]
     pub(super) mean: Option<Amount>,
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, required = true)]
     pub(super) min: Option<Amount>,
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, required = true)]
     pub(super) max: Option<Amount>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) distinct_clients: Option<u64>,
     /// By names such as `p95`; `null` without events.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(super) percentiles: Option<BTreeMap<String, Option<f64>>>,
 }
 

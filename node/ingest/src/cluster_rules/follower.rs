@@ -49,9 +49,11 @@ pub(crate) struct RulesState {
     revision: u64,
     /// Why the gateway takes no events.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(crate) error: Option<String>,
     /// Why the gateway does not use the cluster's rules, or those of its file.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub(crate) warning: Option<String>,
 }
 

@@ -47,14 +47,16 @@ pub(super) struct StatusAnswer {
     restores: Vec<RestoreDocument>,
     /// The whole archive; only for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     archive: Option<Whole>,
 }
 
 #[derive(Serialize, ToSchema)]
 #[schema(as = ArchiveTotals)]
 struct Whole {
+    #[schema(required = true)]
     location: Option<String>,
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, required = true)]
     format: Option<Format>,
     files: usize,
     records: u64,
@@ -71,8 +73,11 @@ pub(super) struct RestoreDocument {
     #[schema(value_type = String)]
     state: &'static str,
     /// Number of archived events in the period, once they are restored.
+    #[schema(required = true)]
     events: Option<u64>,
+    #[schema(required = true)]
     start_date: Option<String>,
+    #[schema(required = true)]
     end_date: Option<String>,
     kept_until: String,
 }
@@ -153,6 +158,7 @@ pub(super) async fn status(
 pub(super) struct FilesAnswer {
     files: Vec<FileDocument>,
     /// The value of `after` for the next page; `null` on the last.
+    #[schema(required = true)]
     next: Option<String>,
 }
 
@@ -172,6 +178,7 @@ struct FileDocument {
     format: Format,
     /// Path in the archive; only for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     path: Option<String>,
 }
 

@@ -40,6 +40,7 @@ pub(super) struct ListAnswer {
     letters: Vec<EventDocument>,
     /// The value of `before` for the next page; absent on the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     next: Option<String>,
 }
 
@@ -61,6 +62,7 @@ pub(super) struct LetterDocument {
     redriven: bool,
     /// Position of the failed record, as `TOPIC-PARTITION@OFFSET`; only for operators.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     origin: Option<String>,
     /// The event as it was sent.
     #[schema(value_type = serde_json::Value)]

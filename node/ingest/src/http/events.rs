@@ -35,36 +35,44 @@ pub(super) struct EventDocument {
     id: String,
     /// Absent for the tenant `default`.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     tenant: Option<String>,
     /// `processed`, `rejected` or `failed`.
     #[schema(value_type = String)]
     status: &'static str,
+    #[schema(required = true)]
     client_id: Option<String>,
+    #[schema(required = true)]
     metric: Option<String>,
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, required = true)]
     amount: Option<Box<RawValue>>,
     timestamp: String,
     received_at: String,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     reason: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     attempts: Option<u32>,
     /// The event as it was sent, unless it was processed. It is JSON, or text if common parsers would reject
     /// the JSON.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<serde_json::Value>)]
+    #[schema(value_type = Option<serde_json::Value>, nullable = false)]
     original: Option<Box<RawValue>>,
     /// True if the event was rejected, and has been resubmitted since.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(super) resubmitted: bool,
     /// Topic of the event's first record, or of the redrive that counted it. Only operators get the position.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     topic: Option<String>,
     /// Partition of that record. An event that was counted by a redrive has the redrive's position.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     partition: Option<i32>,
     /// Offset of that record. An event that was counted by a redrive has the redrive's position.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     offset: Option<i64>,
 }
 
@@ -109,13 +117,17 @@ struct ResultDocument {
     #[schema(value_type = String)]
     status: &'static str,
     /// `null` if that is not known yet.
+    #[schema(required = true)]
     is_duplicate: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     reason: Option<String>,
     /// The stored event. For a duplicate, this is the first one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     event: Option<EventDocument>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     may_have_happened: Option<bool>,
 }
 
@@ -133,6 +145,7 @@ pub(super) struct Answer {
     pending: usize,
     /// Hint for when events of the request count as one, or without their amount.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     hint: Option<String>,
     results: Vec<ResultDocument>,
     /// True if nothing was written. The other members say what would happen.
@@ -140,14 +153,15 @@ pub(super) struct Answer {
     dry_run: bool,
     /// Id of the upload, with which `DELETE /api/events` takes its events back.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     upload: Option<String>,
     /// For a table: the columns of `client`, `metric`, `amount`, `time` and `timeOfDay`; `null` for a default.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
+    #[schema(value_type = Option<Object>, nullable = false)]
     columns: Option<BTreeMap<&'static str, Option<String>>>,
     /// For an upload or a dry run: the sum of the amounts that were read, including those of duplicates.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, nullable = false)]
     sum: Option<Amount>,
 }
 
@@ -407,6 +421,7 @@ pub(super) struct Registered {
 struct Position {
     topic: String,
     partition: i32,
+    #[schema(required = true)]
     offset: Option<i64>,
 }
 

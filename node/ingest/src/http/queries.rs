@@ -31,6 +31,7 @@ pub(super) struct EventsAnswer {
     skip: u32,
     /// The value of `before` for the next page; absent on the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     next: Option<String>,
 }
 

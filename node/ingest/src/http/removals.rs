@@ -59,7 +59,7 @@ pub(super) struct Answer {
     events: u64,
     /// Sum of the processed events that are taken back, for callers who may read them.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<f64>)]
+    #[schema(value_type = Option<f64>, nullable = false)]
     sum: Option<Amount>,
     dry_run: bool,
     /// Whether more events match; then repeat the request.

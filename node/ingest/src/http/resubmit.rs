@@ -52,6 +52,7 @@ pub(super) struct Answer {
     results: Vec<ResultDocument>,
     /// The value of `before` for the next step; absent after the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     next: Option<String>,
 }
 
@@ -65,9 +66,11 @@ struct ResultDocument {
     #[schema(value_type = String)]
     status: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     reason: Option<String>,
     /// Id of the event that it has become.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     event_id: Option<String>,
 }
 

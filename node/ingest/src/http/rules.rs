@@ -33,8 +33,11 @@ const TURN_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) struct Summary {
     /// Its number; 0 while the cluster has no rules.
     revision: u64,
+    #[schema(required = true)]
     author: Option<String>,
+    #[schema(required = true)]
     comment: Option<String>,
+    #[schema(required = true)]
     time: Option<String>,
     /// Whether it comes from the file of a gateway.
     imported: bool,
@@ -55,6 +58,7 @@ pub(super) struct Answer {
     text: String,
     /// Why this gateway takes no events, or does not use the rules of its file.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     warning: Option<String>,
 }
 

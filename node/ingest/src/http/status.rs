@@ -30,10 +30,13 @@ pub(super) struct Answer {
     store: StoreDocument,
     /// The tenant that `counts` are about; absent if they are about all.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     tenant: Option<String>,
     /// `null` if the store does not answer.
+    #[schema(required = true)]
     counts: Option<Counts>,
     /// Number of records that the store has not processed yet; `null` if it is unknown for a partition.
+    #[schema(required = true)]
     lag: Option<i64>,
     nodes: Vec<Node>,
     partitions: Vec<Partition>,
@@ -47,12 +50,15 @@ pub(super) struct Answer {
     time_zone: String,
     /// A problem of the archive. Only operators get it.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     archive_error: Option<String>,
     /// The revision of the rules that this gateway uses. Only operators get it.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     rules: Option<RulesState>,
     /// How to use the latest version of the rules, if the topics have an earlier one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     hint: Option<String>,
 }
 
@@ -65,6 +71,7 @@ struct StoreDocument {
     /// Whether all gateways share this store.
     shared: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     error: Option<String>,
 }
 
@@ -78,6 +85,7 @@ pub(super) struct Counts {
     duplicates: u64,
     /// The part of `duplicates` that only this gateway knows; absent if 0. The rest is the same on all gateways.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     resent: Option<u64>,
 }
 
@@ -111,11 +119,15 @@ struct Node {
 struct Partition {
     topic: String,
     partition: i32,
+    #[schema(required = true)]
     leader: Option<u64>,
     replicas: Vec<u64>,
     in_sync: Vec<u64>,
+    #[schema(required = true)]
     end_offset: Option<i64>,
+    #[schema(required = true)]
     processed_offset: Option<i64>,
+    #[schema(required = true)]
     lag: Option<i64>,
 }
 

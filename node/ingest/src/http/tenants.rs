@@ -30,6 +30,7 @@ pub(super) struct Answer {
     tenants: Vec<TenantDocument>,
     /// The value of `after` for the next page; absent on the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     next: Option<String>,
 }
 
@@ -52,6 +53,7 @@ struct Usage {
     /// Events that have arrived, without duplicates.
     used: u64,
     /// `null` if there is no limit.
+    #[schema(required = true)]
     limit: Option<u64>,
 }
 

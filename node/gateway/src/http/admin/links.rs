@@ -38,10 +38,12 @@ struct Link {
     /// Whether a topic or a partition needs an operator.
     stopped: bool,
     /// Limit of the whole link; null for none.
+    #[schema(required = true)]
     bytes_per_second: Option<u64>,
     /// Offsets that the copies lack, as last seen.
     records_behind: u64,
     /// The copies have all records that are older than this. Null if that is not known for a partition.
+    #[schema(required = true)]
     behind_ms: Option<u64>,
     /// Bytes copied from there. Like the other counters, a sum over the nodes since the start of each.
     bytes_in: u64,
@@ -68,14 +70,20 @@ struct LinkTopic {
     state: String,
     partition_count: usize,
     /// Null if it is not known for any partition.
+    #[schema(required = true)]
     records_behind: Option<u64>,
+    #[schema(required = true)]
     behind_ms: Option<u64>,
     /// The part of its offsets that `verify` has compared, from 0 to 1. Null if it is empty.
+    #[schema(required = true)]
     verified_share: Option<f64>,
     /// Reason why none of its partitions is copied.
+    #[schema(required = true)]
     stopped: Option<String>,
     /// Reason why the first of its waiting partitions makes no progress for now.
+    #[schema(required = true)]
     waiting: Option<String>,
+    #[schema(required = true)]
     note: Option<String>,
     partitions: Vec<LinkPartition>,
 }
@@ -85,15 +93,22 @@ struct LinkTopic {
 struct LinkPartition {
     partition: i32,
     /// Null if no leader has reported.
+    #[schema(required = true)]
     leader: Option<u64>,
     /// The high watermark here.
+    #[schema(required = true)]
     end_here: Option<i64>,
     /// The high watermark there, as last seen.
+    #[schema(required = true)]
     end_there: Option<i64>,
     /// Both clusters have the records below this offset.
+    #[schema(required = true)]
     safe_offset: Option<i64>,
+    #[schema(required = true)]
     behind_ms: Option<u64>,
+    #[schema(required = true)]
     stopped: Option<String>,
+    #[schema(required = true)]
     waiting: Option<String>,
 }
 
@@ -104,9 +119,12 @@ struct LinkGroup {
     /// Whether it has moved here. Its offsets are copied from the side on which it runs.
     runs_here: bool,
     members_here: u32,
+    #[schema(required = true)]
     members_there: Option<u32>,
     /// Time since its offsets were last copied.
+    #[schema(required = true)]
     synced_ms_ago: Option<u64>,
+    #[schema(required = true)]
     problem: Option<String>,
 }
 

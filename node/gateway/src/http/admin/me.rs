@@ -38,6 +38,7 @@ pub(super) struct MeParams {
 #[serde(rename_all = "camelCase")]
 struct Me {
     /// `User:NAME`; null in a cluster without logins and access rules.
+    #[schema(required = true)]
     principal: Option<String>,
     login_required: bool,
     /// Whether ACLs apply. Otherwise everybody may do everything.
@@ -46,9 +47,11 @@ struct Me {
     cluster: Vec<String>,
     /// Allowed operations on the topic in the query.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     topic: Option<Vec<String>>,
     /// Allowed operations on the group in the query.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     group: Option<Vec<String>>,
 }
 

@@ -37,6 +37,7 @@ struct OpenTransaction {
     /// `Ongoing`, or `PrepareCommit` or `PrepareAbort` while partitions wait for their markers.
     state: String,
     /// Milliseconds since its start; null once its outcome is decided.
+    #[schema(required = true)]
     open_ms: Option<i64>,
     /// Age at which the cluster aborts it.
     timeout_ms: u64,
@@ -51,7 +52,9 @@ struct TransactionPartition {
     topic: String,
     partition: i32,
     /// Last stable offset, at which readers of committed records wait; null if a leader does not respond.
+    #[schema(required = true)]
     stable_end: Option<i64>,
+    #[schema(required = true)]
     high_watermark: Option<i64>,
     /// Groups with a committed offset in the partition, at most 100.
     groups: Vec<String>,

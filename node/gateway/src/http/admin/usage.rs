@@ -27,13 +27,17 @@ pub(super) struct TopicUsage {
     topic: String,
     partitions: usize,
     /// Offsets between the start and the end of all partitions. Compaction may have removed some of their records.
+    #[schema(required = true)]
     records: Option<i64>,
     /// The part of `records` that `before` selects.
+    #[schema(required = true)]
     records_before: Option<i64>,
     /// Size of one replica of each partition. Needs the right to describe the cluster.
+    #[schema(required = true)]
     bytes: Option<u64>,
     /// Present with `bytes` if the topic is tiered.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     tier: Option<TierUsage>,
     /// Groups with an offset in the topic or a member that reads it, as far as the caller may see them.
     groups: Vec<TopicReader>,

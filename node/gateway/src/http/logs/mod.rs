@@ -69,7 +69,7 @@ async fn convert_response(response: Response) -> Response {
 #[serde(rename_all = "camelCase")]
 pub struct LogsExported {
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(inline)]
+    #[schema(inline, nullable = false)]
     partial_success: Option<PartialSuccess>,
 }
 

@@ -40,6 +40,7 @@ pub struct PartitionReset {
     /// Number of the partition.
     pub partition: i32,
     /// The committed offset before the reset. Without one, nothing counts as skipped or read again.
+    #[schema(required = true)]
     pub committed: Option<i64>,
     /// The new offset.
     pub offset: i64,

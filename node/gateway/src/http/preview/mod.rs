@@ -30,8 +30,10 @@ pub struct Preview {
     /// Always true.
     pub dry_run: bool,
     /// Records that the operation would delete, counted by their offsets; null if they could not be counted.
+    #[schema(required = true)]
     pub deleted: Option<i64>,
     /// Records of the topic, or the unread ones of a group; null if they were not counted.
+    #[schema(required = true)]
     pub records: Option<i64>,
     /// A sentence for each way in which records or offsets are lost, now or later.
     pub losses: Vec<String>,

@@ -18,10 +18,13 @@ pub struct SettingChange {
     /// The key.
     pub name: String,
     /// Null for a key without effect that is not set.
+    #[schema(required = true)]
     pub before: Option<String>,
     /// Null for a key without effect that is removed.
+    #[schema(required = true)]
     pub after: Option<String>,
     /// The new time or size with a unit, such as `7 days`.
+    #[schema(required = true)]
     pub meaning: Option<String>,
 }
 

@@ -31,9 +31,11 @@ pub struct TopicReader {
     /// `Queue` for a share group.
     pub state: String,
     /// Records behind its committed offsets, or the unfinished ones of a queue; null if unknown.
+    #[schema(required = true)]
     pub lag: Option<i64>,
     /// In a preview, the part of `lag` that would be deleted; for a queue, an upper limit.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     pub lost: Option<i64>,
 }
 

@@ -38,6 +38,7 @@ pub(crate) struct QueueList {
 pub(crate) struct QueueSummary {
     topic: String,
     pub(crate) group: String,
+    #[schema(required = true)]
     pub(crate) status: Option<QueueFigures>,
 }
 
@@ -53,10 +54,12 @@ pub(crate) struct QueueFigures {
     dead: u64,
     /// All of them.
     pub(crate) lag: u64,
+    #[schema(required = true)]
     oldest_age_ms: Option<u64>,
     /// A partition has reached its limit of open records, and none of them is available.
     blocked: bool,
     /// The reason why dead letters cannot be written.
+    #[schema(required = true)]
     letters_problem: Option<String>,
     /// The figures come from saved progress alone, as in a mirror, and `delayed` is unknown.
     estimate: bool,
@@ -65,11 +68,13 @@ pub(crate) struct QueueFigures {
 #[derive(Serialize, ToSchema)]
 pub(super) struct QueueDetail {
     /// Sums of all partitions; null if a leader has not reported.
+    #[schema(required = true)]
     status: Option<QueueFigures>,
     partitions: Vec<PartitionOfQueue>,
     /// Kafka's share consumers. Workers that use the SDK or HTTP are not members.
     members: Vec<MemberOfQueue>,
     /// Settings of the group; null without the permission DescribeConfigs on it.
+    #[schema(required = true)]
     configs: Option<Vec<SettingOfQueue>>,
 }
 
@@ -77,11 +82,14 @@ pub(super) struct QueueDetail {
 #[serde(rename_all = "camelCase")]
 struct PartitionOfQueue {
     partition: i32,
+    #[schema(required = true)]
     leader: Option<u64>,
     /// All records below this offset are finished.
     start_offset: i64,
     /// The record for which a blocked partition waits.
+    #[schema(required = true)]
     blocking_offset: Option<i64>,
+    #[schema(required = true)]
     status: Option<QueueFigures>,
     /// The reasons why a waiting worker does not get some records.
     holds: Vec<HoldOfQueue>,

@@ -106,8 +106,10 @@ struct SearchAnswer {
     #[schema(inline)]
     stopped_by: Stop,
     /// Continues the search; null if it is complete.
+    #[schema(required = true)]
     cursor: Option<String>,
     /// The ends of the partitions, for `since`; null if the request had a cursor.
+    #[schema(required = true)]
     ends: Option<String>,
     /// Offsets that this request has searched.
     searched: i64,
@@ -124,6 +126,7 @@ struct SearchAnswer {
     undecoded: u64,
     /// Why some of the returned records were not decoded, if the cluster cannot look up schemas.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     schema_error: Option<String>,
     /// Partitions that could not be read. The cursor tries them again.
     unavailable: Vec<UnavailablePartition>,

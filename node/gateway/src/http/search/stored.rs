@@ -52,7 +52,9 @@ pub(super) struct StoredRecord {
     partition: i32,
     offset: i64,
     timestamp: i64,
+    #[schema(required = true)]
     key: Option<StoredBytes>,
+    #[schema(required = true)]
     value: Option<StoredBytes>,
     /// In the order of the record; names may repeat.
     headers: Vec<StoredHeader>,
@@ -61,6 +63,7 @@ pub(super) struct StoredRecord {
 #[derive(Serialize, ToSchema)]
 struct StoredHeader {
     name: String,
+    #[schema(required = true)]
     value: Option<StoredBytes>,
 }
 
@@ -69,17 +72,22 @@ struct StoredHeader {
 struct StoredBytes {
     /// The bytes, if they are UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     text: Option<String>,
     /// The bytes otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     base64: Option<String>,
     /// The text of the JSON that `schema` makes of the bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     decoded: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     schema: Option<UsedSchema>,
     /// Why bytes that name a schema were not decoded.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     error: Option<String>,
 }
 

@@ -35,10 +35,11 @@ pub(crate) struct UsedSchema {
     id: u32,
     /// Present if a header of the record names the schema. That header is left out of `headers`.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, nullable = false)]
     guid: Option<Uuid>,
     /// Full name of the Protobuf message, unless it is the first of its file.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
     message: Option<String>,
     /// A header names the schema, by guid or by id.
     #[serde(skip)]

@@ -39,13 +39,13 @@ pub struct WebhookDocument {
     /// Name in the rules.
     pub name: String,
     /// The tenant whose events are reported; null for all.
-    #[schema(value_type = Option<String>)]
+    #[schema(value_type = Option<String>, required = true)]
     pub tenant: Option<Tenant>,
     /// `rejected`, `failed`, `threshold`.
     #[schema(value_type = Vec<String>)]
     pub on: Vec<Trigger>,
     /// The limit, as in the rules.
-    #[schema(value_type = Option<Object>)]
+    #[schema(value_type = Option<Object>, required = true)]
     pub threshold: Option<Threshold>,
     /// Tenants for which the limit is exceeded now.
     #[schema(value_type = Vec<String>)]
@@ -55,16 +55,22 @@ pub struct WebhookDocument {
     /// Number of messages in the dead end.
     pub dead: usize,
     /// Scheme, host and port of the URL. The rest may contain a token and is not shown.
+    #[schema(required = true)]
     pub receiver: Option<String>,
     /// The condition.
+    #[schema(required = true)]
     pub status: Option<WebhookStatus>,
     /// The error of the latest attempt, or why this gateway cannot deliver.
+    #[schema(required = true)]
     pub error: Option<String>,
     /// Number of delivered messages. It is approximate after a gateway has crashed.
+    #[schema(required = true)]
     pub delivered: Option<u64>,
     /// Time of the latest delivery.
+    #[schema(required = true)]
     pub delivered_at: Option<String>,
     /// Number of records of rejected and failed events that wait in their topics; only for operators.
+    #[schema(required = true)]
     pub backlog: Option<u64>,
 }
 
@@ -99,12 +105,14 @@ pub struct MessageDocument {
     /// Number of failed attempts since it was created or retried by a user.
     pub attempts: u32,
     /// The error of the latest attempt.
+    #[schema(required = true)]
     pub error: Option<String>,
     /// Time of the next attempt, at the earliest.
+    #[schema(required = true)]
     pub due_at: Option<String>,
     /// The body, if one message was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<Object>)]
+    #[schema(value_type = Option<Object>, nullable = false)]
     pub body: Option<Value>,
 }
 
