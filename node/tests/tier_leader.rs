@@ -165,15 +165,17 @@ fn an_outage_deletes_nothing_and_stops_neither_writes_nor_failover_nor_starts() 
 fn partitions_share_four_uploads_and_a_retry_sends_the_same_bytes() {
     on_tiered_cluster(1, async |side, bucket| {
         side.create_topic("t", 6, TIERED).await;
-        bucket.set_faults(Faults { errors: 0.4, delay: Duration::from_millis(200), ..Faults::default() });
+        // Slow puts overlap, whichever calls fail.
+        let (delay, upload_delay) = (Duration::from_millis(200), Duration::from_secs(2));
+        bucket.set_faults(Faults { errors: 0.4, delay, upload_delay, ..Faults::default() });
         let mut records = Vec::new();
         for partition in 0..6 {
             records.push(side.fill("t", partition, 10).await);
         }
         // The header of an object has the topic's settings.
         side.alter("t", &[("retention.bytes", "1000000")]).await.unwrap();
-        sleep(A_WHILE).await;
-        bucket.set_faults(Faults::default());
+        sleep(5 * A_WHILE).await;
+        bucket.set_faults(Faults { upload_delay, ..Faults::default() });
         for (partition, records) in (0..).zip(records) {
             side.await_offset("t", partition, LOCAL_START, 10).await;
             bucket.land_late_writes(1.0);

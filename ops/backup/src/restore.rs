@@ -84,7 +84,7 @@ async fn run(
     admin.quotas().await.map_err(failed)?;
     let plan = match source {
         Some(source) => plan::with_bucket(source, &mut manifest, options.topics.is_empty()).await?,
-        None => adopt::without_bucket(admin, &mut manifest).await?,
+        None => adopt::without_bucket(admin, &mut manifest, client.now_ms()).await?,
     };
     queues::select(&mut manifest.queues, &manifest.topics, options);
     must_have_no_members(admin, &manifest.groups).await?;

@@ -232,7 +232,7 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     cli.ok(&["topic", "alter", "t", "--config=retention.bytes=1000000"]);
     let first = source.upload("a", 1).await;
     let empty = first.ancestors().nth(3).unwrap().join("1");
-    wait_for("the log start of the empty partition", || empty.join("0-0.start").exists());
+    wait_for("the log start of the empty partition", || empty.join("1-0.start").exists());
     cli.ok(&["topic", "alter", "t", "--config=retention.bytes=2000000"]);
     let [early, late] = ["early", "late"].map(|name| source.dev.dir.path().join(name).display().to_string());
     cli.ok(&["cluster", "backup", &early, "--no-remote"]);
@@ -255,6 +255,14 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     expect("a b c ", "3000000").await;
     cli.ok(&source.restore(&[&early]));
     expect("a b ", "2000000").await;
+    // As older releases wrote it: the topic is known only by its name.
+    let path = Path::new(&early).join("manifest.json");
+    let manifest = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, manifest.replace("\"id\":", "\"x\":").replace("\"remote\":", "\"y\":")).unwrap();
+    cli.refuses(&source.restore(&[&early]), "", 2, &["several topics t"]);
+    cli.ok(&source.restore(&[]));
+    cli.ok(&["cluster", "restore", &early]);
+    expect("a b ", "-1").await;
     cli.ok(&source.restore(&[]));
     cli.ok(&["cluster", "restore", &late]);
     expect("a b c ", "3000000").await;
