@@ -1,6 +1,7 @@
 //! Finds the commit from which the program is built, so that two builds of one version can be told apart. It comes
 //! from the first of these that exists: the variable `GIT_COMMIT` (for container builds without the
 //! repository), the file that `cargo package` adds to a crate, and Git. Without any of them the version has no commit.
+//! It also passes on the level of optimization.
 
 #![allow(clippy::disallowed_methods, reason = "runs at build time")]
 
@@ -16,6 +17,7 @@ fn main() {
     let given = std::env::var("GIT_COMMIT").ok().and_then(|text| digits(&text));
     let commit = given.or_else(packaged).or_else(checked_out);
     println!("cargo::rustc-env=BUILT_FROM_COMMIT={}", commit.unwrap_or_default());
+    println!("cargo::rustc-env=BUILT_AT_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
 }
 
 /// The first digits of a commit, or `None` if the text is not one.

@@ -31,6 +31,13 @@ impl Output {
         write!(out, "{text}{end}").and_then(|()| out.flush()).map_err(|error| Failure::output(&error))
     }
 
+    /// Says so if this program was built without optimization.
+    pub fn remark_if_unoptimized(self) {
+        if env!("BUILT_AT_OPT_LEVEL") == "0" {
+            self.remark("note: this build is unoptimized; to measure or deploy, use `cargo build --release`");
+        }
+    }
+
     /// Prints a note to standard error. Does nothing with `--json`.
     pub fn remark(self, text: &str) {
         if !self.json {

@@ -153,6 +153,7 @@ pub struct LatencyArgs {
 }
 
 pub async fn run(command: BenchCommand, global: &Global, out: Output) -> Result<(), Failure> {
+    out.remark_if_unoptimized();
     match command {
         BenchCommand::Produce(args) => produce::run(&args, global, out).await,
         BenchCommand::Consume(args) => consume::run(&args, global, out).await,

@@ -36,6 +36,7 @@ pub fn started(out: Output, plan: &Plan, pid: impl Fn(u64) -> Option<u32>) -> Re
         let facts = facts.into_iter().filter_map(|(name, text)| Some(format!("{name:9}  {}\n", text?)));
         format!("{table}\n\n{}", facts.collect::<String>())
     })?;
+    out.remark_if_unoptimized();
     if let Some(warning) = warning {
         out.remark(&format!("warning: {warning}"));
     }
