@@ -1,8 +1,10 @@
 //! Limits of a node: connections, the size of a fetch response, and during shutdown the time for waiting group
 //! members and for nodes that stopped before it.
 
-use crate::common::wire::batch;
-use crate::common::{client, cluster, fetch_from};
+use crate::common::wire::{Wire, batch};
+use crate::common::{client, cluster, fetch_from, on_one_node};
+use strandline_kafka::requests::produce;
+use strandline_record::{BatchBuilder, Compression, RecordHeader};
 use strandline_testbed::{block_on, net};
 use strandline_wire::v1::*;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -197,4 +199,21 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
     block_on(refused_with(ErrorCode::StorageFull));
     nodes[0].stop();
     nodes[1].stop();
+}
+
+#[test]
+fn records_are_limited_by_what_they_decompress_to() {
+    const INVALID_RECORD: i16 = 87;
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        assert_eq!(wire.create_topic("t", 1, &[("max.decompressed.message.bytes", "6000000")]).await, 0);
+        for (bytes, headers, code) in
+            [(5_000_000, 100_000, 0), (6_000_001, 0, INVALID_RECORD), (1, 100_001, INVALID_RECORD)]
+        {
+            let mut builder = BatchBuilder::new(Compression::Zstd);
+            builder.append(1, None, Some(&vec![0; bytes]), &vec![RecordHeader::default(); headers]);
+            let written = wire.produce_until_taken(9, &produce("t", 0, -1, builder.build())).await;
+            assert_eq!(written.error_code, code, "{bytes} bytes, {headers} headers: {written:?}");
+        }
+    });
 }

@@ -111,6 +111,9 @@ pub enum AppendError {
     /// The log has `dedup.key`, where the key of an aborted record would suppress its repetition.
     #[error("a topic with dedup.key accepts no transactions; write without one, or remove dedup.key")]
     TransactionWithDedup,
+    /// The check needs more effort than its caller has allowed.
+    #[error("the records were not checked")]
+    Unchecked,
     /// The disk is full; retry later.
     #[error("the disk is full")]
     StorageFull,

@@ -46,6 +46,9 @@ fn within<T>(place: Place, poll: impl FnOnce() -> T) -> (T, Place) {
 
 /// Runs a request on the worker until it calls [`begin`], and the rest of it as [`run`] does.
 pub async fn on_demand<T>(mut work: impl Future<Output = T> + Unpin) -> T {
+    if PLACE.get() == Place::Aside {
+        return work.await;
+    }
     let watched = poll_fn(|cx| match within(Place::Movable, || Pin::new(&mut work).poll(cx)) {
         (Poll::Pending, Place::Moving) => Poll::Ready(None),
         (polled, _) => polled.map(Some),

@@ -7,8 +7,10 @@
 pub mod aside;
 mod budget;
 mod closing;
+mod repeats;
 mod tally;
 
 pub use budget::{Budget, InFlight, Part, Position, Recipient, Reservation, Usage};
 pub use closing::{CloseCounts, CloseReason, Crowding, Disconnect};
+pub use repeats::Repeats;
 pub use tally::{ELEMENTS_MAX, Excess, Scope, Tally};

@@ -1,4 +1,4 @@
-//! Applies a topic's `compression.type` and limits of timestamps to new batches, outside the partition's lock.
+//! Applies a topic's `compression.type` and limits of records to new batches, outside the partition's lock.
 
 use super::Partition;
 use crate::env::pool::{Pool, Threads};
@@ -12,7 +12,7 @@ impl Partition {
     pub(super) async fn apply_intake_rules(
         &self,
         mut checked: CheckedBatches,
-        limits_timestamps: bool,
+        has_limits: bool,
     ) -> Result<CheckedBatches, AppendError> {
         let context = &self.context;
         if context.image().metadata_version < INTAKE_SINCE {
@@ -22,7 +22,8 @@ impl Partition {
             let state = self.state.lock();
             (state.settings.intake, state.settings.log.max_message_bytes)
         };
-        if limits_timestamps {
+        if has_limits {
+            checked.limit_record_bytes(&rules);
             checked.limit_timestamps(&rules, context.clock.wall_ms())?;
         }
         if !checked.needs_recoding(&rules) {

@@ -10,11 +10,18 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use strandline_core::partition::ProduceRefusal;
-use strandline_record::{BatchHeader, LeaderEpoch, Offset, SchemaIdJudge};
+use strandline_limits::aside;
+use strandline_record::{BatchHeader, Compression, LeaderEpoch, Offset, SchemaIdJudge};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord};
 
 pub use strandline_record::Acks;
+
+/// Decompressed bytes of a batch, and of a request, that are checked on a worker of the runtime.
+const QUICK_BATCH_BYTES: usize = 4 << 20;
+const QUICK_REQUEST_BYTES: usize = 16 << 20;
+/// Decompressed bytes of a request after which its further compressed batches must be sent again.
+const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 /// An acknowledged batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +46,8 @@ pub struct ProduceScope {
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
     is_dead_letter: bool,
-    allows_any_timestamp: bool,
+    was_accepted: bool,
+    decompressed_bytes: usize,
 }
 
 impl ProduceScope {
@@ -48,9 +56,9 @@ impl ProduceScope {
         ProduceScope { is_dead_letter: true, ..ProduceScope::for_accepted_records() }
     }
 
-    /// A scope without limits of timestamps, for records that a cluster has accepted earlier.
+    /// A scope without limits of timestamps and sizes, for records that a cluster has accepted earlier.
     pub fn for_accepted_records() -> Self {
-        ProduceScope { allows_any_timestamp: true, ..ProduceScope::default() }
+        ProduceScope { was_accepted: true, ..ProduceScope::default() }
     }
 }
 
@@ -75,15 +83,11 @@ impl Partition {
         completion: Completion,
     ) {
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let (checked, doubt) = if self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter {
-            self.check_with_schema_ids(&batch, leader_epoch, &mut scope.catch_up).await
-        } else {
-            (self.check_batch(&batch, None), None)
-        };
+        let (checked, doubt) = self.check_new_batch(&batch, leader_epoch, scope).await;
         let checked = match checked {
             // Boxed, so that the usual request does not carry this future.
             Ok(checked) if self.has_intake_rules.load(Ordering::Relaxed) => {
-                Box::pin(self.apply_intake_rules(checked, !scope.allows_any_timestamp)).await
+                Box::pin(self.apply_intake_rules(checked, !scope.was_accepted)).await
             }
             checked => checked,
         };
@@ -116,10 +120,54 @@ impl Partition {
         self.carry_out(deferred);
     }
 
+    /// Checks a batch, off the runtime's workers if it or its request decompresses to much. The second value replaces
+    /// a refusal of records that a retry may not get.
+    async fn check_new_batch(
+        &self,
+        batch: &Bytes,
+        leader_epoch: Option<LeaderEpoch>,
+        scope: &mut ProduceScope,
+    ) -> (Result<CheckedBatches, AppendError>, Option<ServeError>) {
+        let is_compressed =
+            BatchHeader::parse(batch).is_ok_and(|header| header.compression() != Compression::None);
+        if is_compressed && scope.decompressed_bytes >= REQUEST_BYTES_MAX {
+            let why = format!(
+                "the request decompresses to more than {REQUEST_BYTES_MAX} bytes; send this batch again"
+            );
+            return (Err(AppendError::InvalidRecords(Vec::new())), Some(ServeError::ClusterNotReady(why)));
+        }
+        let mut effort = Some(QUICK_BATCH_BYTES);
+        loop {
+            if is_compressed && (effort.is_none() || scope.decompressed_bytes > QUICK_REQUEST_BYTES) {
+                aside::begin().await;
+            }
+            let (mut checked, doubt) =
+                if self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter {
+                    self.check_with_schema_ids(batch, leader_epoch, &mut scope.catch_up, effort).await
+                } else {
+                    (self.check_batch(batch, None, effort), None)
+                };
+            if is_compressed {
+                let most = effort.unwrap_or(REQUEST_BYTES_MAX);
+                scope.decompressed_bytes += checked.as_ref().map_or(most, CheckedBatches::records_bytes);
+            }
+            match &mut checked {
+                Err(AppendError::Unchecked) => {
+                    effort = None;
+                    continue;
+                }
+                Ok(checked) if !scope.was_accepted => checked.limit_headers(),
+                _ => {}
+            }
+            return (checked, doubt);
+        }
+    }
+
     pub(super) fn check_batch(
         &self,
         batch: &Bytes,
         judge: Option<&mut dyn SchemaIdJudge>,
+        effort_bytes: Option<usize>,
     ) -> Result<CheckedBatches, AppendError> {
         // Two batches could need two answers: the first a duplicate, the second missing.
         if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
@@ -127,7 +175,7 @@ impl Partition {
                 "a produce request may carry only one batch per partition".to_owned(),
             ));
         }
-        self.log.check_batches_with(batch, judge)
+        self.log.check_batches_with(batch, judge, effort_bytes)
     }
 
     /// Appends a batch. Returns the answer and the log end offset that must be durable before it is sent.

@@ -50,8 +50,9 @@ impl Partition {
         batch: &Bytes,
         leader_epoch: Option<LeaderEpoch>,
         catch_up: &mut CatchUp,
+        effort_bytes: Option<usize>,
     ) -> (Result<CheckedBatches, AppendError>, Option<ServeError>) {
-        let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image());
+        let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image(), effort_bytes);
         if !met_unknown_id || checked.is_err() {
             return (checked, None);
         }
@@ -70,15 +71,20 @@ impl Partition {
         });
         let failure = catch_up.0.insert(caught_up).clone().err();
         // The schema may have arrived even if the attempt failed.
-        let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image());
+        let (checked, met_unknown_id) = self.check_by_image(batch, &self.context.image(), effort_bytes);
         let doubt = failure.filter(|_| met_unknown_id && checked.is_ok());
         (checked, doubt)
     }
 
     /// Also returns whether an id was refused that a newer image might accept.
-    fn check_by_image(&self, batch: &Bytes, image: &Image) -> (Result<CheckedBatches, AppendError>, bool) {
+    fn check_by_image(
+        &self,
+        batch: &Bytes,
+        image: &Image,
+        effort_bytes: Option<usize>,
+    ) -> (Result<CheckedBatches, AppendError>, bool) {
         let Some(topic) = image.topics.get(&self.tp.topic) else {
-            return (self.check_batch(batch, None), false);
+            return (self.check_batch(batch, None, effort_bytes), false);
         };
         // Taken rather than locked, so that a large batch delays no other.
         let mut accepted = std::mem::take(&mut *self.accepted_ids.lock());
@@ -86,7 +92,7 @@ impl Partition {
             accepted = AcceptedIds { index: image.index, ..AcceptedIds::default() };
         }
         let mut judge = Judge { registry: &image.registry, topic, accepted, refused: BTreeMap::new() };
-        let checked = self.check_batch(batch, Some(&mut judge));
+        let checked = self.check_batch(batch, Some(&mut judge), effort_bytes);
         *self.accepted_ids.lock() = judge.accepted;
         (checked, !judge.refused.is_empty())
     }

@@ -116,13 +116,18 @@ impl Caller {
     }
 
     /// Returns a group's offsets in the topics that the client may describe, and the image with these topics.
-    /// It is at least as new as every answered commit (I14).
+    /// It is at least as new as every answered commit (I14). `newest` keeps it for further groups of the request.
     pub async fn committed_offsets(
         &self,
         group: &str,
+        newest: &mut Option<Arc<Image>>,
     ) -> Result<(Arc<Image>, BTreeMap<TopicPartition, CommittedOffset>), ServeError> {
         self.may(Describe, Resource::Group(group))?;
-        let image = self.service.newest_image().await?;
+        let image = match newest.clone() {
+            Some(image) => image,
+            None => self.service.newest_image().await?,
+        };
+        *newest = Some(image.clone());
         let is_visible = |topic| image.topics.get(&topic).is_some_and(|topic| self.sees_topic(&topic.name));
         let offsets = image.group_offsets(&group.into()).filter(|(tp, _)| is_visible(tp.topic));
         let offsets = offsets.map(|(tp, offset)| (tp, offset.clone())).collect();

@@ -60,6 +60,8 @@ pub struct Appends<'a> {
 }
 
 impl<'a> Appends<'a> {
+    const BATCHES_MAX: usize = 100_000;
+
     /// `results` expects one result for each call of [`Appends::append`].
     pub fn new(service: &'a Service, acks: Acks, timeout: Duration, results: Arc<ProduceCall>) -> Self {
         let deadline_ms = service.produce_deadline_ms(timeout);
@@ -92,11 +94,22 @@ impl<'a> Appends<'a> {
     ) {
         let completion = self.results.completion(self.appended);
         self.appended += 1;
+        if self.appended > Self::BATCHES_MAX {
+            let why = format!("a request may have {} batches", Self::BATCHES_MAX);
+            return completion.complete(Err(ServeError::InvalidRequest(why)));
+        }
         match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
             Ok(partition) => {
-                partition
-                    .produce(batch, self.acks, epoch, self.deadline_ms, &mut self.scope, completion)
-                    .await
+                let (acks, deadline_ms) = (self.acks, self.deadline_ms);
+                let append = std::pin::pin!(partition.produce(
+                    batch,
+                    acks,
+                    epoch,
+                    deadline_ms,
+                    &mut self.scope,
+                    completion
+                ));
+                strandline_limits::aside::on_demand(append).await;
             }
             Err(error) => completion.complete(Err(error)),
         }

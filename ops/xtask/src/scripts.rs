@@ -31,6 +31,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/queues", "workers of queues while they and nodes are killed"),
     ("ops/tests/registry-clients", "real clients of the schema registry"),
     ("ops/tests/released-names", "the flags, keys and routes of the releases and the manual exist"),
+    ("ops/tests/request-sizes", "each list and text of each request at its largest, on a small node"),
     ("ops/tests/rotate", "certificates, users and ACLs change under load"),
     ("ops/tests/sdk-examples", "the SDK's examples"),
     ("ops/tests/test-fixtures", "the manual's fixtures for pytest, JUnit, Go and Node"),

@@ -38,6 +38,18 @@ pub struct RecordRules {
 pub struct RecordFacts {
     /// Largest timestamp of the records, ms since the Unix epoch; [`NO_TIMESTAMP`] if no record has one.
     pub max_timestamp: i64,
+    pub sizes: RecordSizes,
+}
+
+/// Sizes of a batch's records after decompression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RecordSizes {
+    /// Bytes of all records.
+    pub total: usize,
+    /// The bytes of the largest record, and its index.
+    pub largest: (usize, usize),
+    /// The most headers of a record, and its index.
+    pub most_headers: (usize, usize),
 }
 
 /// A record that makes its batch unacceptable.
@@ -97,7 +109,7 @@ pub fn check_records(batch: &Bytes, rules: RecordRules) -> Result<RecordFacts, R
 }
 
 /// Like [`check_records`], for a batch from a log. Compaction may have removed some of its records, and they need no
-/// keys, because a topic may have been compacted only later.
+/// keys, because a topic may have been compacted only later. The sizes of a batch with gaps are not measured.
 pub fn check_stored_records(
     batch: &Bytes,
     max_decompressed_bytes: usize,
@@ -110,7 +122,7 @@ pub fn check_stored_records(
         .and_then(|decoded| {
             decoded.iter().try_fold(NO_TIMESTAMP, |max, record| Ok(max.max(record?.timestamp_ms)))
         })
-        .map(|max_timestamp| RecordFacts { max_timestamp })
+        .map(|max_timestamp| RecordFacts { max_timestamp, sizes: RecordSizes::default() })
         .map_err(RecordsError::Unreadable)
 }
 
@@ -173,12 +185,19 @@ fn check<const IDS: bool>(
 ) -> Result<RecordFacts, RecordsError> {
     let mut invalid = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
-    let mut malformed = None;
+    let (mut malformed, mut sizes) = (None, RecordSizes::default());
     for index in 0..header.count() {
         let mut schemas = [PartSchema::default(); 2];
         match check_record::<IDS>(records, index, &mut schemas) {
             Ok(record) => {
                 see(index as usize, record.timestamp_delta, &schemas);
+                sizes.total += record.bytes;
+                if record.bytes > sizes.largest.0 {
+                    sizes.largest = (record.bytes, index as usize);
+                }
+                if record.headers > sizes.most_headers.0 {
+                    sizes.most_headers = (record.headers, index as usize);
+                }
                 max_timestamp =
                     max_timestamp.max(header.base_timestamp().wrapping_add(record.timestamp_delta));
                 if rules.keys_required && !record.has_key && invalid.len() < INVALID_RECORDS_MAX {
@@ -206,12 +225,14 @@ fn check<const IDS: bool>(
     if header.timestamp_type() == TimestampType::LogAppendTime {
         max_timestamp = header.max_timestamp();
     }
-    Ok(RecordFacts { max_timestamp })
+    Ok(RecordFacts { max_timestamp, sizes })
 }
 
 struct CheckedRecord {
     timestamp_delta: i64,
     has_key: bool,
+    bytes: usize,
+    headers: usize,
 }
 
 /// Reads one record, and with `IDS` fills `schemas` by [`RecordPart`]. The final comparison also catches fields
@@ -224,7 +245,8 @@ fn check_record<const IDS: bool>(
 ) -> Result<CheckedRecord, &'static str> {
     let length = records.number().ok_or("is missing or its length is cut")?;
     let length = usize::try_from(length).ok().filter(|length| *length <= i32::MAX as usize);
-    let end = records.taken() + length.ok_or("has an impossible length")?;
+    let bytes = length.ok_or("has an impossible length")?;
+    let end = records.taken() + bytes;
     records.skip(1).ok_or("is empty")?; // attributes
     let timestamp_delta = records.number().ok_or("has no whole timestamp")?;
     if records.number().ok_or("has no whole offset")? != i64::from(index) {
@@ -254,7 +276,7 @@ fn check_record<const IDS: bool>(
     if records.taken() != end {
         return Err("does not have its declared length");
     }
-    Ok(CheckedRecord { timestamp_delta, has_key })
+    Ok(CheckedRecord { timestamp_delta, has_key, bytes, headers: headers as usize })
 }
 
 /// Skips a key or value, and with `IDS` notes its schema id. `false`: it is null.
@@ -312,7 +334,7 @@ mod tests {
     fn a_record_count_that_does_not_match_the_records_is_refused_for_every_codec() {
         for codec in Compression::ALL {
             let honest = batch(codec, 5, 20);
-            assert_eq!(check_records(&honest, RULES), Ok(RecordFacts { max_timestamp: 40 }), "{codec}");
+            assert_eq!(check_records(&honest, RULES).map(|facts| facts.max_timestamp), Ok(40), "{codec}");
             for (count, culprit) in [(4, 4), (6, 5), (i32::MAX, 5)] {
                 let lying = with_count(&honest, count);
                 validate_batch(&lying, BatchLimits::producer(1 << 20))
@@ -336,7 +358,7 @@ mod tests {
     #[test]
     fn the_largest_timestamp_is_that_of_the_records_whatever_the_header_says() {
         let forged = with_field(&batch(Compression::Zstd, 3, 5), at::MAX_TIMESTAMP, &i64::MAX.to_be_bytes());
-        assert_eq!(check_records(&forged, RULES), Ok(RecordFacts { max_timestamp: 20 }));
+        assert_eq!(check_records(&forged, RULES).map(|facts| facts.max_timestamp), Ok(20));
     }
 
     #[test]

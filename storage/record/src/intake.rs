@@ -1,5 +1,5 @@
-//! The rules of a topic for new batches: `compression.type` and the limits of timestamps. A leader applies them to
-//! batches that [`crate::check_records`] has accepted. Copies of a log are never subject to them.
+//! The rules of a topic for new batches: `compression.type` and the limits of timestamps and sizes. A leader applies
+//! them to batches that [`crate::check_records`] has accepted. Copies of a log are never subject to them.
 
 use crate::batch::{CODEC_MASK, at};
 use crate::check::check_batch;
@@ -26,6 +26,8 @@ pub struct IntakeRules {
     pub before_max_ms: Option<i64>,
     /// `message.timestamp.after.max.ms`.
     pub after_max_ms: Option<i64>,
+    /// `max.decompressed.message.bytes`.
+    pub record_bytes_max: Option<usize>,
 }
 
 impl IntakeRules {

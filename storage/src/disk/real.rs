@@ -531,6 +531,14 @@ mod tests {
     use crate::disk::{BLOCK, BlockBuffer};
 
     #[test]
+    fn only_the_owner_can_enter_a_new_directory() {
+        use std::os::unix::fs::MetadataExt;
+        let dir = tempfile::tempdir().expect("a directory");
+        RealDisk::new().create_dir_all(&dir.path().join("raft/log")).expect("it is created");
+        assert_eq!(fs::metadata(dir.path().join("raft")).expect("it exists").mode() & 0o777, 0o700);
+    }
+
+    #[test]
     fn a_watched_file_system_is_synced_through_the_descriptor_that_was_opened_first() {
         let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
         let root = dir.path().join("data");

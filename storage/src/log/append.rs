@@ -11,9 +11,9 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
     BatchError, BatchHeader, BatchIter, BatchLimits, DecodeLimits, DelayCheck, InvalidRecord, LeaderEpoch,
-    Offset, ProducerStamp, RecordRules, RecordsError, SchemaIdJudge, TimestampType, check_records,
-    check_records_and_schema_ids, decode_verified_batch, filler_batch, stamp_log_append_time, validate_batch,
-    write_base_offset, write_leader_epoch, write_max_timestamp,
+    Offset, ProducerStamp, RecordRules, RecordSizes, RecordsError, SchemaIdJudge, TimestampType,
+    check_records, check_records_and_schema_ids, decode_verified_batch, filler_batch, stamp_log_append_time,
+    validate_batch, write_base_offset, write_leader_epoch, write_max_timestamp,
 };
 
 /// Largest batch accepted from a leader: the largest that the format allows.
@@ -34,9 +34,11 @@ pub struct CheckedBatches {
     pub(super) mistimed: Vec<InvalidRecord>,
     /// Largest timestamp of each batch's records. It replaces a different one in the header, as in Kafka.
     max_timestamps: Vec<i64>,
-    /// Records with a wrong schema id. Their batch is never appended, but if it is a retry, it gets the answer of
+    /// Records with a wrong schema id or size. Their batch is never appended, but if it is a retry, it gets the answer of
     /// its first copy: the rules may have changed since that was accepted.
-    refused: Vec<InvalidRecord>,
+    pub(super) refused: Vec<InvalidRecord>,
+    /// One for each batch.
+    pub(super) sizes: Vec<RecordSizes>,
     /// Set if the topic has delays. A retry passes this check too: the first leader may have had another
     /// time.
     delays: Option<DelayCheck>,
@@ -143,15 +145,17 @@ impl PartitionLog {
     /// Checks one or more producer batches, including their records, without appending them. Holds no lock
     /// while reading them, so that a large batch delays no other append.
     pub fn check_batches(&self, batches: &Bytes) -> Result<CheckedBatches, AppendError> {
-        self.check_batches_with(batches, None)
+        self.check_batches_with(batches, None, None)
     }
 
     /// Like [`PartitionLog::check_batches`], and lets `judge` decide about the schema ids of the records. Its
     /// refusals are reported by [`PartitionLog::append_as_leader`], which can tell a retry from a new batch.
+    /// A batch that decompresses to more than `effort_bytes` is [`AppendError::Unchecked`].
     pub fn check_batches_with(
         &self,
         batches: &Bytes,
         mut judge: Option<&mut dyn SchemaIdJudge>,
+        effort_bytes: Option<usize>,
     ) -> Result<CheckedBatches, AppendError> {
         let (max_message_bytes, compacted, mut delays) = {
             let inner = self.lock();
@@ -170,10 +174,14 @@ impl PartitionLog {
             keys_required: compacted,
         };
         let mut max_timestamps = Vec::with_capacity(headers.len());
-        let (mut at, mut refused) = (0, Vec::new());
+        let (mut at, mut refused, mut sizes) = (0, Vec::new(), Vec::new());
         for header in &headers {
             let batch = batches.slice(at..at + header.size_in_bytes());
             at += header.size_in_bytes();
+            let effort =
+                effort_bytes.filter(|_| header.compression() != strandline_record::Compression::None);
+            let max_decompressed_bytes = rules.max_decompressed_bytes.min(effort.unwrap_or(usize::MAX));
+            let rules = RecordRules { max_decompressed_bytes, ..rules };
             let checked = match &mut judge {
                 Some(judge) if refused.is_empty() => {
                     check_records_and_schema_ids(&batch, rules, &mut **judge).map(|(facts, records)| {
@@ -184,10 +192,14 @@ impl PartitionLog {
                 _ => check_records(&batch, rules),
             };
             let facts = checked.map_err(|error| match error {
+                RecordsError::Unreadable(BatchError::DecompressedTooLarge { .. }) if effort.is_some() => {
+                    AppendError::Unchecked
+                }
                 RecordsError::Unreadable(error) => AppendError::Invalid(error.to_string()),
                 RecordsError::Invalid(records) => AppendError::InvalidRecords(records),
             })?;
             max_timestamps.push(facts.max_timestamp);
+            sizes.push(facts.sizes);
             if let Some(delays) = &mut delays {
                 let limits = DecodeLimits { max_decompressed_bytes: rules.max_decompressed_bytes };
                 delays.read(&decode_verified_batch(batch, limits).map_err(rejected)?);
@@ -197,6 +209,7 @@ impl PartitionLog {
             bytes: batches.clone(),
             headers,
             mistimed: Vec::new(),
+            sizes,
             max_timestamps,
             refused,
             delays,
@@ -217,7 +230,7 @@ impl PartitionLog {
         epoch: LeaderEpoch,
         now_ms: i64,
     ) -> Result<AppendOutcome, AppendError> {
-        let CheckedBatches { bytes: batches, mut headers, mistimed, max_timestamps, refused, delays } =
+        let CheckedBatches { bytes: batches, mut headers, mistimed, max_timestamps, refused, delays, .. } =
             checked;
         let mistimed =
             delays.filter(|_| mistimed.is_empty()).map_or(mistimed, |delays| delays.refused(now_ms));

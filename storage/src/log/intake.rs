@@ -3,9 +3,42 @@
 use super::append::{CheckedBatches, rejected};
 use crate::error::AppendError;
 use bytes::Bytes;
-use strandline_record::{BatchHeader, IntakeRules};
+use strandline_record::{BatchHeader, Compression, IntakeRules, InvalidRecord};
+
+/// Most headers of a new record. One may have two bytes in a batch, and takes 64 in each reader.
+const HEADERS_MAX: usize = 100_000;
 
 impl CheckedBatches {
+    /// Bytes of all records after decompression.
+    pub fn records_bytes(&self) -> usize {
+        self.sizes.iter().map(|sizes| sizes.total).sum()
+    }
+
+    /// Notes a record with too many headers. The append refuses it, unless its batch is a retry.
+    pub fn limit_headers(&mut self) {
+        if let Some((count, index)) = self.sizes.iter().map(|sizes| sizes.most_headers).max()
+            && count > HEADERS_MAX
+        {
+            let reason = format!("has {count} headers, and a record may have {HEADERS_MAX}").into();
+            self.refused = vec![InvalidRecord { index, reason }];
+        }
+    }
+
+    /// Likewise for a record that is too large. As in Kafka, this applies only to compressed batches.
+    pub fn limit_record_bytes(&mut self, rules: &IntakeRules) {
+        let compressed = self
+            .headers
+            .iter()
+            .zip(&self.sizes)
+            .filter(|(header, _)| header.compression() != Compression::None);
+        if let Some((bytes, index)) = compressed.map(|(_, sizes)| sizes.largest).max()
+            && let Some(max) = rules.record_bytes_max.filter(|max| bytes > *max)
+        {
+            let reason = format!("has {bytes} bytes, but max.decompressed.message.bytes is {max}").into();
+            self.refused = vec![InvalidRecord { index, reason }];
+        }
+    }
+
     /// Notes the records whose timestamps are too far from `now_ms`. The append refuses them, unless their batch is
     /// a retry of one that was accepted in time.
     pub fn limit_timestamps(&mut self, rules: &IntakeRules, now_ms: i64) -> Result<(), AppendError> {

@@ -26,6 +26,9 @@ fn partitions(topics: &[TopicPartitions]) -> Result<Vec<TopicPartition>, ServeEr
             topic.partitions.iter().map(|n| TopicPartition { topic: id, partition: PartitionId(*n) }),
         );
     }
+    // Each partition once, because its offset may have kilobytes of metadata.
+    let mut seen = std::collections::BTreeSet::new();
+    list.retain(|tp| seen.insert(*tp));
     Ok(list)
 }
 
@@ -143,7 +146,7 @@ pub async fn committed(
     caller: &Caller,
     request: OffsetFetchRequest,
 ) -> Result<OffsetFetchResponse, ServeError> {
-    let (image, mut all) = caller.committed_offsets(&request.group).await?;
+    let (image, mut all) = caller.committed_offsets(&request.group, &mut None).await?;
     all.retain(|_, committed| committed.is_position());
     let mut wanted: Vec<_> =
         if request.all { all.keys().copied().collect() } else { partitions(&request.topics)? };

@@ -138,8 +138,15 @@ impl Strandline for GrpcFront {
         let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
         // A check lists the bucket, so one request must not cause thousands.
         let (caller, check) = (&caller, request.check_bucket && request.partitions.len() == 1);
-        let lookups = stream::iter(request.partitions).map(|wanted| async move {
+        let mut named = strandline_limits::Repeats::default();
+        let counted: Vec<_> = request
+            .partitions
+            .into_iter()
+            .map(|wanted| (named.count((wanted.partition, wanted.topic_id.clone())), wanted))
+            .collect();
+        let lookups = stream::iter(counted).map(|(counted, wanted)| async move {
             let found = async {
+                counted.map_err(ServeError::InvalidRequest)?;
                 let replicas =
                     caller.replicas(AclOperation::Describe, convert::topic_ref(&wanted.topic_id)?)?;
                 let epoch = convert::epoch_of(wanted.leader_epoch);

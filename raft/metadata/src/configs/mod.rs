@@ -131,7 +131,8 @@ pub fn since(key: &str, value: Option<&str>) -> MetadataVersion {
     }
 }
 
-fn row(key: &str) -> Option<&'static ConfigKey> {
+/// Like [`find`], without the search for a similar key.
+pub fn row(key: &str) -> Option<&'static ConfigKey> {
     TOPIC_CONFIGS.iter().chain(STORED_CONFIGS).find(|row| row.name == key)
 }
 
@@ -144,10 +145,13 @@ pub fn find(key: &str) -> Result<&'static ConfigKey, Rejection> {
 pub const UNKNOWN_KEY: &str = "unknown configuration key";
 
 pub(crate) fn unknown_key(key: &str, known: impl Iterator<Item = &'static str>) -> Rejection {
+    // The distance is at least the difference of the lengths, and a long key would take long to compare.
+    let length = key.chars().count();
     let nearest = known
+        .filter(|name| name.len().abs_diff(length) <= length.max(6) / 2)
         .map(|name| (strsim::osa_distance(key, name), name))
         .min()
-        .filter(|(distance, _)| *distance <= key.chars().count().max(6) / 2);
+        .filter(|(distance, _)| *distance <= length.max(6) / 2);
     let hint = nearest.map(|(_, name)| format!("; did you mean {name}?{}", unit_of(name)));
     let hint = hint.unwrap_or_default();
     invalid(key, format!("{UNKNOWN_KEY}{hint}"))

@@ -181,6 +181,14 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
                 compaction.max_lag_ms = number(v);
             }
         }),
+    key("max.decompressed.message.bytes", V::V4, between(1, i32::MAX), "2147483639")
+        .doc(
+            "Largest size of one record in a compressed batch, after decompression. A new batch with a larger \
+            one is refused; stored records stay readable. No batch may decompress to more than 256 MiB. Acts \
+            from metadata version 13 on.",
+        )
+        .optional()
+        .fill(|s, v| s.intake.record_bytes_max = v.parse::<usize>().ok().filter(|bytes| *bytes < (256 << 20))),
     key(MAX_MESSAGE_BYTES, V::V1, between(1024, 60 << 20), "1048588")
         .doc(
             "Largest accepted record batch in bytes, compressed and including its header. At most \
@@ -327,7 +335,6 @@ pub const STORED_CONFIGS: &[ConfigKey] = &[
     key("flush.messages", V::V2, at_least(1), "9223372036854775807").synonym("log.flush.interval.messages"),
     key("follower.replication.throttled.replicas", V::V2, Text, "").list(),
     key("leader.replication.throttled.replicas", V::V2, Text, "").list(),
-    key("max.decompressed.message.bytes", V::V4, between(1, i32::MAX), "2147483639"),
     key("message.downconversion.enable", V::V2, Boolean, "true"),
     key("message.format.version", V::V2, Text, "3.0-IV1"),
     key("preallocate", V::V2, Boolean, "false").synonym("log.preallocate"),

@@ -32,7 +32,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::GroupError;
 use strandline_metadata::AclOperation::Describe;
-use strandline_metadata::{CommittedOffset, MetadataVersion, Rejection, Subscription, subscription};
+use strandline_metadata::{CommittedOffset, Image, MetadataVersion, Rejection, Subscription, subscription};
 use strandline_record::{LeaderEpoch, TopicId};
 
 /// Kafka's `offset.metadata.max.bytes`.
@@ -151,8 +151,9 @@ async fn committed(
     group: &str,
     wanted: Option<Vec<(String, Vec<i32>)>>,
     require_stable: bool,
+    newest: &mut Option<Arc<Image>>,
 ) -> Result<Fetched, ServeError> {
-    let (image, all) = call.committed_offsets(group).await?;
+    let (image, all) = call.committed_offsets(group, newest).await?;
     let unstable = if require_stable { call.unstable_offsets(&image, group) } else { BTreeSet::new() };
     let find = |tp| {
         if unstable.contains(&tp) { Err(UnstableOffsetCommit.code()) } else { Ok(all.get(&tp).cloned()) }
@@ -192,6 +193,7 @@ fn wire(found: &Found, code: Code) -> (i64, i32, String, Code) {
 }
 
 pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchResponse {
+    let mut newest = None;
     if call.version >= SEVERAL_GROUPS {
         let mut response = OffsetFetchResponse::default();
         let groups = merged(
@@ -206,7 +208,9 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
             // Administrators and older clients name no member.
             let asks = (group.member_id.is_some() || group.member_epoch >= 0)
                 .then(|| (group.member_id.unwrap_or_default(), group.member_epoch));
-            response.groups.push(of_group(call, group.group_id, wanted, asks, request.require_stable).await);
+            response.groups.push(
+                of_group(call, group.group_id, wanted, asks, request.require_stable, &mut newest).await,
+            );
         }
         return response;
     }
@@ -214,7 +218,7 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
         .topics
         .map(|topics| topics.into_iter().map(|t| (t.name.to_string(), t.partition_indexes)).collect());
     let asked = wanted.clone();
-    match committed(call, &request.group_id, wanted, request.require_stable).await {
+    match committed(call, &request.group_id, wanted, request.require_stable, &mut newest).await {
         Ok(fetched) => OffsetFetchResponse::default().with_topics(single(call, fetched, NONE)),
         // Version 1 can report an error only per partition.
         Err(error) if call.version < 2 => {
@@ -254,8 +258,9 @@ async fn of_group(
     wanted: Option<Vec<(String, Vec<i32>)>>,
     asks: Option<(StrBytes, i32)>,
     require_stable: bool,
+    newest: &mut Option<Arc<Image>>,
 ) -> OffsetFetchResponseGroup {
-    let fetched = committed(call, &group, wanted, require_stable).await.and_then(|fetched| {
+    let fetched = committed(call, &group, wanted, require_stable, newest).await.and_then(|fetched| {
         if let Some((member, epoch)) = &asks {
             call.service.groups.fetch_check(&group, member, *epoch)?;
         }

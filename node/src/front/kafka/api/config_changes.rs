@@ -18,6 +18,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
+use strandline_limits::Repeats;
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
 use strandline_metadata::{AclOperation, Rejection, Topic};
 use strandline_record::BrokerId;
@@ -26,7 +27,7 @@ use strandline_record::BrokerId;
 /// broker supports, the nearest supported number is stored, and shown to clients, instead of failing the
 /// request.
 pub fn supported_value(key: &str, value: &str) -> String {
-    let Ok(&ConfigKey { kind: ConfigKind::Number { min, max }, kafka_min, .. }) = configs::find(key) else {
+    let Some(&ConfigKey { kind: ConfigKind::Number { min, max }, kafka_min, .. }) = configs::row(key) else {
         return value.to_owned();
     };
     let lowest = kafka_min.unwrap_or(min);
@@ -111,6 +112,7 @@ fn invalid(key: &str, reason: &str) -> ServeError {
 /// Replaces a resource's whole configuration. Keys that are not named return to their defaults.
 pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
+    let mut named = Repeats::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name);
@@ -147,6 +149,7 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
             }
         };
         let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let change = named.count((kind, name.clone())).map_err(ServeError::InvalidRequest).and(change);
         let (code, message) = apply(call, kind, name, change, request.validate_only).await;
         response.responses.push(
             Altered::default()
@@ -165,6 +168,7 @@ pub async fn incremental_alter(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let mut response = IncrementalAlterConfigsResponse::default();
+    let mut named = Repeats::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name).map(|topic| &**topic);
@@ -179,6 +183,7 @@ pub async fn incremental_alter(
             Some(topic) => changes(topic, &operations),
         };
         let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let change = named.count((kind, name.clone())).map_err(ServeError::InvalidRequest).and(change);
         let (code, message) = apply(call, kind, name, change, request.validate_only).await;
         response.responses.push(
             IncrementallyAltered::default()
@@ -209,9 +214,9 @@ fn changes(topic: &Topic, operations: &[Operation<'_>]) -> Result<Change, ServeE
         match *operation {
             SET => drop(set.insert((*key).to_owned(), supported_value(key, value()?))),
             // An unknown key is never set, so there is nothing to delete.
-            DELETE if configs::find(key).is_err() => {}
+            DELETE if configs::row(key).is_none() => {}
             DELETE => unset.push((*key).to_owned()),
-            APPEND | SUBTRACT if configs::find(key).is_ok_and(|row| row.is_list) => {
+            APPEND | SUBTRACT if configs::row(key).is_some_and(|row| row.is_list) => {
                 let now = configs::effective(&topic.configs, key).unwrap_or_default();
                 let list = edited(now, value()?, *operation == APPEND);
                 set.insert((*key).to_owned(), list);

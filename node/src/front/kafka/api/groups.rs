@@ -9,6 +9,7 @@ use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::group_code;
 use bytes::Bytes;
+use futures::StreamExt;
 use kafka_protocol::error::ResponseError::{
     CoordinatorNotAvailable, GroupIdNotFound, InconsistentGroupProtocol, InvalidGroupId, InvalidRequest,
 };
@@ -326,10 +327,18 @@ pub async fn list(call: &Call, request: &ListGroupsRequest) -> ListGroupsRespons
 }
 
 pub async fn delete(call: &Call, request: DeleteGroupsRequest) -> DeleteGroupsResponse {
-    let mut results = Vec::new();
-    for group in once(request.groups_names, Clone::clone) {
-        let code = call.delete_group(&group).await.err().map_or(NONE, |error| group_code(&error));
-        results.push(DeletableGroupResult::default().with_group_id(group).with_error_code(code));
-    }
+    /// Deletions that share the writes of the metadata log.
+    const AT_ONCE: usize = 32;
+    /// Further groups get an error that clients retry.
+    const MOST: usize = 10_000;
+    let groups = once(request.groups_names, Clone::clone).into_iter().enumerate();
+    let deletions = futures::stream::iter(groups).map(|(index, group)| async move {
+        let code = match index < MOST {
+            true => call.delete_group(&group).await.err().map_or(NONE, |error| group_code(&error)),
+            false => kafka_protocol::error::ResponseError::CoordinatorLoadInProgress.code(),
+        };
+        DeletableGroupResult::default().with_group_id(group).with_error_code(code)
+    });
+    let results = deletions.buffered(AT_ONCE).collect().await;
     DeleteGroupsResponse::default().with_results(results)
 }

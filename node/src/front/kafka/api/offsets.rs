@@ -11,7 +11,9 @@ use crate::front::kafka::codes::code;
 use crate::link::pull::rewind::{CONFIRM_TAG, confirm};
 use crate::service::{Replicas, TopicRef};
 use futures::{StreamExt, stream};
-use kafka_protocol::error::ResponseError::{LeaderNotAvailable, PolicyViolation, UnsupportedVersion};
+use kafka_protocol::error::ResponseError::{
+    InvalidRequest, LeaderNotAvailable, PolicyViolation, UnsupportedVersion,
+};
 use kafka_protocol::messages::delete_records_response::{
     DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
 };
@@ -26,6 +28,7 @@ use kafka_protocol::messages::{
     DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse,
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse,
 };
+use strandline_limits::Repeats;
 use strandline_metadata::AclOperation::{Delete, Describe};
 use strandline_metadata::configs;
 use strandline_record::{Isolation, Offset};
@@ -36,7 +39,7 @@ const LATEST_TIERED: i64 = -5;
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     // The other cluster of a link asks with this field before it cuts its copy.
     let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
-    let mut topics = Vec::with_capacity(request.topics.len());
+    let (mut topics, mut named) = (Vec::with_capacity(request.topics.len()), Repeats::default());
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         let tag = tag.filter(|_| replicas.is_ok());
@@ -45,9 +48,14 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
         }
         let (replicas, name, newest) = (&replicas, &topic.name, newest.as_ref());
         let (all, isolation) = (&topic.partitions, isolation_of(request.isolation_level));
+        let is_surplus: &Vec<bool> = &all
+            .iter()
+            .map(|asked| replicas.is_ok() && named.count((asked.partition_index, name.clone())).is_err())
+            .collect();
         let look_up = |index: usize| async move {
             let asked = &all[index];
             let refusal = match tag.zip(newest) {
+                _ if is_surplus[index] => Some(InvalidRequest.code()),
                 None => None,
                 Some((_, Err(error))) => Some(code(error)),
                 Some((tag, Ok(image))) => {

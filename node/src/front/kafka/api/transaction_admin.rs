@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_core::group::GroupError;
 use strandline_core::group::consumer::compile_pattern;
+use strandline_limits::Repeats;
 use tokio::time::Instant;
 
 /// The states of a transaction in Kafka. The last two never occur here.
@@ -127,19 +128,24 @@ fn described(description: &TransactionDescription) -> describe_transactions_resp
 
 /// Serves `kafka-transactions abort`. Nodes send no markers to each other.
 pub async fn write_markers(call: &Call, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
-    let deadline = Instant::now() + ABORT_DEADLINE;
+    let (deadline, mut named) = (Instant::now() + ABORT_DEADLINE, Repeats::default());
     let mut markers = Vec::with_capacity(request.markers.len());
     for marker in request
         .markers
         .into_iter()
         .filter(|it| it.topics.iter().any(|topic| !topic.partition_indexes.is_empty()))
     {
-        markers.push(abort(call, marker, deadline).await);
+        markers.push(abort(call, marker, deadline, &mut named).await);
     }
     WriteTxnMarkersResponse::default().with_markers(markers)
 }
 
-async fn abort(call: &Call, marker: WritableTxnMarker, deadline: Instant) -> WritableTxnMarkerResult {
+async fn abort(
+    call: &Call,
+    marker: WritableTxnMarker,
+    deadline: Instant,
+    named: &mut Repeats<strandline_record::TopicPartition>,
+) -> WritableTxnMarkerResult {
     let abort = match call.begin_partition_abort(identity(marker.producer_id, marker.producer_epoch)) {
         // Only the producer knows whether its transaction is complete.
         Ok(_) if marker.transaction_result => Err(InvalidRequest.code()),
@@ -154,6 +160,7 @@ async fn abort(call: &Call, marker: WritableTxnMarker, deadline: Instant) -> Wri
                 (Err(code), _) => Err(*code),
                 (_, Err(error)) => Err(code(&error)),
                 _ if Instant::now() >= deadline => Err(RequestTimedOut.code()),
+                (_, Ok(tp)) if named.count(tp).is_err() => Err(InvalidRequest.code()),
                 (Ok(abort), Ok(tp)) => abort.abort(tp).await.map_err(|error| code(&error)),
             };
             let result = WritableTxnMarkerPartitionResult::default().with_partition_index(number);
