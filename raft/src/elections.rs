@@ -106,11 +106,15 @@ impl Inner {
         let followed = self.followed()?;
         let has_resigned = request.leadership_transfer_from == Some(followed)
             || request.vote.leader_id.voted_for == followed.leader_id.voted_for;
-        if !has_resigned && Instant::now() < self.lease_end() {
+        if !has_resigned && self.hears_leader() {
             return Some(VoteResponse::new(followed, self.log.last(), false));
         }
         self.end_lease().await;
         None
+    }
+
+    pub fn hears_leader(&self) -> bool {
+        Instant::now() < self.lease_end()
     }
 
     /// The vote of the leader, if that is another node.

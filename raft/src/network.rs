@@ -11,7 +11,7 @@ use crate::heartbeats::Heartbeats;
 use crate::io::{BoxedIo, Connect, ConnectAttempts, first_connected};
 use crate::log::LogStore;
 use crate::messages::{AppendReply, VoteCall};
-use crate::progress::Contacts;
+use crate::progress::RoundTrips;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{Message, SnapshotChunk};
 use crate::types::{AppendResult, Snapshot, StreamAppendResult, TypeConfig, Vote};
@@ -70,7 +70,7 @@ pub struct Peers {
     pub id: u64,
     pub proposers: Proposers,
     pub elections: Elections,
-    pub contacts: Contacts,
+    pub round_trips: RoundTrips,
     /// This node's address in the membership.
     pub own_address: Mutex<String>,
     connect: Connect,
@@ -87,7 +87,7 @@ impl Peers {
             id,
             proposers: Proposers::default(),
             elections: Elections::new(),
-            contacts: Contacts::default(),
+            round_trips: RoundTrips::default(),
             own_address: Mutex::default(),
             connect,
             channels: Mutex::default(),
@@ -265,10 +265,7 @@ impl Peer {
         match tokio::time::timeout(deadline, call).await {
             Err(_) => Err(self.timed_out(action, deadline)),
             Ok(Err(status)) => Err(self.failure(&status)),
-            Ok(Ok(answer)) => {
-                self.peers.contacts.note();
-                decode(&answer.into_inner().body)
-            }
+            Ok(Ok(answer)) => decode(&answer.into_inner().body),
         }
     }
 }
@@ -292,7 +289,7 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         let began = Instant::now();
         let reply: AppendReply = self.call(RPCTypes::AppendEntries, &request, &option, call).await?;
         self.heartbeats = heartbeats;
-        self.peers.contacts.note_round_trip(began.elapsed());
+        self.peers.round_trips.note(began.elapsed());
         reply.into_result(&request).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 
@@ -359,7 +356,6 @@ impl RaftNetworkV2<TypeConfig> for Peer {
                             }
                             Ok(None) => return None,
                             Ok(Some(message)) => {
-                                this.peers.contacts.note();
                                 sent_requests.takes_notices.store(message.takes_notices, Ordering::Relaxed);
                                 decode::<StreamAppendResult>(&message.body).map(|result| result.map_err(Into::into))
                             }

@@ -19,26 +19,21 @@ pub struct MemberProgress {
     pub silent_for: Option<Duration>,
 }
 
-/// This node's recent exchanges with other members.
+/// This node's recent heartbeats as the leader.
 #[derive(Default)]
-pub struct Contacts {
-    last: Mutex<Option<tokio::time::Instant>>,
+pub struct RoundTrips {
     /// The end and the duration of the slowest recent heartbeat.
     slowest: Mutex<Option<(tokio::time::Instant, Duration)>>,
 }
 
-impl Contacts {
-    pub fn note(&self) {
-        *self.last.lock() = Some(tokio::time::Instant::now());
-    }
-
-    pub fn note_round_trip(&self, took: Duration) {
-        if took >= self.round_trip() {
+impl RoundTrips {
+    pub fn note(&self, took: Duration) {
+        if took >= self.slowest() {
             *self.slowest.lock() = Some((tokio::time::Instant::now(), took));
         }
     }
 
-    fn round_trip(&self) -> Duration {
+    fn slowest(&self) -> Duration {
         let recent = self.slowest.lock().filter(|(at, _)| at.elapsed() < ROUND_TRIP_MEMORY);
         recent.map_or(Duration::ZERO, |(_, took)| took)
     }
@@ -52,21 +47,21 @@ impl Inner {
         let metrics = metrics.borrow_watched();
         // The time is that of the request, so it is up to two round trips old.
         let patience =
-            Duration::from_millis(self.config.election_max_ms) + self.peers.contacts.round_trip() * 2;
+            Duration::from_millis(self.config.election_max_ms) + self.peers.round_trips.slowest() * 2;
         metrics.last_quorum_acked.is_some_and(|sent| sent.elapsed() > patience)
             && metrics.membership_config.voter_ids().any(|id| id != self.id)
     }
 }
 
 impl RaftHandle {
-    /// Time since the last request or response of another member; `None` if there was none.
-    pub fn last_contact(&self) -> Option<Duration> {
-        self.inner().peers.contacts.last.lock().map(|at| at.elapsed())
+    /// Whether this node hears its leader, or leads and hears a majority, however slowly.
+    pub fn is_in_contact(&self) -> bool {
+        if self.is_leader() { !self.inner().misses_majority() } else { self.inner().hears_leader() }
     }
 
     /// The longest time that a member has recently taken to answer this leader's heartbeat, including its sync.
     pub fn round_trip(&self) -> Duration {
-        self.inner().peers.contacts.round_trip()
+        self.inner().peers.round_trips.slowest()
     }
 
     /// Index of the last entry in this node's log, flushed or not; 0 if there is none.

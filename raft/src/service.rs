@@ -83,7 +83,6 @@ impl Service {
 
     fn open<T: DeserializeOwned>(&self, message: &Message) -> Result<T, Status> {
         self.check(message.to)?;
-        self.inner.peers.contacts.note();
         if !message.from_address.is_empty() && self.inner.comparison.has_loss() {
             self.inner.peers.learn_address(message.from, &message.from_address);
         }

@@ -86,7 +86,9 @@ pub async fn report(context: Arc<Context>, session: Arc<Session>) {
         }
         find_moved_nodes(&context).await;
         let probes = probe_voters(&context).await;
-        if probes.is_majority() {
+        // A probe needs a new connection, and fails on a slow network on which pings still return.
+        let is_slow = context.raft.is_in_contact() && context.contacts.measured.lock().has_majority;
+        if probes.is_majority() || is_slow {
             context.problems.clear(PROBLEM);
             continue;
         }
