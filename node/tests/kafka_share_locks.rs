@@ -3,10 +3,11 @@
 use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, on_one_node, steady_cluster};
 use crate::kafka_share::{ACCEPT, EARLIEST, RELEASE, Worker, queue};
-use crate::kafka_share_groups::{beat, configure, coordinator};
+use crate::kafka_share_groups::{beat, configure, coordinator, group};
 use futures::future::join_all;
+use kafka_protocol::messages::ShareGroupHeartbeatRequest;
 use std::time::Duration;
-use strandline_kafka::requests::{create_topic, metadata_of, produce};
+use strandline_kafka::requests::{create_topic, metadata_of, produce, text};
 use strandline_testbed::block_on;
 use tokio::time::{Instant, sleep};
 
@@ -83,6 +84,31 @@ fn a_restarted_node_passes_acknowledgements_on_to_the_new_leader() {
         sessions[0].wire = Wire::introduced(&nodes[0]).await;
         assert_eq!(sessions[0].acknowledge(&[(0, 0, &[ACCEPT])]).await, 0);
         assert_ne!(sessions[0].acknowledge(&[(0, 0, &[ACCEPT])]).await, 0, "the lock has ended");
+    });
+}
+
+#[test]
+fn a_busy_member_keeps_its_broker_and_its_session_through_a_restart_and_is_sent_for_metadata() {
+    let (mut nodes, mut sessions) = member_of_three();
+    block_on(async {
+        send(&mut sessions[0], &["0"]).await;
+        assert_eq!((sessions[0].take(1).await, sessions[0].take(1).await), (vec![(0, 1)], vec![]));
+    });
+    nodes[0].stop();
+    assert_eq!(block_on(sessions[1].wire.ask(12, &metadata_of("t"))).brokers.len(), 3);
+    nodes[0].start();
+    block_on(async {
+        sleep(15 * SECOND).await;
+        let request = ShareGroupHeartbeatRequest::default().with_group_id(group());
+        let request = request.with_member_id(text("a")).with_member_epoch(1);
+        for is_answered in [false, true] {
+            let mut wire = Wire::introduced(&nodes[coordinator(&mut sessions[1].wire).await]).await;
+            assert_eq!(wire.try_ask(1, &request).await.is_some(), is_answered);
+        }
+        sessions[0].wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(sessions[0].take(1).await, []);
+        sleep(4 * SECOND).await;
+        assert_eq!(sessions[0].acknowledge(&[(0, 0, &[ACCEPT])]).await, 0);
     });
 }
 

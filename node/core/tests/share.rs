@@ -89,7 +89,7 @@ impl Leader {
         }
         self.serial += 1;
         let (serial, epoch) = (self.serial, LeaderEpoch(1));
-        let lock = Lock { member: Some("m".into()), serial, duration_ms: LOCK_MS };
+        let lock = Lock { member: Some("m".into()), serial, duration_ms: LOCK_MS, origin: None };
         let chosen = core.choose(most, true).into_iter();
         let receipts = chosen.map(|offset| {
             let deliveries = core.acquire(offset, &lock, self.now).unwrap();

@@ -2,7 +2,7 @@
 //!
 //! Every member gets all partitions of its topics in which the group has progress. So the assignment follows
 //! from the image, each response repeats it, and a member keeps the epoch of its join. The coordinator
-//! remembers only when it heard each member, and a new one grants everybody a whole session.
+//! remembers only each member's last heartbeat, and a new one grants everybody a whole session.
 
 use super::consumer::HEARTBEAT_WAIT;
 use super::coordinator;
@@ -29,6 +29,8 @@ const MAX_GROUP_BYTES: usize = 4 << 20;
 const PROGRESS_WAIT: Duration = Duration::from_secs(1);
 /// Heartbeat interval of a member that still lacks some of its partitions.
 const INCOMPLETE_INTERVAL_MS: u32 = 500;
+/// Time after which a member is sent for metadata once more. franz-go does not ask twice within 5 s.
+const REMINDER_MS: u64 = 6_000;
 
 /// A ShareGroupHeartbeat request. Fields that are `None` have not changed.
 #[derive(Debug)]
@@ -49,6 +51,8 @@ pub struct Membership {
     pub epoch: GroupEpoch,
     pub heartbeat_interval_ms: u32,
     pub assignment: Partitions,
+    /// Whether its client should ask for metadata, see [`ShareMembers::needs_metadata`].
+    pub needs_metadata: bool,
 }
 
 /// The new state of each changed member; `None` removes it.
@@ -65,6 +69,8 @@ pub struct ShareMembers {
 struct Sessions {
     /// Monotonic time of each member's last heartbeat.
     heard_ms: BTreeMap<Arc<str>, u64>,
+    /// For each member, the sum of its leader epochs at that heartbeat, and the time of a reminder.
+    leaders: BTreeMap<Arc<str>, (i64, Option<u64>)>,
     /// Held during a change, because all but one of several concurrent proposals would be rejected.
     changing: Arc<tokio::sync::Mutex<()>>,
 }
@@ -109,7 +115,26 @@ impl ShareMembers {
             epoch: member.epoch,
             heartbeat_interval_ms: image.share_settings(&beat.group).heartbeat_interval_ms.min(longest_ms),
             assignment: share_assignment(&image, &beat.group, &member),
+            needs_metadata: beat.epoch > JOIN_EPOCH && self.needs_metadata(&image, beat, &member),
         }))
+    }
+
+    /// Whether a partition has just returned to the node from which the member holds records. A client that
+    /// works on a job fetches nothing, and would drop the acknowledgement because of the leader in between.
+    fn needs_metadata(&self, image: &Image, beat: &ShareHeartbeat, member: &ShareMember) -> bool {
+        let partitions = subscribed(image, member).filter_map(|tp| image.partition(tp));
+        let epochs: i64 = partitions.map(|agreed| i64::from(agreed.leader_epoch.0)).sum();
+        let (mut groups, now_ms) = (self.groups.lock(), self.context.now_ms());
+        let Some(sessions) = groups.get_mut(&beat.group) else { return false };
+        let (seen, reminder_ms) = sessions.leaders.entry(beat.member.clone()).or_default();
+        if std::mem::replace(seen, epochs) != epochs {
+            *reminder_ms = Some(now_ms + REMINDER_MS);
+        } else if reminder_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+            return false;
+        }
+        drop(groups);
+        let mut held = image.inherited_locks(&beat.group, &beat.member).into_iter();
+        held.any(|(tp, node)| image.partition(tp).is_some_and(|agreed| agreed.leader == Some(node)))
     }
 
     /// Proposes the heartbeat's change until the newest image has it, and returns that image.
@@ -175,6 +200,7 @@ impl ShareMembers {
                 return Arc::strong_count(&sessions.changing) > 1;
             };
             sessions.heard_ms.retain(|id, _| group.members.contains_key(id));
+            sessions.leaders.retain(|id, _| group.members.contains_key(id));
             let timeout_ms = u64::from(image.share_settings(name).session_timeout_ms);
             let mut is_silent =
                 |id: &Arc<str>| *sessions.heard_ms.entry(id.clone()).or_insert(now_ms) + timeout_ms < now_ms;

@@ -421,12 +421,14 @@ async fn until_stopped(
 async fn stop_cleanly(context: &Arc<Context>, session: &Session, shares: &Shares) {
     let deadline = context.config.shutdown_timeout / HAND_OVER_SHARE;
     tracing::info!("shutting down; transferring leadership");
-    shares.wind_down(deadline).await;
+    let linger = shares.wind_down(deadline).await;
     tokio::select! {
         biased;
         handed_over = tokio::time::timeout(deadline, hand_over(context, session, deadline)) => {
             if handed_over.is_err() {
                 tracing::warn!("leadership was not transferred in time");
+            } else if !linger.is_zero() {
+                tokio::time::sleep(linger).await;
             }
         }
         () = majority::lost(context) => {

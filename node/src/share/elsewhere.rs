@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::Image;
-use strandline_metadata::share::{OpenState, SavedLock, ShareProgress};
+use strandline_metadata::share::{OpenState, SavedLock};
 use strandline_record::TopicPartition;
 use tokio::time::Instant;
 
@@ -81,7 +81,25 @@ impl Shares {
     /// Whether the metadata has a lock of this member in a partition.
     pub fn has_saved_lock(&self, group: &str, member: &str, tp: TopicPartition) -> bool {
         let image = self.common.context.image();
-        image.share_progress(group, tp).is_some_and(|progress| holds(progress, member, &|_| true))
+        image.share_progress(group, tp).is_some_and(|progress| progress.locks_of(member).next().is_some())
+    }
+
+    /// The partitions that this node leads again, and of which a member holds records from its earlier term.
+    pub fn returned_partitions(&self, group: &str, member: &str) -> Vec<TopicPartition> {
+        let (image, own) = (self.common.context.image(), self.common.context.id);
+        let held = image.inherited_locks(group, member).into_iter();
+        held.filter(|(tp, node)| *node == own && self.leads(&image, *tp)).map(|(tp, _)| tp).collect()
+    }
+
+    /// The partitions of a member that this node leads.
+    pub fn led_for(&self, group: &str, member: &str) -> Vec<TopicPartition> {
+        let image = self.common.context.image();
+        let Some(member) = image.share_group(group).and_then(|it| it.members.get(member)) else {
+            return Vec::new();
+        };
+        let led = image.progress.of_group(group).map(|(tp, _)| tp).filter(|tp| self.leads(&image, *tp));
+        led.filter(|tp| image.topics.get(&tp.topic).is_some_and(|it| member.topics.contains(&it.name)))
+            .collect()
     }
 }
 
@@ -92,10 +110,5 @@ pub(super) fn other_suspect(queue: &Queue, member: &str) -> Option<TopicPartitio
     // A partition without a leader keeps its locks beyond their time.
     let is_suspect = |lock: &SavedLock| rules.is_suspect(lock.delivery) && lock.until_ms > now_ms;
     let mut others = image.progress.of_group(&queue.group).filter(|(tp, _)| *tp != queue.partition.tp());
-    others.find(|(_, progress)| holds(progress, member, &is_suspect)).map(|(tp, _)| tp)
-}
-
-fn holds(progress: &ShareProgress, member: &str, is_wanted: &dyn Fn(&SavedLock) -> bool) -> bool {
-    let mut locks = progress.open().filter_map(|(_, state)| state.lock.as_deref());
-    locks.any(|lock| lock.member.as_deref() == Some(member) && is_wanted(lock))
+    others.find(|(_, progress)| progress.locks_of(member).any(is_suspect)).map(|(tp, _)| tp)
 }

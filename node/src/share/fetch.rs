@@ -57,7 +57,7 @@ impl Shares {
             let mut fetch = Fetch {
                 request,
                 ticket: self.tickets.fetch_add(1, Ordering::Relaxed),
-                lock: Lock { member: request.member.clone(), serial, duration_ms },
+                lock: Lock { member: request.member.clone(), serial, duration_ms, origin: None },
                 queues: Vec::new(),
                 deliveries: Vec::new(),
                 records_left: request.max_records,
@@ -261,6 +261,7 @@ impl Fetch<'_> {
     fn acquire(&mut self, queue: &Arc<Queue>, prepared: Prepared) -> Result<(), ServeError> {
         let (reset, leader_epoch, serial) = (queue.reset, queue.epoch, self.lock.serial);
         let (rules, _) = queue.rules()?;
+        self.lock.origin = Some((queue.common.context.id, leader_epoch));
         let mut acquired: Vec<Acquired> = Vec::new();
         queue.change(|core, now| {
             for (offset, record_epoch) in prepared.offsets {

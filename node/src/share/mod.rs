@@ -148,17 +148,20 @@ impl Shares {
 
     /// Prepares a planned stop, within a part of `limit`: hands out no more records, and saves all locks. Short
     /// jobs of members get time to end, because Kafka's clients acknowledge only at the node that delivered.
-    pub async fn wind_down(&self, limit: Duration) {
+    ///
+    /// Returns the time for which the node should still answer after it has given up its partitions. A member
+    /// whose last fetch here fails would give up its session, and the acknowledgements of its running jobs.
+    pub async fn wind_down(&self, limit: Duration) -> Duration {
         self.common.is_winding_down.store(true, Ordering::Relaxed);
         let (queues, limit) = (self.running(), WIND_DOWN.min(limit / 4));
         let end = tokio::time::Instant::now() + limit;
-        while queues.iter().any(|queue| queue.inspect(|core| core.has_busy_members()))
-            && tokio::time::Instant::now() < end
-        {
+        let is_busy = || queues.iter().any(|queue| queue.inspect(|core| core.has_busy_members()));
+        while is_busy() && tokio::time::Instant::now() < end {
             tokio::time::sleep(FOLLOW_PAUSE).await;
         }
         let saves: Vec<_> = queues.iter().map(|queue| queue.save_all_locks()).collect();
         _ = tokio::time::timeout(limit, futures::future::join_all(saves)).await;
+        if is_busy() { limit } else { Duration::ZERO }
     }
 
     /// Handles a change of the metadata that the partitions have applied.

@@ -432,7 +432,15 @@ fn the_commands_of_version_10_keep_their_bytes() {
 fn a_lock_needs_version_13_and_is_no_part_of_a_position() {
     let mut world = World::with_queue();
     let member = Some("m".into());
-    let lock = SavedLock { member, serial: 7, delivery: 2, duration_ms: 9, until_ms: 4, fetches_ahead: true };
+    let lock = SavedLock {
+        member,
+        serial: 7,
+        delivery: 2,
+        duration_ms: 9,
+        until_ms: 4,
+        fetches_ahead: true,
+        origin: Some((id(3), LeaderEpoch(1))),
+    };
     let locked = OpenState { lock: Some(Arc::new(lock)), ..delivered(1) };
     let mut save = world.next_save(9, &[(3..6, Some(1))]);
     save.changes.push((offsets(&(4..5)), Some(locked.clone())));
@@ -443,6 +451,6 @@ fn a_lock_needs_version_13_and_is_no_part_of_a_position() {
 
     let command = Command::SaveShareProgress { saves: vec![save], now_ms: 0 };
     assert_eq!(command.required_version(), MetadataVersion::V13);
-    assert!(command.encode().ends_with(&[1, 0, 2, 1, 1, b'm', 7, 2, 9, 8, 1, 0]));
+    assert!(command.encode().ends_with(&[1, 0, 2, 1, 1, b'm', 7, 2, 9, 8, 1, 1, 3, 2, 0]));
     assert_eq!(Command::decode(&command.encode()), Ok(command));
 }

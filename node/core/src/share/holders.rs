@@ -37,7 +37,7 @@ impl SharePartition {
             let SavedLock { serial, delivery, duration_ms, until_ms, fetches_ahead, .. } = **saved;
             let left_ms = until_ms.saturating_sub(now.wall_ms).max(0).unsigned_abs();
             let lease = Lease {
-                lock: Lock { member: saved.member.clone(), serial, duration_ms },
+                lock: Lock { member: saved.member.clone(), serial, duration_ms, origin: saved.origin },
                 delivery,
                 until_ms: now.monotonic_ms.saturating_add(left_ms.max(GRACE_MS).min(duration_ms)),
                 saved: Some(saved.clone()),
@@ -66,10 +66,10 @@ impl SharePartition {
 
     fn save_lock(&mut self, offset: Offset, now: Now) {
         let Some(lease) = self.lease_mut(offset) else { return };
-        let Lock { member, serial, duration_ms } = lease.lock.clone();
+        let Lock { member, serial, duration_ms, origin } = lease.lock.clone();
         let until_ms = now.wall_ms.saturating_add_unsigned(lease.until_ms.saturating_sub(now.monotonic_ms));
         let (delivery, fetches_ahead) = (lease.delivery, lease.fetches_ahead);
-        let saved = SavedLock { member, serial, delivery, duration_ms, until_ms, fetches_ahead };
+        let saved = SavedLock { member, serial, delivery, duration_ms, until_ms, fetches_ahead, origin };
         (lease.saved, lease.save_at_ms) = (Some(Arc::new(saved)), None);
         self.save_soon(offset);
     }

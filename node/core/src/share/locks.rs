@@ -123,7 +123,12 @@ impl SharePartition {
                     && self.may_lock(offset)
                     && self.order.allows(entry.key(), offset) =>
             {
-                self.lock(offset, Lock { member: None, serial, duration_ms: lock_ms }, deliveries, now);
+                self.lock(
+                    offset,
+                    Lock { member: None, serial, duration_ms: lock_ms, origin: None },
+                    deliveries,
+                    now,
+                );
             }
             // The lock went with its leader, so the end of this delivery has not been counted.
             (_, Outcome::Release { .. } | Outcome::Reject { .. }) if deliveries > entry.deliveries => {

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_metadata::share::{OpenState, ShareCursor};
-use strandline_record::{LeaderEpoch, Offset};
+use strandline_record::{BrokerId, LeaderEpoch, Offset};
 
 /// The settings of a group, as they apply to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,6 +61,8 @@ pub struct Lock {
     pub serial: u64,
     /// Time until it expires, from its start or renewal.
     pub duration_ms: u64,
+    /// The leader that delivered the records, if that is known.
+    pub origin: Option<(BrokerId, LeaderEpoch)>,
 }
 
 /// A worker's decision about a record.

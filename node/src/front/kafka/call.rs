@@ -41,6 +41,9 @@ pub enum Refusal {
     /// A client that is still there connects again and repeats the request.
     #[error("its transactional id was used through another connection, so its request may be a late copy")]
     Late,
+    /// Clients ask for metadata when a connection ends.
+    #[error("its member of a share group must learn that a partition has returned to its leader")]
+    LeaderReturned,
     /// A bug in this program.
     #[error("the response to {key:?} {version} cannot be encoded: {error}")]
     Encode { key: ApiKey, version: i16, error: String },

@@ -91,6 +91,7 @@ impl End {
                 }
                 // The audit log has it.
                 Refusal::LoginFailed => return None,
+                Refusal::LeaderReturned => return None,
                 Refusal::Late => ("late", "; this is harmless unless it recurs with each transaction"),
                 Refusal::Encode { .. } => ("answer", ""),
             },

@@ -331,7 +331,7 @@ requests! { |call|
     ShareGroupHeartbeat(ShareGroupHeartbeatRequest), versions 1..=1, flexible 0,
         needs [Read Group, Describe Topic],
         shape { string, string, int32, string, [string] }
-        => share::members::heartbeat(call, &call.decode()?).await;
+        => share::members::heartbeat(call, &call.decode()?).await?;
     ShareGroupDescribe(ShareGroupDescribeRequest), versions 1..=1, flexible 0,
         needs [Describe Group, Describe Topic],
         shape { [string], bool }

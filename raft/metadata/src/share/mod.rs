@@ -23,7 +23,7 @@ use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_record::{TopicPartition, crc32c};
+use strandline_record::{BrokerId, TopicPartition, crc32c};
 
 /// The first metadata version with share groups.
 pub const SHARE_GROUPS_SINCE: MetadataVersion = MetadataVersion::V10;
@@ -107,6 +107,18 @@ impl Image {
 
     pub fn share_progress(&self, group: &str, partition: TopicPartition) -> Option<&ShareProgress> {
         self.progress.get(group, partition)
+    }
+
+    /// The partitions in which a member holds records from an earlier leader epoch, each with the node that
+    /// delivered them.
+    pub fn inherited_locks(&self, group: &str, member: &str) -> BTreeSet<(TopicPartition, BrokerId)> {
+        let mut found = BTreeSet::new();
+        for (tp, progress) in self.progress.of_group(group) {
+            let present = self.partition(tp).map(|agreed| agreed.leader_epoch);
+            let origins = progress.locks_of(member).filter_map(|lock| lock.origin);
+            found.extend(origins.filter(|(_, epoch)| Some(*epoch) < present).map(|(node, _)| (tp, node)));
+        }
+        found
     }
 
     /// The number of open records of a group in a partition at which its leader stops admitting more.

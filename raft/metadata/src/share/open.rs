@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::sync::Arc;
+use strandline_record::{BrokerId, LeaderEpoch};
 
 /// The state of an unfinished record.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +34,8 @@ pub struct SavedLock {
     pub until_ms: i64,
     /// Whether the member has asked for more records while it held this one.
     pub fetches_ahead: bool,
+    /// The leader that delivered the record, which is the only node to which a member acknowledges it.
+    pub origin: Option<(BrokerId, LeaderEpoch)>,
 }
 
 impl OpenState {

@@ -3,7 +3,7 @@
 //! A record has been admitted if its offset is below `next`, and it has no due time or its [`Due`] is at most
 //! the cursor's. An admitted record is finished unless it is open.
 
-use super::{MAX_OPEN_RECORDS, MAX_REASON_BYTES, OpenState};
+use super::{MAX_OPEN_RECORDS, MAX_REASON_BYTES, OpenState, SavedLock};
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -13,7 +13,7 @@ use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 /// Bytes of a progress, an open range and a lock, besides their texts.
 const PROGRESS_BYTES: u64 = 512;
 const RANGE_BYTES: u64 = 160;
-const LOCK_BYTES: usize = 80;
+const LOCK_BYTES: usize = 112;
 
 /// The agreed progress. Cloning is cheap, and a save costs time only for the ranges that it changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -181,6 +181,12 @@ impl ShareProgress {
     /// The open records in ascending order. Neighbours with equal states form one range.
     pub fn open(&self) -> impl DoubleEndedIterator<Item = (Range<Offset>, &OpenState)> {
         self.open.by_start.iter().map(|(start, (end, state))| (*start..*end, state))
+    }
+
+    /// The saved locks of a member, one for each range.
+    pub fn locks_of<'a>(&'a self, member: &'a str) -> impl Iterator<Item = &'a SavedLock> {
+        let locks = self.open().filter_map(|(_, state)| state.lock.as_deref());
+        locks.filter(move |lock| lock.member.as_deref() == Some(member))
     }
 
     /// The number of open records.

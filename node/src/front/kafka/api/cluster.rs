@@ -91,7 +91,8 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
         id if is_hidden && id == own => listed().next().map_or(WireBroker(-1), |node| node.id),
         id => id,
     };
-    let brokers = listed().map(|Node { id, host, port, rack }| {
+    let awaited = super::share::members::awaited_brokers(call, &image);
+    let brokers = listed().chain(awaited).map(|Node { id, host, port, rack }| {
         MetadataResponseBroker::default().with_node_id(id).with_host(host).with_port(port).with_rack(rack)
     });
     MetadataResponse::default()

@@ -3,8 +3,8 @@
 use super::{Status, group_status, status};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::front::kafka::api::{operations, text, topic_name};
-use crate::front::kafka::call::Call;
+use crate::front::kafka::api::{Node, node_of, operations, text, topic_name};
+use crate::front::kafka::call::{Call, Refusal};
 use crate::group::{Membership, ShareHeartbeat, share_assignment};
 use kafka_protocol::error::ResponseError::{GroupIdNotFound, TopicAuthorizationFailed};
 use kafka_protocol::messages::share_group_describe_response::{self as described, DescribedGroup, Member};
@@ -29,13 +29,17 @@ pub fn phase(group: &ShareGroup) -> GroupPhase {
     if group.members.is_empty() { GroupPhase::Empty } else { GroupPhase::Stable }
 }
 
-pub async fn heartbeat(call: &Call, request: &ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse {
+pub async fn heartbeat(
+    call: &Call,
+    request: &ShareGroupHeartbeatRequest,
+) -> Result<ShareGroupHeartbeatResponse, Refusal> {
     let response = ShareGroupHeartbeatResponse::default()
         .with_member_id(Some(request.member_id.clone()))
         .with_member_epoch(request.member_epoch);
-    match beat(call, request).await {
+    Ok(match beat(call, request).await {
         Ok(None) => response,
-        Ok(Some(Membership { epoch, heartbeat_interval_ms, assignment })) => {
+        Ok(Some(Membership { needs_metadata: true, .. })) => return Err(Refusal::LeaderReturned),
+        Ok(Some(Membership { epoch, heartbeat_interval_ms, assignment, .. })) => {
             let topics = assignment.by_topic().map(|(topic, numbers)| {
                 let numbers = numbers.iter().map(|number| number.0).collect();
                 TopicPartitions::default().with_topic_id(topic.0).with_partitions(numbers)
@@ -49,7 +53,25 @@ pub async fn heartbeat(call: &Call, request: &ShareGroupHeartbeatRequest) -> Sha
             let (code, message) = group_status(&error);
             response.with_error_code(code).with_error_message(message)
         }
+    })
+}
+
+/// The brokers that are out of service, and from which a member with the caller's client id and host holds
+/// records. Metadata lists them, because librdkafka and franz-go drop the acknowledgements for a broker that
+/// it has left out even once.
+pub fn awaited_brokers(call: &Call, image: &Image) -> Vec<Node> {
+    let mut origins = BTreeSet::new();
+    if image.brokers.values().any(|broker| broker.fenced) {
+        for (id, group) in &image.share_groups {
+            for (name, member) in &group.members {
+                if member.client_id == call.client_id && member.client_host == call.connection.host {
+                    origins.extend(image.inherited_locks(id, name).into_iter().map(|(_, node)| node));
+                }
+            }
+        }
     }
+    let awaited = image.brokers.values().filter(|broker| broker.fenced && origins.contains(&broker.id));
+    awaited.filter_map(|broker| node_of(call, image, broker)).collect()
 }
 
 async fn beat(call: &Call, request: &ShareGroupHeartbeatRequest) -> Result<Option<Membership>, ServeError> {

@@ -46,6 +46,22 @@ struct Session {
     /// Delivered records about which the client has not decided, whether or not their locks still hold.
     undecided: u64,
     delivered_at: Option<Instant>,
+    /// Whether it continues a session that this node has lost, and so may lack some of its partitions.
+    is_resumed: bool,
+}
+
+impl Session {
+    fn new(connection: ConnectionNumber, next_epoch: i32, partitions: Vec<TopicPartition>) -> Self {
+        Session {
+            connection: Some(connection),
+            next_epoch,
+            partitions: partitions.into_iter().collect(),
+            ended: CancellationToken::new(),
+            undecided: 0,
+            delivered_at: None,
+            is_resumed: next_epoch != OPEN_EPOCH,
+        }
+    }
 }
 
 impl Drop for Session {
@@ -92,20 +108,12 @@ impl ShareSessions {
                 let why = format!("this node has {MAX_SESSIONS} share sessions; stop some consumers");
                 return Err(status(ShareSessionLimitReached, &why));
             }
-            let (partitions, ended, undecided, delivered_at) = Default::default();
-            let session = Session {
-                connection: Some(connection),
-                next_epoch: OPEN_EPOCH,
-                partitions,
-                ended,
-                undecided,
-                delivered_at,
-            };
-            sessions.insert(key.clone(), session);
+            sessions.insert(key.clone(), Session::new(connection, OPEN_EPOCH, Vec::new()));
+        } else if request.epoch > OPEN_EPOCH && request.partitions.values().all(Vec::is_empty) {
+            resume(&mut sessions, request, connection, shares);
         }
         let Some(session) = sessions.get(&key) else {
-            // After a restart of this node, the client would drop its acknowledgements with the session. It
-            // learns of the loss from its next request without any.
+            // After a restart of this node, the client would drop its acknowledgements with the session.
             let mut named = request.partitions.iter().filter(|(_, batches)| !batches.is_empty());
             if named.any(|(tp, _)| shares.has_saved_lock(&request.group, &request.member, *tp)) {
                 return Ok(Turn {
@@ -182,5 +190,28 @@ impl ShareSessions {
             }
             stays
         });
+    }
+}
+
+/// Continues a session from before a restart while the member holds records of it, because franz-go does not
+/// acknowledge those in a new session. Afterwards, a session that lacks partitions ends.
+fn resume(
+    sessions: &mut BTreeMap<Key, Session>,
+    request: &SessionRequest,
+    connection: ConnectionNumber,
+    shares: &Shares,
+) {
+    let (group, member) = (&request.group, &request.member);
+    let key = (group.clone(), member.clone());
+    let is_incomplete = |session: &Session| {
+        session.is_resumed && shares.led_for(group, member).iter().any(|tp| !session.partitions.contains(tp))
+    };
+    if sessions.get(&key).is_none_or(is_incomplete) {
+        let held = shares.returned_partitions(group, member);
+        if held.is_empty() {
+            sessions.remove(&key);
+        } else if sessions.len() < MAX_SESSIONS {
+            sessions.entry(key).or_insert_with(|| Session::new(connection, request.epoch, held));
+        }
     }
 }
