@@ -213,6 +213,7 @@ impl Error {
             tonic::Code::PermissionDenied => {
                 Error::new(ErrorKind::Broker(ErrorCode::AccessDenied), status.message())
             }
+            tonic::Code::OutOfRange if status.metadata().contains_key(strandline_wire::TOO_LARGE_HEADER) => Error::invalid(status.message()),
             tonic::Code::Unimplemented => Error::protocol(format!(
                 "{endpoint} does not have this operation: it runs an older release, or is not the gRPC address of a \
                  Strandline node; upgrade the node, or correct the address",

@@ -20,6 +20,9 @@ pub const CLUSTER_HEADER: &str = "strandline-cluster-id";
 /// to the gateway, has the same header without a value.
 pub const CALLER_HEADER: &str = "strandline-caller-bin";
 
+/// Header of a status with which a node refuses a request for its size. It has had no effect, and a retry does not help.
+pub const TOO_LARGE_HEADER: &str = "strandline-too-large";
+
 #[doc(hidden)]
 pub mod pem;
 

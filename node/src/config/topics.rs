@@ -13,7 +13,7 @@ pub const STORED_ONLY: &str = "Stored without effect";
 
 /// Reads a topic's value in the notation of a node's file, which allows suffixes such as `MiB` or `d`.
 pub fn topic_value(key: &str, text: &str) -> Arc<str> {
-    let is_number = configs::find(key).is_ok_and(|row| matches!(row.kind, ConfigKind::Number { .. }));
+    let is_number = configs::row(key).is_some_and(|row| matches!(row.kind, ConfigKind::Number { .. }));
     let number = plain_number(key, text).filter(|_| is_number);
     // Other values, such as -1, are checked by the key itself.
     number.map_or_else(|| configs::normalize(key, text), Into::into)

@@ -140,7 +140,10 @@ fn rows<'a>(text: &str, most: usize, rules: &Rules, choice: &ColumnChoice) -> Re
         // Later rows may show how the amounts of the first ones are written.
         false => {
             let mut table = open(Decimals::Known(None))?;
-            while table.next_event()?.is_some() {}
+            let mut count = 0;
+            while count <= most && table.next_event()?.is_some() {
+                count += 1;
+            }
             Decimals::Known(table.rows().found_sign())
         }
     })?;

@@ -452,8 +452,10 @@ pub(super) async fn register(
         Err(problem) => return problem.into_response(),
     };
     let tenant = submission.scope.tenant.clone();
-    once_per_key(&app, tenant.as_str(), uri, request, |_, request| register_one(mounted, submission, request))
-        .await
+    once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
+        aside::run_if(request.is_large(), register_one(mounted, submission, request))
+    })
+    .await
 }
 
 async fn register_one(

@@ -17,20 +17,30 @@ use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::Request;
+use tonic::metadata::MetadataValue;
 
 /// Length of a message's prefix: a flag, and the length of the rest.
 const PREFIX: usize = 5;
+/// The services whose messages may exceed gRPC's default size.
+const LARGE_SERVICES: [&str; 2] = ["/strandline.v1.Strandline/", "/strandline.v1.Transactions/"];
+const SMALL_SERVICE_BYTES: usize = 4 << 20;
 /// Longest time for which a request waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
 /// Adds the limits to the body of a request.
 pub fn limit(request: Request<Body>, budget: &Budget) -> Request<Body> {
-    let shape = shape::of_method(request.uri().path());
-    request.map(|body| limited(body, shape, net::MAX_MESSAGE, budget))
+    let path = request.uri().path();
+    let is_large = LARGE_SERVICES.iter().any(|service| path.starts_with(service));
+    let largest = if is_large { net::MAX_MESSAGE } else { SMALL_SERVICE_BYTES };
+    let message = Message {
+        shape: shape::of_method(path),
+        follows_writes: path == strandline_wire::produce::PATH,
+        ..Message::default()
+    };
+    request.map(|body| limited(body, message, largest, budget))
 }
 
-fn limited(body: Body, shape: Option<&'static Shape>, largest: usize, budget: &Budget) -> Body {
-    let message = Message { shape, ..Message::default() };
+fn limited(body: Body, message: Message, largest: usize, budget: &Budget) -> Body {
     let receiver = Receiver { body, message, largest, held: budget.part(), waited: Duration::ZERO };
     let frames = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
@@ -52,6 +62,8 @@ struct Message {
     /// `None` for an unknown method.
     shape: Option<&'static Shape>,
     walk: Option<Walk>,
+    /// Whether a refusal also ends earlier requests of the stream, which may have had an effect.
+    follows_writes: bool,
     /// Whether a costly message has arrived.
     is_costly: bool,
 }
@@ -139,7 +151,12 @@ impl Receiver {
             frame
         };
         let Some(data) = frame.as_ref().ok().and_then(Frame::data_ref) else { return Some(frame) };
-        if let Err(status) = self.message.follow(data, self.largest) {
+        if let Err(mut status) = self.message.follow(data, self.largest) {
+            if status.code() == tonic::Code::OutOfRange && !self.message.follows_writes {
+                status
+                    .metadata_mut()
+                    .insert(strandline_wire::TOO_LARGE_HEADER, MetadataValue::from_static("true"));
+            }
             return Some(Err(status));
         }
         if std::mem::take(&mut self.message.is_costly) {
@@ -175,7 +192,7 @@ mod tests {
             let data = rx.recv().await?;
             Some((Ok::<_, Status>(Frame::data(data)), rx))
         });
-        (tx, limited(Body::new(StreamBody::new(frames)), None, largest, budget))
+        (tx, limited(Body::new(StreamBody::new(frames)), Message::default(), largest, budget))
     }
 
     fn message(length: usize) -> Vec<u8> {

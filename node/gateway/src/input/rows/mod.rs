@@ -22,6 +22,8 @@ use std::io::{BufRead, Chain, Cursor, Read};
 
 /// The header is looked for within this many bytes.
 const MAX_HEAD_BYTES: usize = 64 << 10;
+/// Most lines of text above the header. Each is parsed once for each separator.
+const MAX_TITLE_LINES: usize = 1_000;
 /// Most columns of a table, as in Excel.
 const MAX_COLUMNS: usize = 16_384;
 /// Longest column name. Every event repeats the names, so long ones would turn a small table into large
@@ -105,7 +107,7 @@ impl<R: BufRead> Rows<R> {
         let mut separators = SEPARATORS.to_vec();
         // The lines that may be the header, and those above it.
         let (mut head, mut titles) = (Vec::new(), Vec::new());
-        let mut in_quotes = false;
+        let (mut in_quotes, mut title_lines) = (false, 0);
         let (separator, above) = loop {
             let before = head.len();
             let room = (MAX_HEAD_BYTES - titles.len() - before) as u64;
@@ -121,14 +123,14 @@ impl<R: BufRead> Rows<R> {
             } else if !head.trim_ascii().is_empty() {
                 match look_at(&head, &separators, &is_field) {
                     Head::Header { separator, above } => break (separator, above),
-                    Head::Titles => {}
+                    Head::Titles => title_lines += 1,
                     Head::NoTable => return Err(no_header(&titles, &head)),
                     Head::Ambiguous => return Err(ambiguous(&head)),
                 }
             }
             titles.append(&mut head);
             in_quotes = false;
-            if read == 0 {
+            if read == 0 || title_lines > MAX_TITLE_LINES {
                 return Err(no_header(&titles, &[]));
             }
         };
