@@ -251,6 +251,10 @@ pub(super) async fn post(
     .await
 }
 
+/// More events than this are processed off the workers, even if their body is small.
+const QUICK_BYTES: usize = 1 << 20;
+const QUICK_EVENTS: usize = 1_000;
+
 async fn ingest_and_wait(
     mounted: Mounted,
     submission: Submission,
@@ -258,7 +262,8 @@ async fn ingest_and_wait(
     max_inflight_bytes: usize,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let is_large = request.is_large();
-    aside::run_if(is_large, Box::pin(carry_out(mounted, submission, request, max_inflight_bytes))).await
+    let work = Box::pin(carry_out(mounted, submission, request, max_inflight_bytes));
+    if is_large { aside::run(work).await } else { aside::on_demand(work).await }
 }
 
 async fn carry_out(
@@ -273,7 +278,17 @@ async fn carry_out(
     let Body { events, columns, mut warnings } = parse(&body, ingest.config.max_events, rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let bytes: usize = events.iter().map(|event| event.get().len()).sum();
+    // Each log record of an export repeats its resource. A table is bounded by the second term already.
+    let most = max_inflight_bytes.max(8 * body.len() + (1 << 20));
+    if bytes > most {
+        let detail = format!("the events of the request have {bytes} bytes, and this gateway takes {most}");
+        return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
+            .hint("nothing was ingested; send smaller batches, or raise http.max.inflight.bytes"));
+    }
     let _held = ingest.expansion.hold(bytes.saturating_sub(request.body.len()), max_inflight_bytes)?;
+    if bytes > QUICK_BYTES || events.len() > QUICK_EVENTS {
+        aside::begin().await;
+    }
     let upload = (!dry_run && (is_upload || columns.is_some())).then(|| upload_id(&ingest.client));
     let options = Options {
         patience,
