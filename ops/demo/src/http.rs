@@ -172,7 +172,7 @@ mod tests {
     use strandline_gateway::{App, GatewayConfig, Host};
     use tower::ServiceExt;
 
-    async fn get(router: &Router, path: &str) -> String {
+    async fn get(router: &axum::Router, path: &str) -> String {
         let request = axum::http::Request::get(path).body(axum::body::Body::empty()).unwrap();
         let body = router.clone().oneshot(request).await.unwrap().into_body().collect().await.unwrap();
         String::from_utf8(body.to_bytes().to_vec()).unwrap()
