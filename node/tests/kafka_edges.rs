@@ -29,7 +29,7 @@ fn list_offsets_answers_a_request_whose_optional_numbers_are_zero() {
 }
 
 #[test]
-fn a_repeated_name_is_answered_once_with_all_that_its_entries_ask_for() {
+fn an_often_repeated_name_is_answered_once_with_all_that_its_entries_ask_for() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 2, &[]).await;
@@ -42,8 +42,10 @@ fn a_repeated_name_is_answered_once_with_all_that_its_entries_ask_for() {
             let resource = DescribeConfigsResource::default().with_resource_type(kind);
             resource.with_resource_name(text(name)).with_configuration_keys(Some(vec![text(key)]))
         });
-        let results =
-            wire.ask(4, &DescribeConfigsRequest::default().with_resources(resources.into())).await.results;
+        let results = wire
+            .ask(4, &DescribeConfigsRequest::default().with_resources([&resources[..]; 3].concat()))
+            .await
+            .results;
         assert_eq!(results.iter().map(|result| result.configs.len()).collect::<Vec<_>>(), [2, 1]);
         assert_eq!(results[0].error_message, None);
 
@@ -57,7 +59,7 @@ fn a_repeated_name_is_answered_once_with_all_that_its_entries_ask_for() {
             1
         );
 
-        let groups = [0, 1, 0].map(|number| {
+        let groups = [0, 1, 0, 1].map(|number| {
             let topic = OffsetFetchRequestTopics::default().with_name(topic_name("t"));
             let topics = vec![topic.with_partition_indexes(vec![number; 9]); 9];
             OffsetFetchRequestGroup::default().with_group_id(GroupId(text("g"))).with_topics(Some(topics))

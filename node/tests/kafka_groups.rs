@@ -154,8 +154,10 @@ fn offsets_committed_over_one_protocol_are_visible_over_the_other() {
         let answer = wire.ask(7, &commit("", -1, "t", -2)).await;
         assert_eq!(answer.topics[0].partitions[0].error_code, 0);
         let fetched = wire.ask(8, &request).await.groups;
-        assert_eq!(fetched[0].topics[0].partitions[0].committed_offset, -1);
-        assert_eq!(fetched[1].topics.len(), 0, "no offset is left");
+        assert_eq!(fetched[0].topics[0].partitions[0].committed_offset, -2);
+        assert_eq!(fetched[1].topics[0].partitions[0].committed_offset, -2);
+        let all = v1::OffsetFetchRequest { group: "g".into(), all: true, ..Default::default() };
+        assert!(sdk.offset_fetch(all).await.unwrap().into_inner().offsets.is_empty(), "it is no position");
     });
 }
 

@@ -12,7 +12,8 @@ NOT_READY = (14, 15, 16, 51)
 
 def filled_topic(side: Side, name: str) -> str:
     """Creates a topic with three records, whose only replica is on the first broker."""
-    side.ask("CreateTopics", 7, {"topics": [new_topic(name, -1, -1, assignments=[(0, [1])])], "timeoutMs": 30_000, "validateOnly": False})
+    topic = new_topic(name, -1, -1, {"retention.ms": "-1"}, [(0, [1])])
+    side.ask("CreateTopics", 7, {"topics": [topic], "timeoutMs": 30_000, "validateOnly": False})
     side.produce(name, batch([A, A, A], THEN), side.leader(name))
     return name
 
@@ -155,7 +156,6 @@ SAMPLES: dict[str, tuple[int, Callable[[Scene], Json]]] = {
 
     "CreateTopics": (7, lambda s: {"topics": [new_topic(s.name, 1, 1, {"retention.ms": "-1"})], **WAIT, **CHECK}),
     "CreatePartitions": (3, lambda s: {"topics": [{"name": s.topic, "count": 2, "assignments": [{"brokerIds": [1]}]}], **WAIT, **CHECK}),
-    "DeleteTopics": (6, lambda s: {"topics": [{"name": s.own_topic, "topicId": NO_TOPIC}], **WAIT}),
     "DescribeConfigs": (4, lambda s: {"includeSynonyms": False, "includeDocumentation": False, "resources": [
         {"resourceType": 2, "resourceName": s.topic, "configurationKeys": ["retention.ms"]}]}),
     "AlterConfigs": (2, lambda s: {"resources": [{"resourceType": 2, "resourceName": s.topic, "configs": [RETENTION]}], **CHECK}),
@@ -164,6 +164,8 @@ SAMPLES: dict[str, tuple[int, Callable[[Scene], Json]]] = {
     "ListConfigResources": (1, lambda s: {"resourceTypes": [2]}),
     "DescribeLogDirs": (4, lambda s: {"topics": s.topics("topic")}),
     "ElectLeaders": (2, lambda s: {"electionType": 0, "topicPartitions": s.topics("topic"), **WAIT}),
+    # After the requests that list all topics, because Kafka keeps some of these.
+    "DeleteTopics": (6, lambda s: {"topics": [{"name": s.own_topic, "topicId": NO_TOPIC}], **WAIT}),
     "AlterPartitionReassignments": (1, lambda s: {
         **WAIT, "allowReplicationFactorChange": True, "topics": s.topics(partitionIndex=0, replicas=[1])}),
     "ListPartitionReassignments": (0, lambda s: {**WAIT, "topics": s.topics(inner="partitionIndexes")}),

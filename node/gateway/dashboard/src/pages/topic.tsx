@@ -33,6 +33,7 @@ function Retention({ settings }: { settings: Setting[] | undefined }) {
   const value = (name: string) => settings?.find((setting) => setting.name === name)?.value ?? "";
   const [policy, ms, size] = [value("cleanup.policy"), Number(value("retention.ms")), Number(value("retention.bytes"))];
   if (settings === undefined) return <Stat label="Retention" value={NONE} note="" />;
+  if (policy === "") return <Stat label="Retention" value="No limit" note="empty cleanup.policy" />;
   if (!policy.includes("delete")) return <Stat label="Retention" value="Compacted" note="newest record of each key" />;
   const notes = [size >= 0 && `up to ${bytes(size)} a partition`, policy.includes("compact") && "compacted"];
   return <Stat label="Retention" value={ms < 0 ? "No time limit" : duration(ms)} note={notes.filter(Boolean).join(", ")} />;

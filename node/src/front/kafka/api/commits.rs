@@ -1,7 +1,7 @@
 //! OffsetCommit, OffsetFetch, OffsetDelete. Committed offsets are part of the cluster's metadata, so both
 //! protocols and all brokers see the same ones.
 
-use super::repeats::{merged, partitions_once, widen};
+use super::repeats::{bounded, bounded_partitions, widen};
 use super::{Code, NONE, epoch_of, partition_of, text, topic_name};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -170,7 +170,7 @@ async fn committed(
         }
         return Ok(by_topic.into_iter().collect());
     };
-    let fetched = partitions_once(wanted).into_iter().map(|(name, partitions)| {
+    let fetched = bounded_partitions(wanted).into_iter().map(|(name, partitions)| {
         let find = |number| partition_of(&image, &name, number).map_or(Ok(None), find);
         let offsets = partitions.into_iter().map(|number| (number, find(number))).collect();
         (name, offsets)
@@ -196,7 +196,7 @@ pub async fn fetch(call: &Call, request: OffsetFetchRequest) -> OffsetFetchRespo
     let mut newest = None;
     if call.version >= SEVERAL_GROUPS {
         let mut response = OffsetFetchResponse::default();
-        let groups = merged(
+        let groups = bounded(
             request.groups,
             |group| group.group_id.clone(),
             |first, later| widen(&mut first.topics, later.topics),

@@ -1,7 +1,7 @@
 //! DescribeConfigs and ListConfigResources. Topics and groups have Kafka's keys and defaults.
 
 use super::cluster::refused;
-use super::repeats::{merged, widen};
+use super::repeats::{bounded, widen};
 use super::{Code, text, wire_id};
 use crate::access::Resource;
 use crate::config::{ALIASES, without_secrets};
@@ -108,7 +108,7 @@ pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeC
     };
     let asker = request.unknown_tagged_fields.get(&tags::TAG);
     let (image, mut results, mut unknown_groups) = (call.context().image(), Vec::new(), 0);
-    for resource in resources_once(request.resources) {
+    for resource in bounded_resources(request.resources) {
         let wanted = |name: &str| {
             let keys = resource.configuration_keys.as_ref();
             keys.is_none_or(|keys| keys.iter().any(|key| **key == *name))
@@ -151,8 +151,8 @@ pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeC
     DescribeConfigsResponse::default().with_results(results)
 }
 
-/// Returns each resource once, with all keys that its entries ask for.
-fn resources_once(mut resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfigsResource> {
+/// Merges repeated resources, with all keys that their entries ask for.
+fn bounded_resources(mut resources: Vec<DescribeConfigsResource>) -> Vec<DescribeConfigsResource> {
     for resource in &mut resources {
         resource.configuration_keys.take_if(|keys| keys.is_empty());
     }
@@ -161,7 +161,7 @@ fn resources_once(mut resources: Vec<DescribeConfigsResource>) -> Vec<DescribeCo
         Ok(id) if it.resource_type == BROKER => (BROKER, text(&id.to_string())),
         _ => (it.resource_type, it.resource_name.clone()),
     };
-    merged(resources, key, |first, later| widen(&mut first.configuration_keys, later.configuration_keys))
+    bounded(resources, key, |first, later| widen(&mut first.configuration_keys, later.configuration_keys))
 }
 
 fn is_known_group(image: &Image, name: &str) -> bool {

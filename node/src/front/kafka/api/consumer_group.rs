@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat and ConsumerGroupDescribe, for groups of the consumer protocol (KIP-848).
 
-use super::repeats::once;
+use super::repeats::bounded_names;
 use super::{NO_OPERATIONS, NONE, operations, text, topic_name};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -143,7 +143,7 @@ pub async fn describe(call: &Call, request: ConsumerGroupDescribeRequest) -> Con
     let current = call.context().metadata.linearize().await;
     let image = call.context().image();
     let asked = request.include_authorized_operations;
-    let groups = once(request.group_ids, Clone::clone).into_iter().map(|group| {
+    let groups = bounded_names(request.group_ids).into_iter().map(|group| {
         let allowed = current.clone().and_then(|()| call.may(Describe, Resource::Group(&group)));
         let described = allowed.and_then(|()| call.service.groups.describe_consumers(&group));
         match described {

@@ -2,7 +2,7 @@
 //! coordinator. Subscriptions and assignments, which members exchange, are passed on unchanged: the SDK
 //! writes Kafka's own format, so Kafka clients and SDK clients can share a group.
 
-use super::repeats::once;
+use super::repeats::{bounded_names, once};
 use super::{NO_OPERATIONS, NONE, Node, node_of, operations, share, text};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -238,7 +238,7 @@ pub fn leave(call: &Call, request: LeaveGroupRequest) -> LeaveGroupResponse {
 }
 
 pub async fn describe(call: &Call, mut request: DescribeGroupsRequest) -> DescribeGroupsResponse {
-    request.groups = once(request.groups, Clone::clone);
+    request.groups = bounded_names(request.groups);
     let names: Vec<&str> = request.groups.iter().map(|group| &***group).collect();
     let descriptions = call.describe_groups(&names).await;
     let groups = request.groups.into_iter().zip(descriptions).map(|(group, description)| {

@@ -33,6 +33,8 @@ const NAMES_LEADER: i16 = 10;
 const KNOWS_ZSTD: i16 = 7;
 /// From this version on, a transactional batch adds its partition to the transaction (KIP-890).
 const IMPLICIT_FLOW: i16 = 12;
+/// For a request without a timeout. Kafka waits only for followers, but here even one replica waits for its disk.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A partition of the response.
 struct Place {
@@ -144,7 +146,10 @@ async fn begin(
     if begun.is_empty() {
         return finish(&call, places, results.into_iter().flatten().collect());
     }
-    let timeout = Duration::from_millis(u64::try_from(request.timeout_ms).unwrap_or(0));
+    let timeout = u64::try_from(request.timeout_ms)
+        .ok()
+        .filter(|ms| *ms > 0)
+        .map_or(DEFAULT_TIMEOUT, Duration::from_millis);
     let service = call.service.clone();
     let flow =
         if call.version >= IMPLICIT_FLOW { TransactionFlow::Implicit } else { TransactionFlow::Explicit };

@@ -1,8 +1,35 @@
 //! Names that a request repeats. Where the answer for a name can be much larger than the name, the handler answers it
 //! once, so that a small request cannot ask for many copies of a topic, a group or a configuration.
+//!
+//! Kafka answers some lists entry by entry, and a program may read the answers by position. Those lists are only
+//! [`bounded`].
 
-use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Most repeated entries with which a whole list is still answered entry by entry.
+const TOLERATED: usize = 2;
+
+/// Like [`merged`], but leaves a list with at most [`TOLERATED`] repeated entries as it is.
+pub fn bounded<T, K: Ord>(entries: Vec<T>, key: impl Fn(&T) -> K, merge: impl Fn(&mut T, T)) -> Vec<T> {
+    let distinct = entries.iter().map(&key).collect::<BTreeSet<K>>().len();
+    if entries.len() - distinct <= TOLERATED { entries } else { merged(entries, key, merge) }
+}
+
+/// [`bounded`] for a list of names.
+pub fn bounded_names<T: Ord + Clone>(names: Vec<T>) -> Vec<T> {
+    bounded(names, T::clone, |_, _| {})
+}
+
+/// Like [`partitions_once`], but leaves topics with at most [`TOLERATED`] repeated partitions in all as they are.
+pub fn bounded_partitions<N: Ord + Clone>(
+    topics: impl IntoIterator<Item = (N, Vec<i32>)>,
+) -> Vec<(N, Vec<i32>)> {
+    let topics: Vec<(N, Vec<i32>)> = topics.into_iter().collect();
+    let count = |topics: &[(N, Vec<i32>)]| topics.iter().map(|(_, numbers)| numbers.len()).sum::<usize>();
+    let distinct = partitions_once(topics.clone());
+    if count(&topics) - count(&distinct) <= TOLERATED { topics } else { distinct }
+}
 
 /// Keeps the first entry with each key, in their order.
 pub fn once<T, K: Ord>(entries: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {

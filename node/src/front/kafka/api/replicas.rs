@@ -1,7 +1,7 @@
 //! ElectLeaders, AlterPartitionReassignments, ListPartitionReassignments, DescribeLogDirs, DescribeProducers.
 
 use super::cluster::refused;
-use super::repeats::partitions_once;
+use super::repeats::bounded_partitions;
 use super::{Code, NONE, broker_ids, partition_of, text, topic_name, wire_ids};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -179,7 +179,7 @@ pub fn list_reassignments(
     let image = call.context().image();
     let wanted = match &request.topics {
         Some(topics) => {
-            partitions_once(topics.iter().map(|t| (t.name.to_string(), t.partition_indexes.clone())))
+            bounded_partitions(topics.iter().map(|t| (t.name.to_string(), t.partition_indexes.clone())))
         }
         None => everything(&image),
     };
@@ -278,7 +278,7 @@ pub async fn describe_producers(call: &Call, request: DescribeProducersRequest) 
     let image = call.context().image();
     let mut topics = Vec::with_capacity(request.topics.len());
     for (name, numbers) in
-        partitions_once(request.topics.into_iter().map(|it| (it.name, it.partition_indexes)))
+        bounded_partitions(request.topics.into_iter().map(|it| (it.name, it.partition_indexes)))
     {
         let mut partitions = Vec::with_capacity(numbers.len());
         let allowed = call.may(Read, Resource::Topic(&name));

@@ -6,6 +6,7 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::front::kafka::api::NONE;
 use crate::front::kafka::api::fetch_answer::Pieces;
+use crate::front::kafka::api::repeats::{once, partitions_once};
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::group_code;
 use crate::front::kafka::frame::Answer;
@@ -65,7 +66,7 @@ fn encode_topics(
     }
     let topics: Vec<(&str, Vec<i32>)> = match asked {
         Some(asked) => {
-            asked.iter().map(|topic| (topic.topic_name.as_str(), topic.partitions.clone())).collect()
+            partitions_once(asked.iter().map(|topic| (topic.topic_name.as_str(), topic.partitions.clone())))
         }
         None => {
             known.iter().map(|(name, partitions)| (*name, partitions.keys().copied().collect())).collect()
@@ -125,7 +126,7 @@ pub async fn delete(
     let deleted = async {
         let change = call.begin_share_deletion(&request.group_id).await?;
         let (mut ids, mut topics) = (Vec::new(), Vec::new());
-        for topic in &request.topics {
+        for topic in once(request.topics.clone(), |topic| topic.topic_name.clone()) {
             let ((code, message), id) = split(change.topic(TopicRef::Name(&topic.topic_name)).map(Some));
             ids.extend(id);
             let deleted = DeleteShareGroupOffsetsResponseTopic::default()
