@@ -183,11 +183,6 @@ impl Caller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         let image = self.image_for(AlterConfigs, group).await?;
-        let plain = |(key, text): (String, String)| {
-            let number = crate::config::plain_number(&key, &text).filter(|_| key.ends_with(".ms"));
-            (key, number.unwrap_or(text))
-        };
-        let set: BTreeMap<String, String> = set.into_iter().map(plain).collect();
         let (set, unset) = (shared(set), unset.into_iter().map(Arc::from).collect());
         altered_group_configs(&own_configs(&image, group), &set, &unset)
             .and_then(|next| self.context().config.consumer_timeouts().check(&next))
@@ -291,6 +286,11 @@ fn own_configs(image: &Image, group: &str) -> Arc<GroupConfigs> {
     image.group_configs.get(group).cloned().unwrap_or_default()
 }
 
+/// Converts the values of a request; times become plain numbers.
 fn shared(configs: BTreeMap<String, String>) -> GroupConfigs {
-    configs.into_iter().map(|(key, value)| (key.into(), value.into())).collect()
+    let plain = configs.into_iter().map(|(key, text)| {
+        let number = crate::config::plain_number(&key, &text).filter(|_| key.ends_with(".ms"));
+        (key.into(), number.unwrap_or(text).into())
+    });
+    plain.collect()
 }

@@ -65,6 +65,12 @@ pub async fn run(
 ) -> Result<(), Failure> {
     args.configs.extend(args.ordered.then(|| ("share.ordering".to_owned(), "key".to_owned())));
     each_key_once(&args.configs, &[])?;
+    // The values are compared with stored ones, which have no unit.
+    for (key, value) in args.configs.iter_mut().filter(|(key, _)| key.ends_with(".ms")) {
+        if let Some(number) = strandline_node::config::plain_number(key, value) {
+            *value = number;
+        }
+    }
     let (admin, topic, group) = (client.admin(), &args.topic, &args.group);
     let read = match admin.describe_queue(group).await {
         Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
