@@ -7,13 +7,13 @@
 
 use strandline_record::BrokerId;
 
-/// Returns the coordinator of `group` among the `unfenced` brokers, whose order does not matter; `None` if
+/// Returns the coordinator of `group` among `brokers` (`Image::coordinators`), whose order does not matter; `None` if
 /// there are none.
-pub fn coordinator_for(group: &str, unfenced: impl IntoIterator<Item = BrokerId>) -> Option<BrokerId> {
+pub fn coordinator_for(group: &str, brokers: impl IntoIterator<Item = BrokerId>) -> Option<BrokerId> {
     let mut hash = Fnv1a::default();
     hash.add(group.as_bytes());
     let hash = hash.get();
-    unfenced.into_iter().max_by_key(|broker| (weight(hash, *broker), std::cmp::Reverse(*broker)))
+    brokers.into_iter().max_by_key(|broker| (weight(hash, *broker), std::cmp::Reverse(*broker)))
 }
 
 fn weight(group_hash: u64, broker: BrokerId) -> u64 {

@@ -524,6 +524,14 @@ fn the_listeners_of_version_9_keep_their_bytes() {
 }
 
 #[test]
+fn the_slow_marks_of_version_13_keep_their_bytes() {
+    use crate::slow::{SlowCause, SlowChange, Slowness};
+    let change = SlowChange::Mark(Slowness { cause: SlowCause::Disk, delay_ms: 100 });
+    let command = Command::SetSlow { id: BrokerId(2), change, seen: 3 };
+    assert_eq!((command.required_version(), command.encode()), (MetadataVersion::V13, bytes("450200016403")));
+}
+
+#[test]
 fn released_responses_keep_their_bytes() {
     let released = bytes(RELEASED_RESPONSES);
     assert_eq!(postcard::to_stdvec(&responses()).unwrap(), released);

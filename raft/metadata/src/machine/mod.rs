@@ -2,7 +2,7 @@
 //! ops/docs/internals/replication.md; each file here implements some of its rows.
 //!
 //! ```text
-//!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker  SetListeners
+//!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker  SetListeners  SetSlow
 //!   topics      CreateTopic  DeleteTopic  AddPartitions  AlterTopicConfigs (SetMinInsyncReplicas)
 //!   partitions  AlterPartition  SetReplicas  SetReassignment
 //!   election    ElectLeader  ElectCompared  RecoverPartition  ReplicaDamaged, and "elect" itself
