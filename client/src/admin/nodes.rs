@@ -309,7 +309,7 @@ impl Admin {
     }
 
     /// Ends [`drain`](Self::drain), and a [replacement](Self::replace_node) that has not removed the node yet.
-    /// The moves away from the node are cancelled.
+    /// The moves away from the node are cancelled. A [slow](NodeStatus::slow) node returns at once.
     pub async fn undrain(&self, node: u64) -> Result<()> {
         let request = v1::DrainRequest { node_id: node, undo: true, ..Default::default() };
         self.ask_drain(request).await.map(drop)

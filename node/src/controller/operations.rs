@@ -135,12 +135,18 @@ impl Controller {
         Ok(moves)
     }
 
-    /// Ends [`Controller::drain`]: the node leads again and takes new replicas. Moves under way continue.
+    /// Ends [`Controller::drain`]: the node leads again and takes new replicas. Moves under way continue. It also ends
+    /// the mark of a slow node.
     pub async fn undrain(&self, id: BrokerId) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let mut commands = vec![Command::SetDraining { id, draining: false }];
         if self.context.image().metadata_version >= MetadataVersion::V3 {
             commands.push(Command::SetStandby { id, standby: false });
+        }
+        let image = self.context.image();
+        if image.is_slow(id) {
+            let change = strandline_metadata::slow::SlowChange::Forget;
+            commands.push(Command::SetSlow { id, change, seen: image.index });
         }
         self.propose_all(commands).await
     }

@@ -123,9 +123,9 @@ class Cluster:
         self.killed[node] = self.pid(node)
         os.kill(self.killed[node], how)
 
-    def fault(self, name: str, node: int | None = None) -> None:
+    def fault(self, name: str, node: int | None = None, **options: object) -> None:
         """Injects a fault of `strandline dev --faults`, or ends it with "heal"."""
-        body = {"fault": name} | ({"target": str(node)} if node else {})
+        body = {"fault": name, **options} | ({"target": str(node)} if node else {})
         urllib.request.urlopen(f"http://127.0.0.1:{self.faults_port}/v1/faults", json.dumps(body).encode(), timeout=120).close()
 
     def metadata_leader(self) -> int:

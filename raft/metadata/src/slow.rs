@@ -64,7 +64,7 @@ pub struct SlowBroker {
 pub enum SlowChange {
     Mark(Slowness),
     Return,
-    /// Forgets the relapses of a broker that has been well for long.
+    /// Forgets mark and relapses: the broker has been well for long, or an operator says that it is.
     Forget,
 }
 

@@ -25,6 +25,8 @@ const CALM_MS: u64 = 10_000;
 const DOUBLINGS_MAX: u32 = 4;
 /// Time after a return from which a new mark is no relapse.
 const FORGET_MS: u64 = 600_000;
+/// Time after the end of a mark in which reports may still show the old delays, if a restart or an operator ended it.
+const STALE_MS: u64 = 9_000;
 /// Interval between two comparisons.
 const COMPARE_MS: u64 = 200;
 
@@ -34,6 +36,8 @@ pub(super) struct SlowWatch {
     /// Each with the time of its arrival.
     reports: BTreeMap<BrokerId, (DelayReport, u64)>,
     well_since_ms: BTreeMap<BrokerId, u64>,
+    /// The brokers that were marked within [`STALE_MS`], and when they last were.
+    marked_ms: BTreeMap<BrokerId, u64>,
     next_ms: u64,
 }
 
@@ -97,7 +101,9 @@ impl Controller {
         }
         self.slow.next_ms = now_ms + COMPARE_MS;
         let timeout_ms = self.config.session_timeout_ms;
-        let SlowWatch { reports, well_since_ms, .. } = &mut self.slow;
+        let SlowWatch { reports, well_since_ms, marked_ms, .. } = &mut self.slow;
+        marked_ms.retain(|_, at_ms| now_ms < *at_ms + STALE_MS);
+        marked_ms.extend(image.slow.keys().filter(|id| image.is_slow(**id)).map(|id| (*id, now_ms)));
         reports.retain(|id, (_, at_ms)| {
             now_ms < *at_ms + timeout_ms && image.broker(*id).is_some_and(|broker| !broker.fenced)
         });
@@ -107,7 +113,7 @@ impl Controller {
         }
         let usual_ms = self.slow.usual_ms();
         let ids: Vec<BrokerId> = self.slow.reports.keys().copied().collect();
-        let worst = (ids.iter().copied().filter(|id| ids.len() > 2 && !image.is_slow(*id)))
+        let worst = (ids.iter().copied().filter(|id| ids.len() > 2 && !self.slow.marked_ms.contains_key(id)))
             .filter_map(|id| Some((id, self.slowness(id, usual_ms.saturating_mul(MARK_FACTOR))?)))
             .max_by_key(|(_, slowness)| slowness.delay_ms);
         // A broker that only waits out its calm time must not keep a slow one in the path.

@@ -203,6 +203,7 @@ impl Injector {
                     None => partition.replicas.iter().all(takes_part),
                 };
                 if lags {
+                    end_slow_mark(admin, id).await.map_err(|error| error.to_string())?;
                     return Err(format!("it lags in {}-{}", topic.name, partition.partition));
                 }
             }
@@ -275,6 +276,15 @@ impl Injector {
     fn admin(&self, nodes: &[NodePlan]) -> Result<Admin, Failure> {
         Ok(ready::client(nodes, self.plan.security.as_ref()).build()?.admin())
     }
+}
+
+/// Spares a test the calm time of a slow node, unless that would end a drain too.
+async fn end_slow_mark(admin: &Admin, id: u64) -> Result<(), strandline_client::Error> {
+    let nodes = admin.describe_nodes().await?;
+    if nodes.iter().any(|node| node.id == id && node.slow.is_some() && !node.standby) {
+        admin.undrain(id).await?;
+    }
+    Ok(())
 }
 
 /// Fencing a node and electing the new leaders of its partitions are one step.
