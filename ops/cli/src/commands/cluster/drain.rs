@@ -237,11 +237,7 @@ async fn useless_to_wait(args: &DrainArgs, admin: &Admin) -> Result<Option<Failu
     }
     let mut is_drained = status.brokers.iter().any(|broker| broker.id == node && broker.draining);
     if !is_drained && args.leaders_only {
-        is_drained = admin
-            .describe_nodes()
-            .await?
-            .iter()
-            .any(|known| known.id == node && (known.standby || known.slow.is_some()));
+        is_drained = admin.describe_nodes().await?.iter().any(|known| known.id == node && known.standby);
     }
     if !is_drained {
         let message =
