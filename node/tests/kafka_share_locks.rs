@@ -143,6 +143,8 @@ fn a_member_that_asks_all_nodes_at_once_gets_one_last_delivery_at_a_time() {
             assert_eq!(session.acknowledge(&[(0, 1, &[RELEASE])]).await, 0);
         }
         for _ in 0..6 {
+            // The other nodes see the end of the last lock only with the next heartbeat.
+            sleep(SECOND / 5).await;
             let taken = join_all(sessions.iter_mut().map(|session| session.take(9))).await;
             let [(offset, 2)] = taken.concat()[..] else { panic!("{taken:?}") };
             let holder = &mut sessions[taken.iter().position(|records| !records.is_empty()).unwrap()];

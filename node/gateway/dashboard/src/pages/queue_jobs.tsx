@@ -43,7 +43,7 @@ export function Holds({ partitions }: { partitions: JobsOfPartition[] }) {
   const records = (cause: string) => all.reduce((sum, hold) => sum + (hold.cause === cause ? hold.records : 0), 0);
   return all.filter((hold) => all.find((first) => first.cause === hold.cause) === hold).map((hold) => (
     <p key={hold.cause} className={hold.fault ? "notice bad" : "notice"}>
-      <strong>{plural(records(hold.cause), "job")} held back.</strong> In partition {hold.partition}, <Prose text={hold.explanation} />
+      <strong>{plural(records(hold.cause), "job")} held back.</strong> <Prose text={`in partition ${hold.partition}, ${hold.explanation}`} />
     </p>
   ));
 }
