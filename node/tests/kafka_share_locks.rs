@@ -101,7 +101,7 @@ fn a_busy_member_keeps_its_broker_and_its_session_through_a_restart_and_is_sent_
         sleep(15 * SECOND).await;
         let request = ShareGroupHeartbeatRequest::default().with_group_id(group());
         let request = request.with_member_id(text("a")).with_member_epoch(1);
-        for is_answered in [false, true] {
+        for is_answered in [true, false, true] {
             let mut wire = Wire::introduced(&nodes[coordinator(&mut sessions[1].wire).await]).await;
             assert_eq!(wire.try_ask(1, &request).await.is_some(), is_answered);
         }

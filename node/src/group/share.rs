@@ -69,10 +69,19 @@ pub struct ShareMembers {
 struct Sessions {
     /// Monotonic time of each member's last heartbeat.
     heard_ms: BTreeMap<Arc<str>, u64>,
-    /// For each member, the sum of its leader epochs at that heartbeat, and the time of a reminder.
-    leaders: BTreeMap<Arc<str>, (i64, Option<u64>)>,
+    leaders: BTreeMap<Arc<str>, LeadersSeen>,
     /// Held during a change, because all but one of several concurrent proposals would be rejected.
     changing: Arc<tokio::sync::Mutex<()>>,
+}
+
+/// The leaders of a member's partitions at its last heartbeat.
+#[derive(Debug, Default)]
+struct LeadersSeen {
+    /// The sum of their epochs.
+    epochs: i64,
+    reminder_ms: Option<u64>,
+    /// Whether that heartbeat got a response. franz-go reports a connection that ends before its first one.
+    was_answered: bool,
 }
 
 impl ShareMembers {
@@ -126,15 +135,20 @@ impl ShareMembers {
         let epochs: i64 = partitions.map(|agreed| i64::from(agreed.leader_epoch.0)).sum();
         let (mut groups, now_ms) = (self.groups.lock(), self.context.now_ms());
         let Some(sessions) = groups.get_mut(&beat.group) else { return false };
-        let (seen, reminder_ms) = sessions.leaders.entry(beat.member.clone()).or_default();
-        if std::mem::replace(seen, epochs) != epochs {
-            *reminder_ms = Some(now_ms + REMINDER_MS);
-        } else if reminder_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+        let seen = sessions.leaders.entry(beat.member.clone()).or_default();
+        if !std::mem::replace(&mut seen.was_answered, true) {
             return false;
         }
-        drop(groups);
+        if std::mem::replace(&mut seen.epochs, epochs) != epochs {
+            seen.reminder_ms = Some(now_ms + REMINDER_MS);
+        } else if seen.reminder_ms.take_if(|at_ms| *at_ms <= now_ms).is_none() {
+            return false;
+        }
         let mut held = image.inherited_locks(&beat.group, &beat.member).into_iter();
-        held.any(|(tp, node)| image.partition(tp).is_some_and(|agreed| agreed.leader == Some(node)))
+        let has_returned =
+            held.any(|(tp, node)| image.partition(tp).is_some_and(|it| it.leader == Some(node)));
+        seen.was_answered = !has_returned;
+        has_returned
     }
 
     /// Proposes the heartbeat's change until the newest image has it, and returns that image.
