@@ -25,6 +25,8 @@ pub type Clock = Arc<dyn Fn() -> i64 + Send + Sync>;
 
 /// Time-out for one broker during a metadata refresh, after which the next broker is asked.
 pub(crate) const METADATA_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for metadata that a slow majority must confirm.
+const SLOW_MAJORITY_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone)]
 pub(crate) struct Options {
@@ -228,10 +230,14 @@ impl Inner {
     ) -> BoxFuture<'a, Result<v1::MetadataResponse>> {
         Box::pin(async move {
             let mut last = Error::connection("no broker is known");
+            let began = Instant::now();
             for (asked_before, address) in self.candidates().into_iter().enumerate() {
+                // If the first broker was late, the cause may be a slow majority, for which the next one waits too.
+                let is_slow = request.confirmed && began.elapsed() >= METADATA_TIMEOUT;
+                let timeout = if is_slow { SLOW_MAJORITY_TIMEOUT } else { METADATA_TIMEOUT };
                 let call = async {
                     let mut wire = self.wire(&address)?;
-                    let timeout = METADATA_TIMEOUT.min(self.options.request_timeout);
+                    let timeout = timeout.min(self.options.request_timeout);
                     let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
                     self.observe(&address, outcome.as_ref().ok());
                     match outcome {

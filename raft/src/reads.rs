@@ -27,6 +27,13 @@ impl RaftHandle {
         self.ensure_linearizable_boxed(deadline).await
     }
 
+    /// Whether a read waits for a leader or a majority that this node hears, and which is therefore only slow.
+    pub fn awaits_slow_majority(&self) -> bool {
+        let rounds = &self.inner().read_rounds;
+        let ended = rounds.ended.borrow().0;
+        rounds.begun.load(Ordering::SeqCst) > ended && self.is_in_contact()
+    }
+
     #[inline(never)]
     fn ensure_linearizable_boxed(
         &self,
@@ -149,6 +156,9 @@ impl Inner {
     }
 
     pub async fn read_index_as_leader(&self) -> Option<u64> {
+        if self.misses_majority() {
+            return None;
+        }
         let confirming = self.raft.get_read_log_id(ReadPolicy::ReadIndex);
         let confirmed = tokio::time::timeout(RESPONSE_DEADLINE, confirming).await;
         let (read, _) = confirmed.ok()?.ok()?;

@@ -56,6 +56,27 @@ impl Metadata {
         read.map(|_| ()).map_err(|error| ServeError::ClusterNotReady(error.to_string()))
     }
 
+    /// Runs `read`, which calls [`Metadata::linearize`]. Gives up after `patience`, so that callers learn soon of a
+    /// missing majority. One that is only slow gets up to [`PROPOSE_DEADLINE`].
+    pub async fn unless_no_majority<T>(
+        &self,
+        patience: Duration,
+        read: impl Future<Output = T>,
+    ) -> Option<T> {
+        let (mut read, began) = (Box::pin(read), tokio::time::Instant::now());
+        loop {
+            let done = tokio::time::timeout(patience, &mut read).await.ok();
+            if done.is_some() || !self.0.awaits_slow_majority() || began.elapsed() >= PROPOSE_DEADLINE {
+                return done;
+            }
+        }
+    }
+
+    /// Whether [`Metadata::linearize`] succeeds, see [`Metadata::unless_no_majority`].
+    pub async fn confirm(&self, patience: Duration) -> bool {
+        matches!(self.unless_no_majority(patience, self.linearize()).await, Some(Ok(())))
+    }
+
     /// Waits until this node's image contains everything up to Raft index `index`, so that a client sees its
     /// own change when it asks this node next.
     pub async fn image_at(&self, index: u64, deadline: Duration) -> Result<Arc<Image>, ServeError> {

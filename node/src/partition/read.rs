@@ -134,8 +134,7 @@ impl Partition {
     /// Whether the cluster confirms in time that the partition has no later leader epoch.
     async fn is_newest_epoch(&self, epoch: LeaderEpoch) -> bool {
         const DEADLINE: std::time::Duration = std::time::Duration::from_secs(1);
-        let confirmed = tokio::time::timeout(DEADLINE, self.context.metadata.linearize()).await;
-        matches!(confirmed, Ok(Ok(_)))
+        self.context.metadata.confirm(DEADLINE).await
             && self.context.image().partition(self.tp).is_some_and(|agreed| agreed.leader_epoch == epoch)
     }
 

@@ -63,8 +63,10 @@ impl Partition {
             return (checked, Some(error));
         }
         // Boxed, so that the usual request does not carry this future.
-        let reading = Box::pin(tokio::time::timeout(CATCH_UP_DEADLINE, self.context.registry.catch_up()));
-        let caught_up = reading.await.ok().and_then(Result::ok).ok_or_else(|| {
+        let reading = Box::pin(
+            self.context.metadata.unless_no_majority(CATCH_UP_DEADLINE, self.context.registry.catch_up()),
+        );
+        let caught_up = reading.await.and_then(Result::ok).ok_or_else(|| {
             let why = "a schema id is unknown here, and this node cannot ask for the latest schemas; nothing was \
                 appended, try again";
             ServeError::ClusterNotReady(why.to_owned())

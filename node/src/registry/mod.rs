@@ -114,7 +114,7 @@ impl Registry {
     /// Like [`Metadata::linearize`], but concurrent callers share one read of Raft's index.
     ///
     /// # Errors
-    /// [`ServeError::ClusterNotReady`] if no majority confirms the index within 3 s.
+    /// [`ServeError::ClusterNotReady`] if no majority confirms the index in time.
     pub async fn catch_up(&self) -> Result<(), ServeError> {
         // A read that is under way may have got its index before a change that the caller knows of.
         let begun_before = self.reads_begun.load(Ordering::SeqCst);
@@ -127,7 +127,7 @@ impl Registry {
             }
             Ok(())
         };
-        timeout(CATCH_UP_DEADLINE, reading).await.unwrap_or_else(|_| {
+        self.metadata.unless_no_majority(CATCH_UP_DEADLINE, reading).await.unwrap_or_else(|| {
             let why = "no majority of the nodes confirms that this node has the latest schemas; try again";
             Err(ServeError::ClusterNotReady(why.to_owned()))
         })

@@ -90,17 +90,7 @@ impl GrpcFront {
 
     /// Brings this node's image up to date. Returns `false` if no majority confirms it in time.
     async fn is_current(&self) -> bool {
-        let context = self.context();
-        let mut confirming = std::pin::pin!(context.metadata.linearize());
-        loop {
-            if let Ok(confirmed) = tokio::time::timeout(CONFIRM_DEADLINE, &mut confirming).await {
-                return confirmed.is_ok();
-            }
-            // A majority that is only slow gets the whole deadline of the read.
-            if !(context.raft.is_in_contact() && context.contacts.measured.lock().has_majority) {
-                return false;
-            }
-        }
+        self.context().metadata.confirm(CONFIRM_DEADLINE).await
     }
 }
 
