@@ -18,7 +18,9 @@ pub fn use_defaults(plan: &mut RunPlan) {
     (plan.producers, plan.readers, plan.members) =
         (plan.producers.min(2), plan.readers.min(1), plan.members.min(2));
     (plan.kafka, plan.http, plan.access, plan.registry, plan.transactions) = (None, None, None, None, None);
-    plan.overrides.member = |_, member| member.work = Duration::from_millis(20);
+    plan.overrides.member = |_, member| (member.work, member.commits) = (Duration::from_millis(20), 0.5);
+    // A member that waits for slow commits must keep up.
+    plan.overrides.producer = |_, producer| producer.pause = Duration::from_millis(300);
     plan.overrides.node = |config| {
         let defaults = NodeConfig::new(config.node_id, "/data");
         config.replica_replace_after = defaults.replica_replace_after;

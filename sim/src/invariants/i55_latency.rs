@@ -37,7 +37,7 @@ enum Operation {
     Write,
     Read,
     Commit,
-    /// From the first record of a transaction to the answer to its end.
+    /// From the request to commit a transaction to its answer. One that never gets there counts from its first record.
     Transaction,
     /// From the acknowledgement of a job to its first delivery.
     Delivery,
@@ -49,9 +49,8 @@ impl Operation {
     fn factor(self) -> u32 {
         match self {
             Operation::Write | Operation::Commit => 1,
-            Operation::Decision => 2,
+            Operation::Decision | Operation::Transaction => 2,
             Operation::Read | Operation::Delivery => 4,
-            Operation::Transaction => 6,
         }
     }
 }
@@ -134,6 +133,9 @@ impl Operations {
                 series.begin(transaction.0, at_us);
                 // A producer may give a transaction up without ending it.
                 series.failed.push(transaction.0);
+            }
+            EventKind::Transactional { step: Step::Ends { transaction, commit: true }, .. } => {
+                self.of(client, Transaction).begun_us.insert(transaction.0, at_us);
             }
             EventKind::Transactional { step: Step::Ended { transaction, commit: true, outcome }, .. } => {
                 self.of(client, Transaction).answer(transaction.0, at_us, outcome);
