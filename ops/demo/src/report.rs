@@ -128,10 +128,11 @@ pub struct Group {
 
 /// Result of a group's work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-#[serde(tag = "kind", rename_all = "camelCase", rename_all_fields = "camelCase")]
+#[serde(tag = "kind", rename_all = "camelCase")]
 #[schema(as = DemoWork)]
 pub enum Work {
     /// Sums by account.
+    #[serde(rename_all = "camelCase")]
     Orders {
         /// Number of accounts with payments.
         accounts: u32,
@@ -142,6 +143,7 @@ pub enum Work {
         most: Option<Paid>,
     },
     /// Large payments.
+    #[serde(rename_all = "camelCase")]
     Notifications {
         /// Minimum amount, in cents.
         above_cents: u64,
@@ -151,6 +153,7 @@ pub enum Work {
         latest: Vec<Paid>,
     },
     /// Statistics by merchant.
+    #[serde(rename_all = "camelCase")]
     Analytics {
         /// Merchants, ordered by descending sum.
         merchants: Vec<Merchant>,

@@ -5,6 +5,7 @@
 
 import { useSyncExternalStore } from "react";
 import { Problem, request } from "./api";
+import type * as Api from "./openapi";
 import type { Cluster, ClusterEvent, Point, Tick } from "./types";
 
 const POINTS = 300;
@@ -100,7 +101,7 @@ function connect() {
       handle(JSON.parse((event as MessageEvent<string>).data) as T);
       received();
     });
-  on<{ cluster: Cluster; events: ClusterEvent[]; tick?: Tick; history: Point[] }>("snapshot", (message) =>
+  on<Api.LiveSnapshot>("snapshot", (message) =>
     set({
       cluster: message.cluster,
       events: newest(message.events, []),
@@ -109,7 +110,7 @@ function connect() {
     }),
   );
   on<Tick>("tick", (tick) => set({ tick, history: [...live.history, tick].slice(-POINTS) }));
-  on<{ cluster: Cluster; events: ClusterEvent[] }>("cluster", (message) =>
+  on<Api.LiveChange>("cluster", (message) =>
     set({ cluster: message.cluster, events: newest(message.events, live.events) }),
   );
   source.addEventListener("open", received);

@@ -2,19 +2,11 @@
 
 import { useEffect, useSyncExternalStore } from "react";
 import { Problem, query, request } from "./api";
+import type * as Api from "./openapi";
 
 export type Operation = "read" | "write" | "create" | "delete" | "alter" | "describe" | "cluster-action" | "describe-configs" | "alter-configs";
 
-export interface Me {
-  /// Such as `User:alice`. Null in a cluster that does not check its callers.
-  principal: string | null;
-  loginRequired: boolean;
-  rulesApply: boolean;
-  /// The allowed operations on the cluster, and on the topic and the group that were asked about.
-  cluster: Operation[];
-  topic?: Operation[];
-  group?: Operation[];
-}
+export type Me = Api.Me;
 
 export interface Rights {
   /// False until the gateway has answered. Nothing is allowed until then.

@@ -2,6 +2,7 @@
 
 import { useMemo, type ReactNode } from "react";
 import { useLoad } from "./api";
+import type * as Api from "./openapi";
 import { ScrollingTable, useViewport, type Column } from "./paged";
 import { useRights } from "./rights";
 import { sorted, useSorting } from "./sorting";
@@ -19,9 +20,9 @@ export function useVisiblePages(all: string[]): string[] | undefined {
   const editor = useRights(isLimited ? "topic" : "cluster", "ingest.rules");
   const ingests = [operator, tenant, editor].some((rights) => rights.may("read") || rights.may("write"));
   const useList = <T,>(path: string) => useLoad<T>(isLimited && ingests ? path : null, RELOAD_MS).data;
-  const topics = useList<{ topics: unknown[] }>("/v1/topics")?.topics;
-  const groups = useList<{ groups: unknown[] }>("/v1/groups")?.groups;
-  const queues = useList<{ queues: unknown[] }>("/v1/queues")?.queues;
+  const topics = useList<Api.Topics>("/v1/topics")?.topics;
+  const groups = useList<Api.Groups>("/v1/groups")?.groups;
+  const queues = useList<Api.QueueList>("/v1/queues")?.queues;
   const subjects = useList<unknown[]>("/subjects?limit=1");
   if ([cluster, operator, tenant, editor].some((rights) => !rights.known)) return undefined;
   if (!isLimited) return all;

@@ -1,9 +1,10 @@
 // The page of users and access rules.
 
 import { useLoad } from "../api";
+import type * as Api from "../openapi";
 import { forgetRights, useRights } from "../rights";
 import { ProblemMessage } from "../ui";
-import { AccessRules, type Rule } from "./access_rules";
+import { AccessRules } from "./access_rules";
 import { Users } from "./access_users";
 import "./changes.css";
 
@@ -11,8 +12,8 @@ const RELOAD_MS = 5_000;
 
 export function AccessPage() {
   const rights = useRights();
-  const users = useLoad<{ users: { name: string }[] }>("/v1/users", RELOAD_MS);
-  const rules = useLoad<{ rules: Rule[] }>("/v1/acls", RELOAD_MS);
+  const users = useLoad<Api.Users>("/v1/users", RELOAD_MS);
+  const rules = useLoad<Api.AccessRules>("/v1/acls", RELOAD_MS);
   const names = users.data?.users.map((user) => user.name);
   const changed = () => (users.reload(), rules.reload(), forgetRights());
   const problem = users.problem ?? rules.problem;

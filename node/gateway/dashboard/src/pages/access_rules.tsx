@@ -4,18 +4,11 @@ import { useId, useState } from "react";
 import { change } from "../change";
 import { plural } from "../format";
 import { Action, CheckField, Dialog, FieldRow, SelectField, TextField } from "../forms";
+import type * as Api from "../openapi";
 import type { Me, Rights } from "../rights";
 import { Badge, Empty, Panel } from "../ui";
 
-export interface Rule {
-  principal: string;
-  host: string;
-  permission: "allow" | "deny";
-  operation: string;
-  resource: string;
-  name: string;
-  prefixed: boolean;
-}
+export type Rule = Api.AccessRule;
 
 /// Rows of a list. The search finds the others.
 export const SHOWN = 200;
@@ -132,7 +125,7 @@ function RemoveDialog({ rule, rules, me, close }: { rule: Rule; rules: Rule[]; m
     ),
   ];
   const submit = async () => {
-    const removed = await change<{ rules: Rule[] }>("POST", "/v1/acls/remove", { rules: [rule] });
+    const removed = await change<Api.AccessRules>("POST", "/v1/acls/remove", { rules: [rule] });
     return removed.rules.length === 0 ? "The ACL had been removed already." : `Removed the ACL: ${text(rule)}.`;
   };
   return <Dialog title="Remove an ACL" action="Remove ACL" submit={submit} close={close} losses={losses} typed={locksOut ? userOf(me?.principal ?? "") : undefined} />;

@@ -5,6 +5,7 @@ import { query } from "../api";
 import { change } from "../change";
 import { count, plural } from "../format";
 import { Action, CheckField, Dialog, TextField } from "../forms";
+import type * as Api from "../openapi";
 import type { Rights } from "../rights";
 import { Badge, Empty, Panel } from "../ui";
 import { SHOWN, Truncated, describe, type Rule } from "./access_rules";
@@ -56,7 +57,7 @@ function DeleteDialog({ user, rules, isMe, close }: { user: string; rules: Rule[
   const [keep, setKeep] = useState(false);
   const allowing = rules?.filter((rule) => rule.principal === `User:${user}` && rule.permission === "allow");
   const submit = async () => {
-    const { rulesRemoved } = await change<{ rulesRemoved: number }>("DELETE", userPath(user) + query({ keep_rules: String(keep) }));
+    const { rulesRemoved } = await change<Api.RemovedUser>("DELETE", userPath(user) + query({ keep_rules: String(keep) }));
     return `Deleted user ${user}${rulesRemoved === 0 ? "" : ` and ${plural(rulesRemoved, "ACL")}`}.`;
   };
   const named = allowing?.slice(0, NAMED_RULES).map(describe).join("; ");

@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { query, useLoad } from "../api";
+import type * as Api from "../openapi";
 import { Events } from "./events";
 import { Figures } from "./figures";
 import { Findings } from "./findings";
@@ -79,7 +80,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
   const cluster = live.cluster;
   const path = cluster === null ? null : `/v1/cluster/partitions${query({ size: MAX_DRAWN })}`;
   // Reloaded when the cluster changes, and every few seconds.
-  const { data, problem } = useLoad<{ total: number; partitions: PartitionRow[] }>(path, 5_000, cluster?.version);
+  const { data, problem } = useLoad<Api.PartitionsPage>(path, 5_000, cluster?.version);
   if (cluster === null) return <Empty title="Connecting to the cluster" />;
   const moved = new Set(
     live.events.flatMap((event) => (event.kind === "election" && now - event.t < FLASH_MS ? [`${event.topic}-${event.partition}`] : [])),

@@ -2,6 +2,7 @@
 
 import { useLoad } from "../api";
 import { NONE, bytes, compact, millis } from "../format";
+import type * as Api from "../openapi";
 import { Empty, Panel, ProblemMessage } from "../ui";
 
 /// Label and name of each row. Any counter or gauge without labels in node/src/health/metrics/table.rs will do.
@@ -14,11 +15,6 @@ const ROWS = [
   ["Clock offset", "strandline_clock_ahead_seconds"],
 ] as const;
 
-interface NodeFigures {
-  id: number;
-  figures: Record<string, { value: number; help: string } | undefined>;
-}
-
 /// Formats a value in the unit that ends the name of its metric.
 function format(name: string, value: number | undefined): string {
   if (value === undefined) return NONE;
@@ -28,7 +24,7 @@ function format(name: string, value: number | undefined): string {
 }
 
 export function Figures() {
-  const { data, problem } = useLoad<{ nodes: NodeFigures[] }>("/v1/cluster/figures", 5_000);
+  const { data, problem } = useLoad<Api.ClusterFigures>("/v1/cluster/figures", 5_000);
   const nodes = data?.nodes ?? [];
   const rows = ROWS.flatMap(([label, name]) => {
     const help = nodes.map((node) => node.figures[name]?.help).find((text) => text !== undefined);

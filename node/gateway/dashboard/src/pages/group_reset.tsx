@@ -5,18 +5,13 @@ import { request, useLoaded } from "../api";
 import { change } from "../change";
 import { count, dateTime, plural } from "../format";
 import { Action, Dialog, FieldRow, SelectField, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import { ProblemMessage } from "../ui";
 import "./changes.css";
 import { Counting, useSettled } from "./topic_usage";
 
-interface Preview {
-  skipped: number;
-  readAgain: number;
-  notes?: string[];
-  partitions: { partition: number; committed: number | null; offset: number; skipped: number; readAgain: number; lag: number }[];
-}
-
+type Preview = Api.Reset;
 type To = "earliest" | "latest" | "time" | "offset";
 
 const TARGETS: [To, string][] = [["earliest", "Earliest record"], ["latest", "Latest (the end)"], ["time", "A time"], ["offset", "An offset"]];

@@ -2,10 +2,10 @@
 
 import { query, useLoad } from "../api";
 import { count, plural } from "../format";
+import type * as Api from "../openapi";
 import { setParameters, useParameters } from "../route";
 import { NameFilter } from "./ingest_filter";
 import type { TabProps } from "./ingest_tab";
-import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
 
 const SHOWN = 500;
@@ -18,7 +18,7 @@ function decimal(value: number | null): string {
 export function Aggregates({ sent, tenant, zone }: TabProps) {
   const parameter = useParameters();
   const filter = { clientId: parameter("clientId"), metric: parameter("metric"), startDate: parameter("startDate"), endDate: parameter("endDate"), groupBy: parameter("groupBy") || "both" };
-  const { data, problem } = useLoad<{ aggregations: Aggregation[] }>(`/api/aggregations${query({ ...filter, tenant })}`, 3_000, sent);
+  const { data, problem } = useLoad<Api.Aggregations>(`/api/aggregations${query({ ...filter, tenant })}`, 3_000, sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setParameters({ [name]: event.target.value }, true);
   const by = filter.groupBy;
   const groups = (data?.aggregations ?? []).filter((group) => by !== "none" || group.count > 0);

@@ -5,37 +5,13 @@ import { query, useLoad } from "../api";
 import { change } from "../change";
 import { bytes, count, dateTime, NONE, plural } from "../format";
 import { Action, Dialog, FieldRow, SelectField, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import { Badge, Empty, Field, ProblemMessage, Stat, type Tone } from "../ui";
 import type { TabProps } from "./ingest_tab";
 
-interface Restore {
-  id: string;
-  state: "restored" | "pending" | "requested";
-  events: number | null;
-  startDate: string | null;
-  endDate: string | null;
-  keptUntil: string;
-}
-
-interface Status {
-  state: "ok" | "off" | "failing";
-  retention: string;
-  reasons: string[];
-  restores: Restore[];
-  archive?: { location: string | null; files: number; records: number; bytes: number };
-}
-
-interface ArchivedFile {
-  id: string;
-  archivedAt: string;
-  firstEvent: string;
-  lastEvent: string;
-  records: number;
-  bytes: number;
-  format: "jsonl" | "parquet";
-  path?: string;
-}
+type Restore = Api.ArchiveRestore & { state: "restored" | "pending" | "requested" };
+type Status = Omit<Api.ArchiveStatus, "restores"> & { state: "ok" | "off" | "failing"; restores: Restore[] };
 
 interface Period {
   startDate: string;
@@ -127,7 +103,7 @@ function Restores({ restores }: { restores: Restore[] }) {
 function Files({ tenant, period, version }: { tenant: string | undefined; period: Period; version: number | undefined }) {
   // The value of `after` for each page behind the first.
   const [cursors, setCursors] = useState<string[]>([]);
-  const { data, problem } = useLoad<{ files: ArchivedFile[]; next: string | null }>(`/api/archive/files${query({ tenant, ...period, after: cursors.at(-1), limit: LIMIT })}`, 15_000, version);
+  const { data, problem } = useLoad<Api.ArchivedFiles>(`/api/archive/files${query({ tenant, ...period, after: cursors.at(-1), limit: LIMIT })}`, 15_000, version);
   if (problem !== undefined) return <ProblemMessage problem={problem} retrying={problem.status >= 500} />;
   if (data === undefined) return null;
   const { files, next } = data;

@@ -1,5 +1,6 @@
 // Figures of processed events over time. Every choice is in the URL.
 
+import type * as Api from "../openapi";
 import "./ingest_charts.css";
 import { Fragment, useState } from "react";
 import { query, useLoad } from "../api";
@@ -9,27 +10,13 @@ import { NameFilter, PatientInput } from "./ingest_filter";
 import { setParameters, useParameters } from "../route";
 import type { TabProps } from "./ingest_tab";
 import { NONE, plural } from "../format";
-import type { Aggregation } from "../types";
 import { Empty, Field, ProblemMessage, Tabs } from "../ui";
 
-interface Figures extends Aggregation {
-  start?: string;
-  distinctClients?: number;
-  percentiles?: Record<string, number | null>;
-  previous?: Figures;
-}
+type Figures = Api.AggregationPoint;
+type Group = Api.Aggregation & { points: Figures[] };
 
-type Group = Figures & { points: Figures[] };
-
-interface Report {
-  interval: Interval;
-  timeZone: string;
-  period?: Period;
-  previousPeriod?: Period;
-  percentileError?: number;
-  eventsOutside?: number;
-  aggregations: Group[];
-}
+/// The response to a request with an interval.
+type Report = Omit<Api.Aggregations, "aggregations"> & { interval: Interval; aggregations: Group[] };
 
 interface Figure {
   title: string;

@@ -5,6 +5,7 @@ import { query, useLoad } from "../api";
 import { change, useChange } from "../change";
 import { plural } from "../format";
 import { Action, ChangeProblem, Dialog, announce } from "../forms";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import type { IngestEvent } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
@@ -18,13 +19,13 @@ export function DeadLetters({ tenant, sent }: TabProps) {
   const [shown, setShown] = useState<IngestEvent | "all">();
   const cursors = useCursors();
   const path = `/api/dead-letters${query({ tenant, clientId, before: cursors.now, limit: LIMIT })}`;
-  const { data, problem, reload } = useLoad<{ letters: IngestEvent[]; next?: string }>(path, 3_000, sent);
+  const { data, problem, reload } = useLoad<Api.DeadLetters>(path, 3_000, sent);
   const [all, own] = [useRights("topic", "ingest.events"), useRights("topic", "ingest.tenant")];
   const refusal = all.may("write") ? undefined : own.refusal("write");
   const one = useChange();
   const redrive = async (event?: IngestEvent) => {
     const target = event === undefined ? "" : `/${event.id}`;
-    const { redriven, more } = await change<{ redriven: number; more: boolean }>("POST", `/api/dead-letters${target}/redrive${query({ tenant })}`);
+    const { redriven, more } = await change<Api.Redriven>("POST", `/api/dead-letters${target}/redrive${query({ tenant })}`);
     reload();
     return `Redrove ${plural(redriven, "event")}.${more ? " More are left: redrive again." : ""}`;
   };

@@ -2,13 +2,13 @@
 
 import { useState } from "react";
 import { query, useLoad } from "../api";
+import type * as Api from "../openapi";
 import { recordLink, setParameters, useParameters } from "../route";
 import { NameFilter } from "./ingest_filter";
 import { useOriginals } from "./ingest_originals";
 import { Pager, useCursors } from "./ingest_pager";
 import { ResubmitAll, ResubmitOne } from "./ingest_resubmit";
 import type { TabProps } from "./ingest_tab";
-import type { IngestEvent } from "../types";
 import { Empty, Field, ProblemMessage } from "../ui";
 
 const LIMIT = 50;
@@ -26,7 +26,7 @@ export function IngestEvents(props: TabProps & { status: "processed" | "rejected
     setFiltered(query(filter));
     cursors.restart();
   }
-  const { data, problem, reload } = useLoad<{ events: IngestEvent[]; next?: string }>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
+  const { data, problem, reload } = useLoad<Api.IngestedEvents>(`/api/events${query({ ...filter, tenant: props.tenant, status: props.status, limit: LIMIT, before: cursors.now })}`, 3_000, props.sent);
   const set = (name: keyof typeof filter) => (event: { target: { value: string } }) => setParameters({ [name]: event.target.value }, true);
   const events = data?.events ?? [];
   const original = useOriginals(events);

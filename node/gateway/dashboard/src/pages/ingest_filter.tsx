@@ -2,8 +2,8 @@
 
 import { useEffect, useId, useRef, useState, type InputHTMLAttributes } from "react";
 import { query, useLoad } from "../api";
+import type * as Api from "../openapi";
 import { setParameters, useParameters } from "../route";
-import type { Aggregation } from "../types";
 import { Field } from "../ui";
 
 const TYPING_MS = 500;
@@ -32,7 +32,7 @@ export function PatientInput({ value, commit, ...rest }: { value: string; commit
 export function NameFilter({ name, tenant }: { name: "clientId" | "metric"; tenant: string | undefined }) {
   const value = useParameters()(name);
   const [isUsed, setUsed] = useState(false);
-  const { data } = useLoad<{ aggregations: Aggregation[] }>(isUsed ? `/api/aggregations${query({ groupBy: name, top: SUGGESTIONS, tenant })}` : null);
+  const { data } = useLoad<Api.Aggregations>(isUsed ? `/api/aggregations${query({ groupBy: name, top: SUGGESTIONS, tenant })}` : null);
   const list = useId();
   return (
     <>

@@ -5,18 +5,12 @@ import { query } from "../api";
 import { change, useChange } from "../change";
 import { count } from "../format";
 import { Action, ChangeProblem, Dialog, announce } from "../forms";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import type { IngestEvent } from "../types";
 import { Badge } from "../ui";
 
-interface Step {
-  resubmitted: number;
-  already: number;
-  rejected: number;
-  failed: number;
-  results: { status: string; reason?: string }[];
-  next?: string;
-}
+type Step = Api.Resubmitted;
 
 const OUTCOMES = [["resubmitted", "resubmitted"], ["already", "already written"], ["rejected", "still rejected"], ["failed", "failed"]] as const;
 

@@ -1,5 +1,6 @@
 // The rules of the cluster: an editor, a dry run before each change, and the history.
 
+import type * as Api from "../openapi";
 import "./ingest_rules.css";
 import { useState } from "react";
 import { query, useLoad, useLoaded } from "../api";
@@ -16,19 +17,8 @@ import { Diff } from "./schema_diff";
 const TOPIC = "ingest.rules";
 const LIMIT = 10;
 
-interface Summary {
-  revision: number;
-  author: string | null;
-  comment: string | null;
-  time: string | null;
-  imported: boolean;
-  changed: string[];
-}
-
-interface Revision extends Summary {
-  text: string;
-  warning?: string;
-}
+type Summary = Api.IngestRulesSummary;
+type Revision = Api.IngestRulesRevision;
 
 /// New rules, and the revision that they build on.
 interface Draft {
@@ -126,7 +116,7 @@ function Review({ base, text, saved, close, ...props }: Draft & { comment: strin
 function History({ newest, revert }: { newest: number; revert: (to: Revision) => void }) {
   const cursors = useCursors();
   const [chosen, setChosen] = useState<number>();
-  const { data, problem } = useLoad<{ revisions: Summary[]; more: boolean }>(`/api/rules/history${query({ before: cursors.now, limit: LIMIT })}`, undefined, newest);
+  const { data, problem } = useLoad<Api.IngestRulesHistory>(`/api/rules/history${query({ before: cursors.now, limit: LIMIT })}`, undefined, newest);
   const revisions = data?.revisions ?? [];
   return (
     <>

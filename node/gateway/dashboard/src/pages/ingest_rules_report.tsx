@@ -1,18 +1,14 @@
 // The result of a dry run of the rules.
 
 import { count, plural } from "../format";
+import type * as Api from "../openapi";
 import { Badge, Stat, type Tone } from "../ui";
 
 type Effect = "changed" | "newlyRejected" | "newlyAccepted";
 /// The fields of an event, or `reason` if it is rejected.
 type Fields = Record<string, string>;
 
-export interface DryRun extends Record<Effect | "events" | "unchanged" | "newIdentity", number> {
-  changes: { key: string; before: unknown; after: unknown }[];
-  partial: boolean;
-  fields: Record<string, number>;
-  examples: { effect: Effect; original: string; before: Fields; after: Fields }[];
-}
+export type DryRun = Api.IngestRulesDryRun;
 
 const EFFECTS: Record<Effect, [string, Tone]> = {
   changed: ["changed", "warn"],

@@ -4,15 +4,12 @@ import { query, useLoad, useLoaded } from "../api";
 import { change } from "../change";
 import { count, dateTime, plural } from "../format";
 import { Action, Dialog } from "../forms";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import { Empty, ProblemMessage } from "../ui";
 import type { TabProps } from "./ingest_tab";
 
-interface Removed {
-  events: number;
-  sum?: number;
-  more: boolean;
-}
+type Removed = Api.RemovedEvents;
 
 interface RemovalProps {
   action: string;
@@ -54,7 +51,7 @@ export function Erase({ tenant, refusal, done }: { tenant: string; refusal: stri
 }
 
 export function Uploads({ tenant, sent, isOperator }: TabProps) {
-  const { data, problem, reload } = useLoad<{ uploads: { id: string; receivedAt: string; events: number }[] }>(`/api/uploads${query({ tenant })}`, 3_000, sent);
+  const { data, problem, reload } = useLoad<Api.Uploads>(`/api/uploads${query({ tenant })}`, 3_000, sent);
   const refusal = useRights("topic", isOperator ? "ingest.events" : "ingest.tenant").refusal("delete");
   const takeBack = (upload: string) => (dryRun?: string) => change<Removed>("DELETE", `/api/events${query({ upload, tenant, dryRun })}`);
   return (

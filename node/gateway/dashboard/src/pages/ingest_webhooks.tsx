@@ -1,5 +1,6 @@
 // The webhooks with the state of their deliveries, and the undelivered messages of one of them.
 
+import type * as Api from "../openapi";
 import "./ingest_webhooks.css";
 import { useEffect, useState } from "react";
 import { query, useLoad } from "../api";
@@ -12,32 +13,8 @@ import { setParameters, useParameters } from "../route";
 import type { TabProps } from "./ingest_tab";
 
 /// For a tenant, the members from `receiver` on are null if the webhook reports on all tenants.
-interface Webhook {
-  name: string;
-  tenant: string | null;
-  on: string[];
-  threshold: { of: string; percent: number; minutes: number } | null;
-  exceeded: string[];
-  pending: number;
-  dead: number;
-  receiver: string | null;
-  status: keyof typeof STATUS | null;
-  error: string | null;
-  delivered: number | null;
-  deliveredAt: string | null;
-  backlog: number | null;
-}
-
-interface Message {
-  id: string;
-  type: string;
-  tenant: string;
-  createdAt: string;
-  attempts: number;
-  error: string | null;
-  dueAt: string | null;
-  body?: unknown;
-}
+type Webhook = Api.Webhook;
+type Message = Api.WebhookMessage;
 
 const STATUS = {
   ok: ["good", "Delivering"],
@@ -59,7 +36,7 @@ function useRefusal(): (operation: Operation) => string | undefined {
 
 export function Webhooks({ tenant }: TabProps) {
   const chosenName = useParameters()("webhook");
-  const { data, problem, reload } = useLoad<{ webhooks: Webhook[] }>(`/api/webhooks${query({ tenant })}`, 2_000);
+  const { data, problem, reload } = useLoad<Api.Webhooks>(`/api/webhooks${query({ tenant })}`, 2_000);
   const webhooks = data?.webhooks ?? [];
   const chosen = webhooks.find(({ name }) => name === chosenName) ?? webhooks[0];
   return (
@@ -115,13 +92,13 @@ function Messages({ webhook, tenant, changed }: { webhook: Webhook; tenant: stri
   const [shown, setShown] = useState<Message>();
   const [discarding, setDiscarding] = useState<Message | "all">();
   const path = pathOf(webhook);
-  const { data, problem, reload } = useLoad<{ total: number; messages: Message[] }>(`${path}/messages${query({ tenant, state, limit: LIMIT, skip })}`, 2_000);
+  const { data, problem, reload } = useLoad<Api.WebhookMessages>(`${path}/messages${query({ tenant, state, limit: LIMIT, skip })}`, 2_000);
   const refusal = useRefusal();
   const retrying = useChange();
   const [total, messages] = [data?.total ?? 0, data?.messages ?? []];
   if (data !== undefined && skip > 0 && skip >= total) setView({ state, skip: 0 });
   const post = async (what: "retry" | "discard", which: Message | "all") => {
-    const done = await change<{ count: number }>("POST", `${path}/${what}${query(which === "all" ? { tenant, all: "true" } : { tenant, id: which.id })}`);
+    const done = await change<Api.WebhookMessagesChanged>("POST", `${path}/${what}${query(which === "all" ? { tenant, all: "true" } : { tenant, id: which.id })}`);
     reload();
     changed();
     return `${what === "retry" ? "Retrying" : "Discarded"} ${plural(done.count, "message")}.`;

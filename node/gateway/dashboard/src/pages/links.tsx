@@ -3,6 +3,7 @@
 import { useState, type ReactNode } from "react";
 import { query, useLoad } from "../api";
 import { NONE, bytes, compact, count, plural } from "../format";
+import type * as Api from "../openapi";
 import { go, link as route } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Prose, Stat, type Tone } from "../ui";
 import { RowsTable } from "../visible";
@@ -13,57 +14,9 @@ const BEHIND_MS = 300_000;
 const MAX_REMARKS = 20;
 const MAX_PARTITIONS = 300;
 
-interface Partition {
-  partition: number;
-  leader: number | null;
-  endHere: number | null;
-  endThere: number | null;
-  safeOffset: number | null;
-  behindMs: number | null;
-  stopped: string | null;
-  waiting: string | null;
-}
-
-interface Topic {
-  topic: string;
-  state: string;
-  partitionCount: number;
-  recordsBehind: number | null;
-  behindMs: number | null;
-  verifiedShare: number | null;
-  stopped: string | null;
-  waiting: string | null;
-  note: string | null;
-  /// All of the topic that was asked for; otherwise those that have stopped.
-  partitions: Partition[];
-}
-
-interface Group {
-  group: string;
-  runsHere: boolean;
-  membersHere: number;
-  membersThere: number | null;
-  problem: string | null;
-}
-
-interface Link {
-  name: string;
-  kind: string;
-  bootstrap: string[];
-  paused: boolean;
-  bytesPerSecond: number | null;
-  recordsBehind: number;
-  behindMs: number | null;
-  bytesIn: number;
-  bytesOut: number;
-  cutRecords: number;
-  missedRecords: number;
-  strayWrites: number;
-  problems: string[];
-  silentNodes: number[];
-  topics: Topic[];
-  groups: Group[];
-}
+type Topic = Api.LinkTopic;
+type Group = Api.LinkGroup;
+type Link = Api.Link;
 
 const TONES: Record<string, Tone> = { copying: "info", closing: "warn", open: "good", returning: "warn", stopped: "bad", problem: "bad", waiting: "plain", warning: "warn" };
 
@@ -274,7 +227,7 @@ function Overview({ links }: { links: Link[] }) {
 }
 
 export function LinksPage({ topic }: { topic: string | undefined }) {
-  const { data, problem } = useLoad<{ links: Link[] }>(`/v1/links${query({ topic })}`, RELOAD_MS);
+  const { data, problem } = useLoad<Api.LinkList>(`/v1/links${query({ topic })}`, RELOAD_MS);
   return (
     <>
       <h1 className="sr">{topic === undefined ? "Links" : `Link of topic ${topic}`}</h1>

@@ -2,14 +2,11 @@
 
 import { useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
+import type * as Api from "../openapi";
 import { link } from "../route";
 import { Empty, Panel, ProblemMessage } from "../ui";
 
-interface Configuration {
-  version: string;
-  hasDefaults: boolean;
-  configs: { name: string; value: string; source: string; documentation: string }[];
-}
+type Configuration = Api.NodeConfiguration;
 
 const SOURCES: Record<string, string> = { static: "configured", cluster: "set for all nodes", node: "set for this node" };
 

@@ -5,25 +5,14 @@ import type { Problem } from "../api";
 import { change } from "../change";
 import { NONE, count, elapsed, plural } from "../format";
 import { Dialog, FieldRow, SelectField, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { recordLink } from "../route";
 import { Empty, ProblemMessage, Prose } from "../ui";
 import { RowsTable } from "../visible";
 import { useSettled } from "./topic_usage";
 
-export interface Job {
-  offset: number;
-  state: string;
-  deliveries: number;
-  remainingMs: number | null;
-  member: string | null;
-  behindOffset: number | null;
-}
-
-export interface JobsOfPartition {
-  partition: number;
-  jobs: Job[];
-  holds: { cause: string; records: number; offset: number; explanation: string; fault: boolean }[];
-}
+type Job = Api.JobOfQueue;
+type JobsOfPartition = Pick<Api.PartitionOfQueue, "partition" | "jobs" | "holds">;
 
 /// The job with which the dialogue opens.
 export interface Place {

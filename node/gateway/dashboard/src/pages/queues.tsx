@@ -5,13 +5,13 @@ import { query, useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, compact, count, elapsed, plural } from "../format";
 import { Action, announce } from "../forms";
+import type * as Api from "../openapi";
 import type { Column } from "../paged";
 import { useRights } from "../rights";
 import { go, link, recordLink, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Prose, SearchBox, Stat, Tabs } from "../ui";
 import { RowsTable } from "../visible";
-import { Holds, Jobs, SettleDialog, type JobsOfPartition, type Place } from "./queue_jobs";
-import type { Setting } from "./topic_settings";
+import { Holds, Jobs, SettleDialog, type Place } from "./queue_jobs";
 import { useSettled } from "./topic_usage";
 
 const TABS: [string, string][] = [["partitions", "Partitions"], ["members", "Members"], ["settings", "Settings"], ["jobs", "Jobs"]];
@@ -25,14 +25,10 @@ const STATES = [
 const RELOAD_MS = 2_000;
 
 /// Empty if a leader has not reported.
-type Figures = Partial<Record<(typeof STATES)[number][0] | "lag", number> & { oldestAgeMs: number | null; blocked: boolean; estimate: boolean; lettersProblem: string | null }>;
+type Figures = Partial<Api.QueueFigures>;
 type WithStatus<T> = T & { status: Figures | null };
 
-interface Described {
-  partitions: WithStatus<JobsOfPartition & { leader: number | null; startOffset: number; blockingOffset: number | null }>[];
-  members: { memberId: string; clientId: string; clientHost: string }[];
-  configs: Setting[] | null;
-}
+type Described = Api.QueueDetail;
 
 const age = (ms: number | null | undefined) => (typeof ms === "number" ? elapsed(0, ms) : NONE);
 const figure = (figures: Figures | null, state: (typeof STATES)[number][0]) => (state === "delayed" && figures?.estimate ? NONE : compact(figures?.[state]));
@@ -50,7 +46,7 @@ const FIGURES: Column<Figures>[] = [
 
 function List() {
   const search = useSettled(useParameters()("search").trim());
-  const { data, problem } = useLoad<{ total: number; queues: WithStatus<{ topic: string; group: string }>[] }>(`/v1/queues${query({ search })}`, RELOAD_MS);
+  const { data, problem } = useLoad<Api.QueueList>(`/v1/queues${query({ search })}`, RELOAD_MS);
   const rows = data?.queues.map((queue) => ({ ...queue, ...queue.status, address: link("queues", queue.topic, queue.group) })) ?? [];
   return (
     <Panel title="Queues" aside={<SearchBox label="Search queues by topic or group" />}>

@@ -1,30 +1,13 @@
 // The forms in which records are shown and saved. None of them parses and rewrites JSON.
 
-import type { UsedSchema } from "../types";
+import type * as Api from "../openapi";
 
 const HEX_COLUMNS = 16;
 const PREVIEW_CHARACTERS = 300;
 
 /// A key or a value. It has either `text` or `base64`.
-export interface StoredBytes {
-  text?: string;
-  base64?: string;
-  /// The JSON that `schema` makes of the bytes.
-  decoded?: string;
-  schema?: UsedSchema;
-  /// Why bytes that name a schema were not decoded.
-  error?: string;
-}
-
-export interface StoredRecord {
-  partition: number;
-  offset: number;
-  /// Not a number if it has too many digits for one: see `timeOf`.
-  timestamp: unknown;
-  key: StoredBytes | null;
-  value: StoredBytes | null;
-  headers: { name: string; value: StoredBytes | null }[];
-}
+export type StoredBytes = Api.StoredBytes;
+export type StoredRecord = Api.StoredRecord;
 
 export function timeOf(record: StoredRecord): number {
   return Number(JSON.stringify(record.timestamp));

@@ -2,6 +2,7 @@
 
 import { useCallback, useEffect, useRef, useState } from "react";
 import { Problem, request } from "../api";
+import type * as Api from "../openapi";
 import { timeOf, type StoredRecord } from "./record_bytes";
 import { topicPath } from "./topic_usage";
 
@@ -26,21 +27,7 @@ export interface Search {
   isolation: "committed" | "uncommitted";
 }
 
-interface Answer {
-  records: StoredRecord[];
-  complete: boolean;
-  stoppedBy: "end" | "matches" | "size" | "time" | "bytes";
-  cursor: string | null;
-  ends: string | null;
-  searched: number;
-  deleted: number;
-  remaining: number;
-  heldBack: number;
-  bytes: number;
-  undecoded: number;
-  schemaError?: string;
-  unavailable: { partition: number; error: string }[];
-}
+type Answer = Api.SearchAnswer;
 
 interface Position {
   cursor?: string | undefined;

@@ -4,6 +4,7 @@ import { useState } from "react";
 import { useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, bytes, compact, count } from "../format";
+import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Stat, Tabs, groupTone } from "../ui";
@@ -18,10 +19,7 @@ import { topicPath, type Usage } from "./topic_usage";
 const TABS: [string, string][] = [["records", "Records"], ["partitions", "Partitions"], ["groups", "Groups"], ["settings", "Settings"]];
 const RELOAD_MS = 10_000;
 
-interface Described {
-  partitions: { partition: number; leader: number | null; replicas: number[]; isr: number[] }[];
-  configs: Record<string, string>;
-}
+type Described = Api.Topic;
 
 /// A duration or a size in words; undefined for other settings.
 function inWords({ name, value }: Setting): string | undefined {
@@ -86,7 +84,7 @@ export function Topic({ name }: { name: string }) {
   const [written, setWritten] = useState(0);
   const { data, problem } = useLoad<Described>(topicPath(name), RELOAD_MS, changes);
   const usage = useLoad<Usage>(data === undefined ? null : `${topicPath(name)}/usage`, RELOAD_MS, changes);
-  const settings = useLoad<{ configs: Setting[] }>(data !== undefined && rights.may("describe-configs") ? `${topicPath(name)}/configs` : null, RELOAD_MS, changes);
+  const settings = useLoad<Api.TopicSettings>(data !== undefined && rights.may("describe-configs") ? `${topicPath(name)}/configs` : null, RELOAD_MS, changes);
   const tier = usage.data?.tier;
   const tab = TABS.find(([id]) => id === parameter("tab"))?.[0] ?? "records";
   const open = (row: { partition: number }) => go(`${link("topics", name)}?partition=${row.partition}`);

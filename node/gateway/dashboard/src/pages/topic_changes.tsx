@@ -4,6 +4,7 @@ import { useState } from "react";
 import { change } from "../change";
 import { count, plural } from "../format";
 import { Action, Dialog, FieldRow, TextArea, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { useRights, type Rights } from "../rights";
 import { go, link } from "../route";
 import "./changes.css";
@@ -96,7 +97,7 @@ function Purge({ topic, purged, close }: { topic: string; purged: () => void; cl
   const { usage, counting } = useUsage(topic);
   const submit = async () => {
     // A purge that fails may have emptied some partitions.
-    const { deleted } = await change<{ deleted: number }>("DELETE", `${topicPath(topic)}/records`).finally(purged);
+    const { deleted } = await change<Api.PurgedTopic>("DELETE", `${topicPath(topic)}/records`).finally(purged);
     return `Deleted ${plural(deleted, "record")} of topic ${topic}.`;
   };
   const losses = [

@@ -3,6 +3,7 @@
 import { useState } from "react";
 import { change } from "../change";
 import { Dialog, FieldRow, SelectField, TextArea, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { ingestWarning, topicPath } from "./topic_usage";
 
 type Format = "json" | "text" | "base64" | "schema" | "none";
@@ -57,7 +58,7 @@ export function Produce(props: { topic: string; partitions: number; compacted: b
     });
     // JSON is sent as it was typed, so that long numbers keep their digits.
     const text = isJson ? value : JSON.stringify(format === "none" ? null : format === "base64" ? value.replace(/\s/g, "") : value);
-    const written = await change<{ partition: number; offset: number; duplicate?: boolean }>("POST", `${topicPath(topic)}/records`, `${members.slice(0, -1)},"value":${text}}`);
+    const written = await change<Api.ProduceResult>("POST", `${topicPath(topic)}/records`, `${members.slice(0, -1)},"value":${text}}`);
     props.produced(written.partition);
     const place = `offset ${written.offset} of partition ${written.partition}`;
     return written.duplicate === true ? `Not written again: the topic has this record at ${place}.` : `Wrote the record at ${place}.`;

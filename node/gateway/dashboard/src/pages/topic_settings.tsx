@@ -5,15 +5,11 @@ import { request, useLoad, useLoaded } from "../api";
 import { change } from "../change";
 import { plural } from "../format";
 import { Dialog, SelectField, TextField } from "../forms";
+import type * as Api from "../openapi";
 import { ProblemMessage } from "../ui";
-import { Counting, ingestWarning, readers, topicPath, useSettled, type Usage } from "./topic_usage";
+import { Counting, ingestWarning, readers, topicPath, useSettled } from "./topic_usage";
 
-export interface Setting {
-  name: string;
-  value: string;
-  isDefault: boolean;
-  documentation: string;
-}
+export type Setting = Api.TopicSetting;
 
 /// New values by key; null returns a key to the default.
 type Edits = Map<string, string | null>;
@@ -25,15 +21,10 @@ export function duration(ms: number): string {
   return plural(ms / size, unit);
 }
 
-interface Preview extends Pick<Usage, "groups" | "groupsComplete"> {
-  losses: string[];
-  risks: string[];
-  notes: string[];
-  changes: { name: string; meaning: string | null }[];
-}
+type Preview = Api.Preview;
 
 export function Settings({ topic, close }: { topic: string; close: () => void }) {
-  const { data, problem } = useLoad<{ configs: Setting[] }>(`${topicPath(topic)}/configs`);
+  const { data, problem } = useLoad<Api.TopicSettings>(`${topicPath(topic)}/configs`);
   const settings = data?.configs ?? [];
   const [typed, setTyped] = useState<Edits>(new Map());
   const [added, setAdded] = useState("");

@@ -3,16 +3,9 @@
 import { useEffect, useState, type ReactNode } from "react";
 import { useLoad } from "../api";
 import { bytes, count, plural } from "../format";
+import type * as Api from "../openapi";
 
-export interface Usage {
-  partitions: number;
-  records: number | null;
-  recordsBefore: number | null;
-  bytes: number | null;
-  tier?: { remoteBytes: number; backlogBytes: number; remoteOnlyRecords: number };
-  groups: { group: string; state: string; lag: number | null }[];
-  groupsComplete: boolean;
-}
+export type Usage = Api.TopicUsage;
 
 const NAMED_GROUPS = 5;
 const SETTLE_MS = 300;

@@ -2,22 +2,16 @@
 
 import { query, useLoad } from "../api";
 import { count, elapsed, plural } from "../format";
+import type * as Api from "../openapi";
 import { link } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Stat } from "../ui";
 
 const SHOWN_PARTITIONS = 20;
 const STATES: Record<string, string> = { Ongoing: "open", PrepareCommit: "committing", PrepareAbort: "aborting" };
 
-interface Transaction {
-  transactionalId: string;
-  state: string;
-  openMs: number | null;
-  timeoutMs: number;
-  partitions: { topic: string; partition: number; stableEnd: number | null; highWatermark: number | null; groups: string[] }[];
-  pendingGroups: string[];
-}
+type Transaction = Api.OpenTransaction;
 
-const useTransactions = (everyMs: number) => useLoad<{ total: number; transactions: Transaction[] }>("/v1/transactions", everyMs);
+const useTransactions = (everyMs: number) => useLoad<Api.OpenTransactions>("/v1/transactions", everyMs);
 
 export function TransactionsStat() {
   const { data } = useTransactions(10_000);
