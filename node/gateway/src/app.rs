@@ -28,7 +28,7 @@ pub struct App {
     /// The configuration.
     pub config: GatewayConfig,
     /// Client with the gateway's own permissions, for work that is not one caller's. Handlers use [`App::client()`].
-    pub client: Client,
+    pub own_client: Client,
     /// Producer for the records of all requests, which it gathers into batches. Waits for every in-sync
     /// replica.
     pub producer: Producer,
@@ -162,7 +162,7 @@ impl App {
             default_exists: AtomicBool::new(false),
             creating: Mutex::new(()),
             config,
-            client,
+            own_client: client,
             producer,
         }))
     }
@@ -199,13 +199,13 @@ impl App {
     pub async fn topic(&self, name: &str) -> Result<Arc<TopicDescription>, Problem> {
         check_topic_name(name)?;
         access::topic(name).await?;
-        if let Some(topic) = self.client.known_topic(name) {
+        if let Some(topic) = self.own_client.known_topic(name) {
             return Ok(topic);
         }
         if name == &*self.default_topic && !self.default_exists.load(Ordering::Acquire) {
             self.create_default().await?;
         }
-        match self.client.admin().describe_topic(name).await {
+        match self.own_client.admin().describe_topic(name).await {
             Ok(topic) => Ok(Arc::new(topic)),
             Err(error) => Err(Problem::from(error)),
         }
@@ -217,7 +217,7 @@ impl App {
     /// Those of [`topic`](Self::topic), and 404 for an unknown partition.
     pub(crate) async fn check_partition(&self, name: &str, partition: i32) -> Result<(), Problem> {
         self.topic(name).await?;
-        match self.client.topic_with_partition(name, partition).await {
+        match self.own_client.topic_with_partition(name, partition).await {
             Ok(_) => Ok(()),
             Err(error) if error.reason() == Some(Reason::UnknownPartition) => {
                 Err(Problem::new(axum::http::StatusCode::NOT_FOUND, "unknown-partition", error.to_string()))
@@ -231,7 +231,7 @@ impl App {
         if self.default_exists.load(Ordering::Acquire) {
             return Ok(());
         }
-        match self.client.admin().describe_topic(&self.default_topic).await {
+        match self.own_client.admin().describe_topic(&self.default_topic).await {
             Ok(_) => {
                 self.default_exists.store(true, Ordering::Release);
                 return Ok(());
@@ -251,7 +251,7 @@ impl App {
             }
         }
         // Waits until the nodes know the topic.
-        self.client.topic(&self.default_topic).await.map_err(Problem::from)?;
+        self.own_client.topic(&self.default_topic).await.map_err(Problem::from)?;
         self.default_exists.store(true, Ordering::Release);
         Ok(())
     }

@@ -112,7 +112,7 @@ async fn serve_all(
     let mut expiring = std::pin::pin!(app.instances.expire());
     let mut governing = std::pin::pin!(app.admission.govern());
     let mut watching = std::pin::pin!(app.admission.responses.watch(idle));
-    let mut following = std::pin::pin!(app.access.follow(&app.client));
+    let mut following = std::pin::pin!(app.access.follow(&app.own_client));
     loop {
         let (io, Accepted { peer, via }) = tokio::select! {
             biased;

@@ -67,7 +67,7 @@ async fn show(
     Extension(control): Extension<Arc<Control>>,
     _: ReadRequest,
 ) -> Result<Json<Status>, Problem> {
-    Ok(Json(control.status(&app.client).await?))
+    Ok(Json(control.status(&app.own_client).await?))
 }
 
 /// Start the demonstration, or change its rate
@@ -92,10 +92,10 @@ async fn put(
     check_allowed(&control)?;
     let body: DemoRequest = request.json()?;
     if !body.running {
-        return stop_here(&control, &app.client).await;
+        return stop_here(&control, &app.own_client).await;
     }
-    control.run(&app.client, &body).await?;
-    Ok(Json(control.status(&app.client).await?))
+    control.run(&app.own_client, &body).await?;
+    Ok(Json(control.status(&app.own_client).await?))
 }
 
 /// Stop the demonstration
@@ -117,7 +117,7 @@ async fn stop(
     _: WriteRequest,
 ) -> Result<Json<Status>, Problem> {
     check_allowed(&control)?;
-    stop_here(&control, &app.client).await
+    stop_here(&control, &app.own_client).await
 }
 
 async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {

@@ -27,7 +27,7 @@ pub(super) async fn write(
     }
     let written = app
         .transactional_producers
-        .transact(&app.client, topics_of(&records), |transaction| commit(transaction, records));
+        .transact(&app.own_client, topics_of(&records), |transaction| commit(transaction, records));
     written.await?.map_err(|error| problem(app, topic, error))
 }
 

@@ -346,7 +346,7 @@ pub(crate) async fn join(
         .partition_fetch_bytes(FETCH_BYTES)
         .build()?;
     consumer.subscribe(join.topics.iter().map(String::as_str))?;
-    let id = app.instances.keep(&group, consumer, join.topics, app.client.now_ms())?;
+    let id = app.instances.keep(&group, consumer, join.topics, app.own_client.now_ms())?;
     let path = format!("/v1/groups/{}/consumers/{id}", encoded(&group));
     let location = path.clone();
     Ok((StatusCode::CREATED, [("location", location)], Json(JoinResponse { group, consumer: id, path }))

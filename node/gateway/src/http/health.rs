@@ -53,7 +53,7 @@ pub(crate) async fn ready(
             .retry_after(FRESH)
             .may_have_happened(false)
     };
-    if let Err(NotReady { why, hint }) = app.readiness.check(&app.client).await {
+    if let Err(NotReady { why, hint }) = app.readiness.check(&app.own_client).await {
         return Err(not_ready(why, hint));
     }
     if params.in_sync && app.host.node.as_ref().is_some_and(|node| !node.in_sync()) {

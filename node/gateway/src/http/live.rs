@@ -299,7 +299,7 @@ pub(crate) async fn lag(
         }
     }
     // The caller may lack the permission for this, and gets nothing of it.
-    let brokers = app.client.admin().cluster_status().await?.brokers;
+    let brokers = app.own_client.admin().cluster_status().await?.brokers;
     let ends = admin.high_watermarks(&brokers, &topics, ENDS).await;
     let row = |(tp, at): &(TopicPartition, CommittedOffset)| {
         let high_watermark = ends.get(tp).copied();

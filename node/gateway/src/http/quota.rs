@@ -80,7 +80,7 @@ impl Account {
         if self.is_unlimited() {
             return Ok(false);
         }
-        let ((principal, traffic), admin) = (&self.owner, self.quotas.app.client.admin());
+        let ((principal, traffic), admin) = (&self.owner, self.quotas.app.own_client.admin());
         match Box::pin(admin.take_turn(principal, *traffic, stage, bytes)).await {
             Ok(Turn::Unlimited) => {}
             Ok(Turn::After(wait)) => {

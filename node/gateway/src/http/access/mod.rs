@@ -361,7 +361,7 @@ impl Caller {
 
     /// Asks a node that demands itself what the cluster demands.
     async fn ask_node(&self, questions: &[AccessQuestion], is_list: bool) -> Result<AccessAnswer, Problem> {
-        let admin = self.app.client.admin();
+        let admin = self.app.own_client.admin();
         let check = admin
             .check_caller(&self.authorization, &self.host)
             .for_request(&self.request)
@@ -483,10 +483,10 @@ pub(super) fn lasting_client(app: &App) -> Client {
 fn client_of_caller(app: &App, relies_on_nodes: bool) -> Client {
     match current() {
         Ok(Some(Caller { principal, host, request, nodes_decide, .. })) => {
-            app.client.on_behalf_of(&principal, &host, &request, nodes_decide && relies_on_nodes)
+            app.own_client.on_behalf_of(&principal, &host, &request, nodes_decide && relies_on_nodes)
         }
-        Ok(None) => app.client.clone(),
-        Err(_) => app.client.on_behalf_of_nobody(),
+        Ok(None) => app.own_client.clone(),
+        Err(_) => app.own_client.on_behalf_of_nobody(),
     }
 }
 
@@ -503,7 +503,7 @@ pub(crate) fn fingerprint_with_caller(text: &str) -> Fingerprint {
 
 /// The schema registry, with the rights of the caller instead of the gateway's.
 pub(crate) fn schemas(app: &App) -> Schemas {
-    let (mut schemas, admin) = (app.client.schemas(), app.client.admin());
+    let (mut schemas, admin) = (app.own_client.schemas(), app.own_client.admin());
     // The own node answers without the network, even while other nodes hang.
     if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
         schemas = schemas.preferring(own.clone());
@@ -518,7 +518,7 @@ pub(crate) fn schemas(app: &App) -> Schemas {
     match current() {
         Ok(Some(caller)) => for_caller(&caller),
         Ok(None) => schemas,
-        Err(_) => app.client.on_behalf_of_nobody().schemas(),
+        Err(_) => app.own_client.on_behalf_of_nobody().schemas(),
     }
 }
 

@@ -112,7 +112,7 @@ pub(super) async fn alter(
         return Ok(Json(change_settings(&app.client(), &change, &named).await).into_response());
     }
     admin.alter_topic(&name, set, unset).await?;
-    refresh(&app.client.admin(), &name).await;
+    refresh(&app.own_client.admin(), &name).await;
     Ok(StatusCode::NO_CONTENT.into_response())
 }
 
@@ -136,7 +136,7 @@ pub(super) async fn add_partitions(
     let AddPartitions { partitions } = request.json()?;
     let admin = app.client().admin();
     admin.add_partitions(&name, partitions).await?;
-    refresh(&app.client.admin(), &name).await;
+    refresh(&app.own_client.admin(), &name).await;
     Ok(StatusCode::NO_CONTENT)
 }
 

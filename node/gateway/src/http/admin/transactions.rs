@@ -98,7 +98,7 @@ pub(super) async fn list(
     let high_watermarks = ends(&admin, Isolation::Uncommitted, &partitions).await;
     let readers =
         app.live.query(|cluster| cluster.readers_of(&partitions, MAX_GROUPS)).await.unwrap_or_default();
-    let now_ms = app.client.now_ms();
+    let now_ms = app.own_client.now_ms();
     let partition = |tp: &TopicPartition| TransactionPartition {
         topic: tp.topic.to_string(),
         partition: tp.partition,

@@ -209,12 +209,12 @@ async fn run(app: &AppState, operation: Operation, call: Call) -> Result<String>
 }
 
 async fn cluster_id(app: &AppState) -> Result<Value> {
-    if app.client.cluster_id().is_empty() {
-        app.client.refresh().await?;
+    if app.own_client.cluster_id().is_empty() {
+        app.own_client.refresh().await?;
     }
     // Confluent's default name of a registry.
     let clusters =
-        json!({"kafka-cluster": app.client.cluster_id(), "schema-registry-cluster": "schema-registry"});
+        json!({"kafka-cluster": app.own_client.cluster_id(), "schema-registry-cluster": "schema-registry"});
     Ok(json!({"id": "", "scope": {"path": [], "clusters": clusters}}))
 }
 
