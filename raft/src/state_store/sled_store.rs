@@ -14,6 +14,7 @@ use super::items::{Changes, all_items, encode, invalid, part_key, put, read_item
 use super::{Applied, StateStore, StoredState};
 use serde::{Deserialize, Serialize};
 use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -92,6 +93,8 @@ impl SledStore {
 
     fn open(&mut self) -> io::Result<&sled::Db> {
         if self.db.is_none() {
+            // sled would let everybody read the passwords of links. It reports a path that cannot be used.
+            let _ = std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
             let config = sled::Config::new()
                 .path(&self.path)
                 .cache_capacity(CACHE_BYTES)
