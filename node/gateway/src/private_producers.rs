@@ -1,7 +1,7 @@
 //! Producers that serve one request at a time.
 //!
 //! A node refuses a batch as a whole. The shared producer gathers the records of all callers into batches, so one
-//! caller's wrong schema id or delivery time would fail the records of others. And a producer has one
+//! caller's wrong schema id or time would fail the records of others. And a producer has one
 //! transaction at a time.
 
 use crate::draft::Draft;
@@ -15,11 +15,22 @@ use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, TopicDescr
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// Whether a topic refuses records whose schema id or delivery time is wrong.
+/// The keys that limit single records, each with the value that means no limit.
+const LIMITS: [(&str, i64); 5] = [
+    ("delivery.delay.max.ms", 0),
+    ("max.decompressed.message.bytes", 2_147_483_639),
+    ("message.timestamp.after.max.ms", i64::MAX),
+    ("message.timestamp.before.max.ms", i64::MAX),
+    ("message.timestamp.difference.max.ms", i64::MAX),
+];
+
+/// Whether a topic refuses records for their schema id, delivery time, timestamp or size.
 pub(crate) fn checks_records(topic: &TopicDescription) -> bool {
     let is_set = |key: &str| topic.configs.get(key).is_some_and(|value| value == "true");
-    let has_delays = topic.configs.get("delivery.delay.max.ms").is_some_and(|limit| limit != "0");
-    has_delays || is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
+    let has_limits = LIMITS
+        .iter()
+        .any(|(key, none)| topic.configs.get(*key).is_some_and(|limit| limit.parse::<i64>() != Ok(*none)));
+    has_limits || is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
 }
 
 pub(crate) fn topics_of(records: &[Draft]) -> Topics {

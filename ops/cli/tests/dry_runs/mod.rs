@@ -98,6 +98,17 @@ fn writes_are_spread_and_misplaced_input_is_named() {
     send(json!({ "key": "k", "value": 1 }));
     wait_for("the warning", || doctor().contains("keys-in-several-partitions"));
 
+    // One caller's timestamp beyond the limit does not fail the records of others.
+    cli.ok(&words("topic create timed --partitions 1 --config message.timestamp.before.max.ms=1h"));
+    std::thread::scope(|scope| {
+        for (body, status) in [(r#"[{"value":1}]"#, 200), (r#"[{"value":1,"timestamp":5}]"#, 400)].repeat(8) {
+            let http = &http;
+            scope.spawn(move || {
+                post(http, "/v1/topics/timed/records", body).expect(status);
+            });
+        }
+    });
+
     let wrapped = r#"{"rows":[{"source":"a","amount":1200},{"source":"b","amount":500}],"count":2}"#;
     wait_for("the rejection", || post(&http, "/api/events", wrapped).body.contains("send an event for each"));
     let idle = cli.run(&words("topic alter t --config segment.ms=1h --no-wait"));
