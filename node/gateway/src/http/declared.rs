@@ -3,8 +3,8 @@
 //! | Query parameter that the entry lacks | Result |
 //! |---|---|
 //! | asks for a dry run of a change | 400 |
-//! | on a route that deletes or skips records, which is one with `dryRun` | 400, unless it only labels the request |
-//! | has the name of a member of the body | 400 |
+//! | on a route that deletes or skips records, which is one with `dryRun` other than a commit | 400, unless it only labels the request |
+//! | has the name of an optional member of the body | 400 |
 //! | any other | the handler decides; a success names it in `Strandline-Ignored-Parameters` |
 
 use super::docs::Documentation;
@@ -92,8 +92,6 @@ impl Declared {
         let (route, method) = (route.as_str(), request.method());
         let Query(mut pairs) = Query::<Vec<(String, String)>>::try_from_uri(request.uri())
             .map_err(|rejection| Problem::invalid(rejection.body_text()))?;
-        // The sender of a webhook chooses its parameters, and its `key` is often a secret.
-        let is_webhook = pairs.iter().any(|(name, value)| name == "body" && value == "value");
         let (found, none) = (self.find(route, method.as_str()), Inputs::default());
         let inputs = found.unwrap_or(&none);
         pairs.retain(|(name, _)| !inputs.parameters.contains(name));
@@ -102,9 +100,11 @@ impl Declared {
             let is_dry_run = matches!(word.as_str(), "dry" | "dryrun" | "validateonly");
             let hint = if is_dry_run && matches!(letters(value).as_str(), "false" | "0" | "no") {
                 continue;
-            } else if is_dry_run && inputs.parameters.iter().any(|name| name == "dryRun") {
+            } else if (is_dry_run || word.starts_with("dry"))
+                && inputs.parameters.iter().any(|name| name == "dryRun")
+            {
                 "write dryRun=true".to_owned()
-            } else if !is_webhook && let Some(member) = inputs.members.iter().find(|it| letters(it) == word) {
+            } else if let Some(member) = inputs.members.iter().find(|it| letters(it) == word) {
                 format!("put {member} into the body")
             } else if is_dry_run {
                 "this request has no dry run".to_owned()
@@ -135,11 +135,16 @@ impl Inputs {
             schema["$ref"].as_str().and_then(|to| api.pointer(to.strip_prefix('#')?)).unwrap_or(schema);
         let mut members: Vec<String> =
             shape["properties"].as_object().into_iter().flat_map(|it| it.keys().cloned()).collect();
+        // Applications commit offsets as a part of reading.
+        let is_strict = parameters.iter().any(|name| name == "dryRun") && !path.ends_with("/offsets");
         if path.ends_with("/records") {
-            // Others, such as `timestamp`, are common in signed addresses.
-            members.retain(|member| member == "key" || member == "partition");
+            // The handler knows whether the events have these members too.
+            members.clear();
+        } else if !is_strict && let Some(required) = shape["required"].as_array() {
+            // The handler refuses a body without them.
+            members.retain(|member| !required.iter().any(|name| name.as_str() == Some(member.as_str())));
         }
-        Inputs { is_strict: parameters.iter().any(|name| name == "dryRun"), parameters, members }
+        Inputs { parameters, members, is_strict }
     }
 }
 

@@ -96,6 +96,29 @@ struct Target {
     is_fixed: bool,
     content: Content,
     is_atomic: bool,
+    in_query: InQuery,
+}
+
+/// The members of an event that the query names, where they have no effect. Others, such as `timestamp`, are common in
+/// signed addresses.
+#[derive(Clone, Copy, Debug, Default)]
+struct InQuery {
+    key: bool,
+    partition: bool,
+}
+
+impl InQuery {
+    /// Refuses an event that relies on the query.
+    fn check(self, event: &Event<'_>) -> Result<(), String> {
+        let member = if self.key && !event.has_key() {
+            "key"
+        } else if self.partition && event.partition.is_none() {
+            "partition"
+        } else {
+            return Ok(());
+        };
+        Err(format!("the parameter `{member}` is not read; put {member} into the event"))
+    }
 }
 
 /// Position of a record that was written.
@@ -150,8 +173,18 @@ pub(crate) async fn produce(
         Some(topic) => topic.into(),
         None => app.default_topic().clone(),
     };
-    answer(app, Target { topic, is_fixed: false, content: params.body, is_atomic: params.atomic }, request)
-        .await
+    answer(
+        app,
+        Target {
+            topic,
+            is_fixed: false,
+            content: params.body,
+            is_atomic: params.atomic,
+            in_query: InQuery::default(),
+        },
+        request,
+    )
+    .await
 }
 
 /// Write events to a topic
@@ -171,10 +204,18 @@ pub(crate) async fn produce_to(
     State(app): State<AppState>,
     PathParams(topic): PathParams<String>,
     QueryParams(params): QueryParams<RecordsParams>,
+    QueryParams(pairs): QueryParams<Vec<(String, String)>>,
     Upload(request): Upload,
 ) -> Response {
-    let target =
-        Target { topic: topic.into(), is_fixed: true, content: params.body, is_atomic: params.atomic };
+    let names = |member: &str| pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(member));
+    let in_query = InQuery { key: names("key"), partition: names("partition") };
+    let target = Target {
+        topic: topic.into(),
+        is_fixed: true,
+        content: params.body,
+        is_atomic: params.atomic,
+        in_query,
+    };
     answer(app, target, request).await
 }
 
@@ -195,7 +236,13 @@ pub(crate) async fn export_logs(
     PathParams(topic): PathParams<String>,
     Upload(request): Upload,
 ) -> Response {
-    let target = Target { topic: topic.into(), is_fixed: true, content: Content::Logs, is_atomic: false };
+    let target = Target {
+        topic: topic.into(),
+        is_fixed: true,
+        content: Content::Logs,
+        is_atomic: false,
+        in_query: InQuery::default(),
+    };
     in_any_encoding(&app, request, |request| answer(app.clone(), target, request)).await
 }
 
@@ -362,6 +409,7 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
     let body = table.as_ref().unwrap_or(body);
     let mut header_room = event::header_room(body.len());
     let mut one = |index: usize, mut event: Event<'_>| {
+        target.in_query.check(&event)?;
         event.count_headers(&mut header_room)?;
         let topic = match &event.topic {
             Some(named) if target.is_fixed && **named != **topic => {
@@ -497,8 +545,13 @@ mod tests {
         );
         let request = Request::new(axum::body::Body::from(export));
         let mut request = WriteRequest::from_request(request, &app).await.unwrap();
-        let target =
-            Target { topic: "no topic".into(), is_fixed: true, content: Content::Logs, is_atomic: false };
+        let target = Target {
+            topic: "no topic".into(),
+            is_fixed: true,
+            content: Content::Logs,
+            is_atomic: false,
+            in_query: InQuery::default(),
+        };
         assert!(carry_out(&app, &target, &mut request).await.is_err());
         assert!(app.admission.in_use().bytes > 100_000);
     }

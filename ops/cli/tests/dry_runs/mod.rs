@@ -89,6 +89,12 @@ fn writes_are_spread_and_misplaced_input_is_named() {
     {
         write(query).expect(status);
     }
+    // These parameters are harmless, because the body says everything.
+    post(&http, "/v1/topics?name=u", r#"{"name":"u","partitions":1}"#).expect(201);
+    post(&http, "/v1/topics/u/records?key=a&partition=0", r#"{"key":"a","partition":0,"value":1}"#)
+        .expect(200);
+    let commit = r#"{"offsets":[{"topic":"u","partition":0,"offset":1}]}"#;
+    request(&http, "PUT", "/v1/groups/g/offsets?client=billing", &[], commit).expect(200);
 
     let send = |event: Value| post(&http, "/v1/topics/t/records", &event.to_string()).expect(200);
     let doctor = || String::from_utf8_lossy(&cli.run(&words("cluster doctor --json")).stdout).into_owned();

@@ -267,6 +267,11 @@ impl Event<'_> {
         Ok(())
     }
 
+    /// Whether the event has the member `key`, even a null one.
+    pub(crate) fn has_key(&self) -> bool {
+        self.key.is_some()
+    }
+
     /// Takes a part out of the event if it has a schema. [`Event::record`] then leaves that part empty.
     ///
     /// # Errors
