@@ -259,6 +259,9 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     });
     assert_eq!(east.json(&["mirror", "lost"])["ranges"][0]["first_offset"], safe);
     assert_eq!(east.ok(&["mirror", "lost", "--records", "--format", "%v"]), lines(safe..120));
+    let planned = east.json(&["mirror", "switch", "--from", &west.bootstrap, "--yes", "--dry-run"]);
+    assert_eq!((&planned["topics"], &planned["open_transactions"]), (&json!(["orders"]), &json!([])));
+    east.refuses(&["produce", "orders"], "refused\n", 6, &["read-only copy"]);
     assert_eq!(east.json(&["mirror", "switch", "--from", &west.bootstrap])["topics"], json!(["orders"]));
     east.produce_ok(&["orders"], "east\n");
     assert_says(&east.ok(&["mirror", "status", "--wait"]), &["primary, 1 topic open", "would cost at most"]);

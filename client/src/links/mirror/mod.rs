@@ -25,6 +25,8 @@ const LAST_STEPS: Duration = Duration::from_secs(5);
 /// Longest wait for the last offsets of groups after a switch has copied the last record.
 const GROUPS_WAIT: Duration = Duration::from_secs(3);
 
+const PAUSED: &str = "the link is paused; resume it before the switch";
+
 impl Links {
     /// Makes this cluster a mirror of `primary`. The nodes here use `to_primary`, and the primary's nodes use
     /// `to_mirror` to watch the copy, and to copy after a switch. Of `to_mirror`, only the addresses and the login
@@ -81,9 +83,35 @@ impl Links {
         let clusters =
             Clusters { switch: Some(options), ..Clusters::find(self, other, link, &options.topics).await? };
         if clusters.is_paused {
-            return Err(rejected("the link is paused; resume it before the switch"));
+            return Err(rejected(PAUSED));
         }
         clusters.switch_all(options).await
+    }
+
+    /// Returns the topics that a [`switch`](Self::switch) would open here, and the transactions that are open in them
+    /// on `other`. Changes nothing, and does not [compare](Self::compare) the clusters.
+    ///
+    /// # Errors
+    /// `REJECTED` if the link is paused, or if a topic is open on both sides or has stopped.
+    pub async fn preview_switch(&self, other: &Links, link: &str, topics: &[String]) -> Result<Switched> {
+        let clusters = Clusters::find(self, other, link, topics).await?;
+        if clusters.is_paused {
+            return Err(rejected(PAUSED));
+        }
+        let (pairs, _) =
+            clusters.look().await?.ok_or_else(|| rejected("the state of the topics is changing"))?;
+        if let Plan::Refuse(reason) = plan::switch(&pairs, &Claims::default()) {
+            return Err(rejected(reason));
+        }
+        let (mut topics, mut aborted) = (Vec::new(), BTreeSet::<String>::new());
+        for pair in pairs {
+            let is_open = pair.here.is_some_and(|here| here.state() == v1::LinkTopicState::Open);
+            if let Some(there) = pair.there.filter(|_| !is_open) {
+                topics.push(pair.name);
+                aborted.extend(there.open_transactions);
+            }
+        }
+        Ok(Switched { topics, aborted: aborted.into_iter().collect() })
     }
 
     /// Opens the topics here with the records that they have, because the other cluster is gone. Returns the status

@@ -35,6 +35,27 @@ pub(super) fn show(
     })
 }
 
+/// Describes a switch. It gives up only the records of the `open` transactions.
+pub(super) fn switch(
+    session: &Session,
+    link: &str,
+    topics: &[String],
+    open: &[String],
+) -> Result<(), Failure> {
+    let document = json!({ "dry_run": true, "link": link, "topics": topics, "open_transactions": open });
+    session.out.show(&document, || {
+        let ids = super::status::lines("open transaction", open.iter().map(|id| id.escape_debug().to_string()));
+        let loss = match open.is_empty() {
+            true => "no transaction is open, so no record is lost",
+            false => "--yes would abort them; in the primary, `strandline txn abort --dry-run` counts their records",
+        };
+        format!(
+            "would switch {}, unless the mirror lacks something that `strandline mirror verify` names\n{ids}{loss}",
+            plural(topics.len(), "topic")
+        )
+    })
+}
+
 /// Describes the batch that `skip` gives up. Only the node that has tried to read it knows its header.
 pub(super) fn skip(
     session: &Session,

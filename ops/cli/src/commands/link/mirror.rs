@@ -172,6 +172,9 @@ pub struct SwitchArgs {
     /// Abort the transactions that are open in the primary; without it, they make the switch fail
     #[arg(long)]
     yes: bool,
+    /// Only show the topics that would be switched, and the transactions that --yes would abort
+    #[arg(long)]
+    dry_run: bool,
     #[command(flatten)]
     name: LinkName,
 }
@@ -213,6 +216,7 @@ pub async fn run(command: MirrorCommand, global: &Global, out: Output) -> Result
     let interrupted = match &command {
         Status(args) if args.watch => None,
         Start(_) | Rejoin(_) => Some("the nodes go on; the command can be repeated"),
+        Switch(args) if args.dry_run => Some("nothing was switched"),
         Switch(_) => Some(REPEAT_SWITCH),
         _ => Some(super::MAY_HAVE_HAPPENED),
     };
@@ -274,6 +278,10 @@ async fn start(session: &Session, args: StartArgs, global: &Global) -> Result<()
 async fn switch(session: &Session, args: SwitchArgs, global: &Global) -> Result<(), Failure> {
     let link = session.find(&args.name).await?.settings.name;
     let primary = args.primary.connect(global).await?;
+    if args.dry_run {
+        let found = session.links.preview_switch(&primary, &link, &args.topics).await?;
+        return super::dry_runs::switch(session, &link, &found.topics, &found.aborted);
+    }
     let progress =
         session.out.progress(None).with_message("closing the primary's topics and completing the copy");
     let mut options = Switch::default();
