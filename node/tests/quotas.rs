@@ -155,12 +155,21 @@ fn further_connections_do_not_raise_a_quota() {
                 batches: batch(&["x"]),
             };
             requests
-                .send(ProduceRequest { partitions: vec![partition], ..Default::default() })
+                .send(ProduceRequest { partitions: vec![partition.clone()], ..Default::default() })
                 .await
                 .unwrap();
             let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
             let written = answers.message().await.unwrap().unwrap().partitions.remove(0);
             assert_eq!(written.error.unwrap().code(), ErrorCode::Throttled);
+
+            // Records with acks=0 would not be sent again, so they only wait.
+            let mut silent = log_in(node, "alice", "x").await;
+            silent.send(9, &produce("t", 0, 0, batch(&["held"]))).await;
+            let (partitions, acks) = (vec![partition], Acks::NoAcks as i32);
+            let unacknowledged = ProduceRequest { partitions, acks, timeout_ms: 500, ..Default::default() };
+            requests.send(unacknowledged).await.unwrap();
+            assert!(answers.message().await.unwrap().unwrap().partitions[0].error.is_none());
+
             let (requests, stream) = tokio::sync::mpsc::channel(1);
             requests
                 .send(FetchRequest { partitions: vec![fetch_from(&topic_id, 0, 0)], ..Default::default() })
@@ -169,6 +178,10 @@ fn further_connections_do_not_raise_a_quota() {
             let mut answers = client.fetch(ReceiverStream::new(stream)).await.unwrap().into_inner();
             let read = answers.message().await.unwrap().unwrap().partitions.remove(0);
             assert_eq!((read.batches.len(), read.error.unwrap().code()), (0, ErrorCode::Throttled));
+
+            assert_eq!(admin.produce_until_taken(9, &write).await.base_offset, 3, "one record still waits");
+            limit_to(&mut admin, "alice", 1e9).await;
+            assert_eq!(silent.produce_until_taken(9, &write).await.base_offset, 5, "it was written");
         },
     );
 }

@@ -42,6 +42,12 @@ impl Budget {
         Budget { free: Arc::new(Semaphore::new(units)), units, waiting: watch::Sender::default() }
     }
 
+    /// Waits until a request waits for room.
+    pub async fn wanted(&self) {
+        let mut waiting = self.waiting.subscribe();
+        drop(waiting.wait_for(|waiting| *waiting > 0).await);
+    }
+
     /// The part of a request of which nothing has arrived.
     pub fn part(&self) -> Held {
         Held { budget: self.clone(), permits: None }

@@ -152,10 +152,16 @@ impl Caller {
     }
 
     /// Counts the bytes of a write over gRPC, and waits for their turn. If that is more than `limit` away, the write is
-    /// refused; not at once, because clients repeat it at once.
-    pub async fn turn_to_write(&self, bytes: usize, limit: Duration) -> Result<Turn, ServeError> {
-        let turn = self.admit(Traffic::Produced, bytes, limit);
-        let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait);
+    /// refused; not at once, because clients repeat it at once. A write without acknowledgements would not be repeated,
+    /// so it proceeds after `limit`.
+    pub async fn turn_to_write(
+        &self,
+        bytes: usize,
+        limit: Duration,
+        has_acks: bool,
+    ) -> Result<Turn, ServeError> {
+        let turn = self.admit(Traffic::Produced, bytes, if has_acks { limit } else { Duration::MAX });
+        let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait.min(limit));
         if !wait.is_zero() {
             self.service.grpc_meters(Traffic::Produced).throttle(wait);
             tokio::time::sleep(wait).await;

@@ -141,7 +141,7 @@ async fn read(
             let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
             let turn = tokio::select! {
                 biased;
-                turn = caller.turn_to_write(bytes, limit) => turn,
+                turn = caller.turn_to_write(bytes, limit, request.acks() != v1::Acks::NoAcks) => turn,
                 // The client has given up, and sends these requests again on another stream.
                 () = tx.closed() => return Ok(None),
             };

@@ -1,7 +1,7 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
 
 use super::{NONE, Node, node_of, text, topic_of, wire_id};
-use crate::access::quota::{MAX_MUTE, Traffic};
+use crate::access::quota::{MAX_MUTE, Traffic, Turn};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
@@ -35,6 +35,10 @@ const KNOWS_ZSTD: i16 = 7;
 const IMPLICIT_FLOW: i16 = 12;
 /// For a request without a timeout. Kafka waits only for followers, but here even one replica waits for its disk.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait of a request with `acks=0` for its quota, and longest mute after it. Its client may be gone.
+const MAX_HOLD: Duration = Duration::from_secs(300);
+/// Interval at which such a request checks the debt, which a new quota may have shortened.
+const HOLD_STEP: Duration = Duration::from_millis(500);
 
 /// A partition of the response.
 struct Place {
@@ -56,7 +60,10 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
         .flat_map(|topic| &topic.partition_data)
         .map(|partition| partition.records.as_ref().map_or(0, Bytes::len))
         .sum();
-    let turn = call.admit(Traffic::Produced, bytes, MAX_MUTE);
+    let mut turn = call.admit(Traffic::Produced, bytes, MAX_MUTE);
+    if turn.is_err() && request.acks == 0 {
+        turn = Ok(Box::pin(turn_without_acks(&call, bytes)).await);
+    }
     let throttled = turn.as_ref().map_or(MAX_MUTE, |turn| turn.throttle);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let span = spans::Request::produce("kafka", partitions, bytes);
@@ -88,6 +95,25 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
     };
     begin(call, request, turn.err(), finish).await;
     Ok((Pending::Later(settling), throttled))
+}
+
+/// Waits until the quota admits records that their producer would not send again. If other requests need the memory,
+/// the records are written at once, and the connection waits afterwards.
+async fn turn_without_acks(call: &Call, bytes: usize) -> Turn {
+    let began = Instant::now();
+    while began.elapsed() < MAX_HOLD {
+        tokio::select! {
+            biased;
+            () = call.front.receiving.wanted() => break,
+            () = call.front.building.wanted() => break,
+            () = tokio::time::sleep(HOLD_STEP) => {}
+        }
+        if let Ok(turn) = call.admit(Traffic::Produced, bytes, MAX_MUTE) {
+            return turn;
+        }
+    }
+    let turn = call.admit(Traffic::Produced, bytes, Duration::MAX).unwrap_or_default();
+    Turn { throttle: turn.wait.min(MAX_HOLD), ..turn }
 }
 
 /// Appends all batches, and calls `finish` when the last one has its result.
