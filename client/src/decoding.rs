@@ -55,6 +55,11 @@ impl Decoding {
         self.0.as_ref().map_or(usize::MAX, |limits| limits.read_bytes)
     }
 
+    /// Whether large batches are decoded. If not, the caller repeats a refused read with higher limits.
+    pub(crate) fn takes_large_batches(&self) -> bool {
+        self.0.as_ref().is_none_or(|limits| limits.batch_bytes > limits.read_bytes)
+    }
+
     /// Lets a consumer keep a batch.
     pub(crate) fn keep(&self, batch: &DecodedBatch) -> Result<Option<OwnedSemaphorePermit>> {
         let limits = self.0.as_ref().filter(|limits| decompressed_bytes(batch) > limits.read_bytes);

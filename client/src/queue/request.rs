@@ -19,6 +19,8 @@ use tokio::time::{Instant, timeout};
 
 /// Time for which records wait for a caller before they are given back.
 const HOLD: Duration = Duration::from_millis(250);
+/// Longest time for which the jobs of a batch that is too large stay locked, so that the jobs behind them are delivered.
+const SET_ASIDE: Duration = Duration::from_secs(10);
 /// Time that a broker gets to end the stream after its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -102,11 +104,15 @@ async fn run(
                         response.has_records = true;
                         response.records.lock().extend(records);
                     }
+                    Err(error) if *error.kind() == ErrorKind::RecordTooLarge => {
+                        // Before the response, so that the caller's next attempt finds the jobs.
+                        Box::pin(return_too_large(&source, &part, receipts, lock)).await;
+                        response.errors.push((part.partition, error));
+                    }
                     Err(error) => {
-                        // Another worker may have the codec or the memory that this one lacks. A damaged record must
-                        // use up its deliveries, or it would stay first in its partition.
-                        let is_intact =
-                            matches!(error.kind(), ErrorKind::Invalid | ErrorKind::RecordTooLarge);
+                        // Another worker may have the codec that this one lacks. A damaged record must use up its
+                        // deliveries, or it would stay first in its partition.
+                        let is_intact = *error.kind() == ErrorKind::Invalid;
                         let outcome = if is_intact { Outcome::Return } else { Outcome::Release };
                         unused.extend(receipts.into_iter().map(|receipt| (receipt, outcome.clone())));
                         response.errors.push((part.partition, error));
@@ -126,6 +132,34 @@ async fn run(
     if !unused.is_empty() {
         // If this fails, the locks expire.
         source.acknowledge(unused).await;
+    }
+}
+
+/// Gives back jobs whose first batch is too large for this client. They use up no delivery, because another worker may
+/// have the memory.
+async fn return_too_large(
+    source: &Arc<Source>,
+    part: &v1::ReceivedPartition,
+    receipts: Vec<Receipt>,
+    lock: Duration,
+) {
+    let end = match SharedBatchIter::new(part.batches.clone()).next() {
+        Some(Ok((header, _))) if source.decoding.takes_large_batches() => header.next_offset().get(),
+        _ => i64::MIN,
+    };
+    let (later, now): (Vec<_>, Vec<_>) = receipts
+        .into_iter()
+        .map(|receipt| (receipt, Outcome::Return))
+        .partition(|(receipt, _)| receipt.offset() < end);
+    if !later.is_empty() {
+        let holder = source.clone();
+        source.spawn(async move {
+            tokio::time::sleep(SET_ASIDE.min(lock / 2)).await;
+            holder.acknowledge(later).await;
+        });
+    }
+    if !now.is_empty() {
+        source.acknowledge(now).await;
     }
 }
 

@@ -51,6 +51,13 @@ def cases(node: Node, topic: str, value_mib: int, header_mib: int, count: int) -
             raise RuntimeError("the batch was not read as it was written")
         return f"{len(found)} batches"
 
+    def receive_behind() -> str:
+        node.change(f"/v1/topics/{topic}/records", {"partition": 0, "value": "behind"})
+        path = f"/v1/queues/{topic}/{topic}-workers/receive?wait_ms=20000"
+        if not any(b'"behind"' in node.http("admin", "POST", path)[1] for _ in range(3)):
+            raise RuntimeError("the large job holds up the one behind it")
+        return "delivered"
+
     by_time = struct.pack(">ii", -1, 1) + wire.text(topic) + struct.pack(">iiq", 1, 0, 1)
     reads: dict[str, Callable[[], Callable[[], str]]] = {
         "fetch": lambda: fetch,
@@ -60,6 +67,8 @@ def cases(node: Node, topic: str, value_mib: int, header_mib: int, count: int) -
         "receive": partial(web.sender, node, "POST", f"/v1/queues/{topic}/{topic}-queue/receive?max=100&wait_ms=20000", {}),
         "poll": poll,
     }
+    if count == 1:
+        reads["job behind"] = lambda: receive_behind
     yield from (Case(label, partial(reading, prepare)) for label, prepare in reads.items())
     yield Case("write as many as fit", partial(produce, (99 * MIB) // (len(batch) + 8)))
 
