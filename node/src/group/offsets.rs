@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::group::GroupError;
 use strandline_metadata::{
-    Command, CommitMember, CommittedOffset, GroupEpoch, MetadataVersion, ProposalOrder, Rejection,
+    Command, CommitMember, CommittedOffset, Delta, GroupEpoch, Image, MetadataVersion, ProposalOrder,
+    Rejection, Response, machine,
 };
 use strandline_record::{Generation, TopicPartition};
 
@@ -147,6 +148,9 @@ impl Groups {
         // Makes commits that were answered before this known here, so that none of them counts as newer.
         self.context.metadata.linearize().await?;
         let command = Command::DeleteGroup { group: group.into() };
+        if is_about_unknown_group(&self.context.image(), &command) {
+            return Err(ServeError::Rejected(Rejection::UnknownGroup));
+        }
         self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
     }
 
@@ -159,6 +163,12 @@ impl Groups {
         let command = Command::DeleteOffsets { group: group.into(), partitions };
         self.context.metadata.propose(command, PROPOSE_DEADLINE).await.map(|_| ())
     }
+}
+
+/// Tries a command on a copy of the image, so that a long list of unknown names writes nothing to the metadata log.
+fn is_about_unknown_group(image: &Image, command: &Command) -> bool {
+    let response = machine::apply(&mut image.clone(), image.index, command, &mut Delta::default());
+    matches!(response, Response::Rejected(Rejection::UnknownGroup))
 }
 
 #[cfg(test)]

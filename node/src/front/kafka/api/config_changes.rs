@@ -17,7 +17,7 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsResponse,
 };
 use kafka_protocol::protocol::StrBytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_limits::Repeats;
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
 use strandline_metadata::{AclOperation, Rejection, Topic};
@@ -230,19 +230,17 @@ fn changes(topic: &Topic, operations: &[Operation<'_>]) -> Result<Change, ServeE
 
 /// Adds words to a comma-separated list, or removes them.
 fn edited(list: &str, words: &str, append: bool) -> String {
-    let split = |text: &str| -> Vec<String> {
-        text.split(',').map(|word| word.trim().to_owned()).filter(|word| !word.is_empty()).collect()
-    };
-    let (mut list, words) = (split(list), split(words));
-    match append {
-        true => {
-            for word in words {
-                if !list.contains(&word) {
-                    list.push(word);
-                }
-            }
-        }
-        false => list.retain(|word| !words.contains(word)),
+    fn split(text: &str) -> impl Iterator<Item = &str> {
+        text.split(',').map(str::trim).filter(|word| !word.is_empty())
+    }
+    // Sets, because a value may have thousands of words.
+    let mut list: Vec<&str> = split(list).collect();
+    if append {
+        let mut known: BTreeSet<&str> = list.iter().copied().collect();
+        list.extend(split(words).filter(|word| known.insert(*word)));
+    } else {
+        let removed: BTreeSet<&str> = split(words).collect();
+        list.retain(|word| !removed.contains(word));
     }
     list.join(",")
 }
