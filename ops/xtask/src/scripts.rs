@@ -34,6 +34,8 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/request-sizes", "each list and text of each request at its largest, on a small node"),
     ("ops/tests/rotate", "certificates, users and ACLs change under load"),
     ("ops/tests/sdk-examples", "the SDK's examples"),
+    ("ops/tests/sick-node", "clients beside a node that is slow, cut off or frozen"),
+    ("ops/tests/teams", "two teams on three nodes with a separate gateway"),
     ("ops/tests/test-fixtures", "the manual's fixtures for pytest, JUnit, Go and Node"),
     ("ops/tests/transactions", "exactly-once applications while nodes are killed"),
     ("ops/tests/upgrade", "a rolling upgrade under load"),
