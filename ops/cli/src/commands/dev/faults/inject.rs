@@ -193,6 +193,8 @@ impl Injector {
         if !status.confirmed || !status.brokers.iter().any(|broker| broker.id == id && !broker.fenced) {
             return Err("it is still fenced".to_owned());
         }
+        // Also if it is in sync: a marked node leaves again as soon as the others are.
+        end_slow_mark(admin, id).await.map_err(|error| error.to_string())?;
         let topics = admin.list_topics().await.map_err(|error| error.to_string())?;
         let takes_part = |id: &u64| self.network.condition(*id).takes_part();
         for topic in &topics {
@@ -203,7 +205,6 @@ impl Injector {
                     None => partition.replicas.iter().all(takes_part),
                 };
                 if lags {
-                    end_slow_mark(admin, id).await.map_err(|error| error.to_string())?;
                     return Err(format!("it lags in {}-{}", topic.name, partition.partition));
                 }
             }
