@@ -88,7 +88,9 @@ pub(super) fn size(bytes: u64) -> String {
 /// Whether a node runs and can be reached, as far as is known.
 pub(super) fn is_up(facts: &Facts, id: u64) -> bool {
     let fenced = facts.status.brokers.iter().find(|broker| broker.id == id).is_none_or(|b| b.fenced);
-    let silent = facts.nodes.iter().any(|node| node.id == id && node.report.is_none());
+    // The report of a slow node may be late. If it had stopped, a working majority would fence it.
+    let is_late = |node: &NodeStatus| node.slow.is_some() && facts.status.confirmed;
+    let silent = facts.nodes.iter().any(|node| node.id == id && node.report.is_none() && !is_late(node));
     !fenced && !silent
 }
 
@@ -194,7 +196,7 @@ fn node(broker: &Broker, status: Option<&NodeStatus>, holds: usize, findings: &m
             &NODE_SLOW,
             vec![id],
             format!(
-                "node {id} is slow: {why}. Writes do not wait for it, so they are acknowledged with one copy less"
+                "node {id} is slow: {why}. Where enough other replicas are in sync, writes are acknowledged without its copy"
             ),
             "Check the disk, network and processors of its machine, and stop no other node meanwhile. It returns \
              automatically once it has kept up for a while",

@@ -70,6 +70,16 @@ async fn part<T: Default>(
     T::default()
 }
 
+/// Prefers confirmed topics, because a node that is cut off would blame the wrong replicas.
+async fn newest_topics(admin: &Admin, has_majority: bool) -> Result<Vec<TopicDescription>> {
+    if has_majority
+        && let Ok(Ok(topics)) = tokio::time::timeout(PART_TIMEOUT / 2, admin.list_confirmed_topics()).await
+    {
+        return Ok(topics);
+    }
+    admin.list_topics().await
+}
+
 /// Asks for the defaults that apply to the first topics that lack replicas.
 async fn minimums(admin: &Admin, topics: &[TopicDescription]) -> BTreeMap<String, usize> {
     let lacks = |topic: &&TopicDescription| topic.partitions.iter().any(|p| p.isr.len() < p.replicas.len());
@@ -123,7 +133,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
         let skipped = parking_lot::Mutex::default();
         let (mut nodes, topics, replication, moves, versions) = futures::join!(
             part("nodes", &skipped, admin.describe_nodes()),
-            part("topics", &skipped, admin.list_topics()),
+            part("topics", &skipped, newest_topics(admin, status.confirmed)),
             part("intended replicas", &skipped, admin.replication(&[])),
             part("moves", &skipped, admin.moves()),
             async {

@@ -122,6 +122,17 @@ fn a_node_that_is_down_is_named_with_its_consequences() {
 }
 
 #[test]
+fn a_slow_node_with_a_late_report_is_not_advised_to_be_replaced() {
+    let findings = found(|facts| {
+        stop(facts, 3);
+        facts.nodes[0].slow = Some("its responses take 900 ms over the network".to_owned());
+        facts.nodes[0].report = None;
+    });
+    assert!(names(&findings).contains("node-slow"), "{findings:?}");
+    assert!(findings.iter().all(|finding| !finding.cure.contains("replace-node 1")), "{findings:?}");
+}
+
+#[test]
 fn a_lower_minimum_is_not_advised_while_other_nodes_hold_all_records() {
     let cure = |elr: Vec<u64>, are_up: bool| {
         let findings = found(|facts| {

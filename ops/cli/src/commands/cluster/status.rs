@@ -300,7 +300,7 @@ fn listeners(status: &ClusterStatus, details: &Details) -> String {
 fn slow_nodes(status: &ClusterStatus, details: &Details) -> String {
     let line = |broker: &Broker| {
         let why = details.node(broker.id)?.slow.as_ref()?;
-        Some(format!("\nnode {} is slow: {why}; writes are acknowledged without its copy", broker.id))
+        Some(format!("\nnode {} is slow: {why}; writes may be acknowledged without its copy", broker.id))
     };
     status.brokers.iter().filter_map(line).collect()
 }
