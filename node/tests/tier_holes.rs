@@ -84,6 +84,30 @@ fn an_accepted_loss_costs_only_the_missing_object_and_the_damaged_block() {
 }
 
 #[test]
+fn an_object_that_is_put_back_while_its_loss_is_accepted_is_not_overwritten() {
+    on_tiered_cluster(1, async |side, bucket| {
+        let (records, paths) = (prepare(side, "4096").await, bucket.record_paths());
+        empty_disks(side).await;
+        let good = bucket.object(&paths[3]).unwrap();
+        bucket.flip_bit(&paths[3], good.len() - 9);
+        Wire::introduced(&side.nodes[0]).await.ask(11, &fetch("t", 0, offsets(&paths[3]).end - 1)).await;
+        sleep(A_WHILE).await;
+        bucket.set_delay(Duration::from_millis(20));
+        let put_back = tokio::time::timeout(10 * A_WHILE, async {
+            while !bucket.paths().iter().any(|path| path.ends_with(".damaged")) {
+                sleep(Duration::from_millis(1)).await;
+            }
+            bucket.insert(&paths[3], good.clone());
+        });
+        let (admin, tp) = (side.sdk().admin(), TopicPartition::new("t", 0));
+        let (loss, put_back) = tokio::join!(admin.accept_loss(&tp, false), put_back);
+        assert!(put_back.is_ok() && loss.is_err(), "{loss:?}");
+        assert_eq!(bucket.object(&paths[3]), Some(good));
+        assert_eq!(side.records("t", 0).await, records);
+    });
+}
+
+#[test]
 fn an_object_that_is_partly_local_loses_only_the_rest_and_may_come_back() {
     for comes_back in [false, true] {
         on_tiered_cluster(1, async |side, bucket| {

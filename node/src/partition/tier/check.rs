@@ -257,6 +257,6 @@ impl TierLeader {
     }
 }
 
-fn overlap(a: &Range<Offset>, b: &Range<Offset>) -> bool {
+pub(super) fn overlap(a: &Range<Offset>, b: &Range<Offset>) -> bool {
     a.start < b.end && b.start < a.end
 }

@@ -4,7 +4,7 @@
 //! Invariant: a new object has the agreed records of its offsets, except those that were given up. So it does no
 //! harm if its leader is stale, or if the old object comes back beside it.
 
-use super::check::{Depth, Hole};
+use super::check::{Depth, Hole, overlap};
 use super::upload::{Object, read_batches};
 use super::{TierLeader, View};
 use crate::partition::Partition;
@@ -120,6 +120,9 @@ impl TierLeader {
         if let Some(damaged) = hole.object.filter(|(_, size)| *size > 0 && !lost.is_empty()) {
             self.keep_damaged(hole, damaged).await?;
         }
+        if !lost.is_empty() {
+            self.confirm_holes(name.base..name.end, &view).await?;
+        }
         // In another role, the log may have been truncated during the read.
         self.view().ok_or("the partition has another leader")?;
         self.put(hole.run, &[object]).await?;
@@ -131,6 +134,21 @@ impl TierLeader {
         self.check_due.notify_one();
         let is_left = self.progress.lock().holes.iter().any(|hole| hole.offsets.contains(&offsets.start));
         if is_left { Err(format!("{path} was written again, and cannot be read")) } else { Ok(lost) }
+    }
+
+    /// Fails if the holes in `offsets` have changed since their check. A replacement without their records would
+    /// overwrite or hide an object that has been put back.
+    async fn confirm_holes(&self, offsets: Range<Offset>, view: &View) -> Result<(), String> {
+        let within = || -> Vec<Hole> {
+            self.holes(view).into_iter().filter(|hole| overlap(&hole.offsets, &offsets)).collect()
+        };
+        let known = within();
+        Box::pin(self.examine(offsets.clone(), Depth::Names)).await?;
+        if within() == known {
+            return Ok(());
+        }
+        let (first, last) = (offsets.start, offsets.end.plus(-1));
+        Err(format!("the objects of the offsets {first} to {last} have just changed, and are kept"))
     }
 
     /// Adds local batches up to `end`, or about `max_bytes` of them. Returns the offsets before them that belong to
