@@ -144,9 +144,12 @@ async fn withhold_retention(
         let first = admin.list_offsets([(tp.clone(), OffsetSpec::Timestamp(0))]).await?;
         oldest_ms = oldest_ms.min(first[&tp].timestamp_ms.filter(|ms| *ms >= 0).unwrap_or(now_ms));
     }
+    // The limit in force may be a default.
+    let in_force = admin.topic_configs(&topic.name).await?;
     for (key, needed) in RETENTION.into_iter().zip([now_ms - oldest_ms, i64::MAX]) {
         let saved = topic.configs.get(key).or(topic.retention.get(key)).and_then(|it| it.parse::<i64>().ok());
-        let (Some(saved), Some(present)) = (saved, known.configs.get(key)) else { continue };
+        let present = in_force.iter().find(|config| config.name == key).map(|config| &*config.value);
+        let (Some(saved), Some(present)) = (saved, present) else { continue };
         if (0..needed).contains(&saved) && keeps_less(&saved.to_string(), present) {
             warnings.push(format!(
                 "topic {} keeps {key}={present}: it has newer records than the backup, whose limit could delete \
@@ -154,7 +157,7 @@ async fn withhold_retention(
                 topic.name,
                 strandline_client::shell::operand(&topic.name)
             ));
-            topic.configs.insert(key.to_owned(), present.clone());
+            topic.configs.insert(key.to_owned(), present.to_owned());
         }
     }
     Ok(warnings)

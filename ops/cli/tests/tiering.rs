@@ -262,6 +262,10 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     cli.refuses(&source.restore(&[&early]), "", 2, &["several topics t"]);
     cli.ok(&source.restore(&[]));
     cli.ok(&["cluster", "restore", &early]);
+    assert_eq!(admin.describe_topic("t").await.unwrap().configs["retention.bytes"], "-1");
+    // A default that keeps more stays in force too.
+    cli.ok(&["topic", "alter", "t", "--unset", "retention.bytes"]);
+    cli.ok(&["cluster", "restore", &early]);
     expect("a b ", "-1").await;
     cli.ok(&source.restore(&[]));
     cli.ok(&["cluster", "restore", &late]);
