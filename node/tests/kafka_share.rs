@@ -111,6 +111,14 @@ impl Worker {
         acquired(&self.fetch(max_records, &[]).await)
     }
 
+    /// Adds the partition to the session, and returns the code of the response.
+    pub async fn add_partition(&mut self) -> i16 {
+        let partition = FetchPartition::default().with_partition_index(self.partition);
+        let topic = FetchTopic::default().with_topic_id(self.topic).with_partitions(vec![partition]);
+        let request = self.fetch_request(1, &[]).with_topics(vec![topic]);
+        self.wire.ask(1, &request).await.error_code
+    }
+
     /// Returns the code of the partition, or else that of the response.
     pub async fn acknowledge(&mut self, batches: Batches<'_>) -> i16 {
         let request = self.acknowledge_request(batches);

@@ -88,6 +88,23 @@ fn a_restarted_node_passes_acknowledgements_on_to_the_new_leader() {
 }
 
 #[test]
+fn a_restarted_node_continues_the_session_of_a_busy_member_before_it_leads_again() {
+    let (mut nodes, mut sessions) = member_of_three();
+    block_on(async {
+        send(&mut sessions[0], &["0"]).await;
+        assert_eq!(sessions[0].take(1).await, [(0, 1)]);
+    });
+    nodes[0].stop();
+    nodes[0].start();
+    block_on(async {
+        sleep(2 * SECOND).await;
+        sessions[0].wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(sessions[0].add_partition().await, 0);
+        assert_eq!(sessions[0].acknowledge(&[(0, 0, &[ACCEPT])]).await, 0);
+    });
+}
+
+#[test]
 fn a_busy_member_keeps_its_broker_and_its_session_through_a_restart_and_is_sent_for_metadata() {
     let (mut nodes, mut sessions) = member_of_three();
     block_on(async {

@@ -12,6 +12,7 @@ pub(crate) mod hang_up;
 pub(crate) mod metadata;
 pub(crate) mod pool;
 pub(crate) mod problems;
+mod resets;
 mod slow_reader;
 pub(crate) mod throttle;
 
@@ -53,6 +54,8 @@ pub trait Env: Send + Sync + Debug + 'static {
     fn reserve<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         self.listen(addr)
     }
+    /// Lets the open connection from `remote` end with a reset, which discards unsent bytes.
+    fn reset_at_close(&self, _remote: Arc<str>) {}
     /// Milliseconds since 1970. May jump: it only stamps things and never decides about safety.
     fn wall_clock_ms(&self) -> i64;
     /// Name of the machine, for messages; empty if unknown.
@@ -209,6 +212,10 @@ impl Env for RealEnv {
         since.as_millis() as i64
     }
 
+    fn reset_at_close(&self, remote: Arc<str>) {
+        resets::order(remote);
+    }
+
     fn host(&self) -> String {
         let mut name = [0_u8; 256];
         // SAFETY: `gethostname` writes at most the given number of bytes. One byte less leaves room for the end
@@ -333,7 +340,8 @@ impl Listener for TcpListener {
         Box::pin(async move {
             let (stream, remote) = self.listen()?.accept().await?;
             stream.set_nodelay(true)?;
-            Ok((Box::new(slow_reader::EagerWrites::new(stream)) as BoxedIo, Arc::from(remote.to_string())))
+            let remote: Arc<str> = remote.to_string().into();
+            Ok((Box::new(slow_reader::EagerWrites::new(stream, remote.clone())) as BoxedIo, remote))
         })
     }
 

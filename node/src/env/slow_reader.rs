@@ -7,24 +7,27 @@
 use std::io::{self, IoSlice};
 use std::os::fd::AsRawFd;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::Sleep;
 
 /// Interval between attempts of a writer that waits.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// A non-blocking socket whose writes proceed whenever its client has read something.
-pub struct EagerWrites<S> {
-    socket: S,
+pub struct EagerWrites {
+    socket: TcpStream,
+    remote: Arc<str>,
     /// Set while a write waits.
     retry: Option<Pin<Box<Sleep>>>,
 }
 
-impl<S: AsRawFd> EagerWrites<S> {
-    pub fn new(socket: S) -> Self {
-        EagerWrites { socket, retry: None }
+impl EagerWrites {
+    pub fn new(socket: TcpStream, remote: Arc<str>) -> Self {
+        EagerWrites { socket, remote, retry: None }
     }
 
     /// Returns the result of a write, or repeats it for `bytes` if it has waited long enough.
@@ -52,7 +55,13 @@ impl<S: AsRawFd> EagerWrites<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for EagerWrites<S> {
+impl Drop for EagerWrites {
+    fn drop(&mut self) {
+        super::resets::before_close(&self.socket, &self.remote);
+    }
+}
+
+impl AsyncRead for EagerWrites {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -62,7 +71,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for EagerWrites<S> {
     }
 }
 
-impl<S: AsyncWrite + AsRawFd + Unpin> AsyncWrite for EagerWrites<S> {
+impl AsyncWrite for EagerWrites {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.socket).poll_write(cx, buf);
         self.or_retry(cx, written, buf)

@@ -84,11 +84,14 @@ impl Shares {
         image.share_progress(group, tp).is_some_and(|progress| progress.locks_of(member).next().is_some())
     }
 
-    /// The partitions that this node leads again, and of which a member holds records from its earlier term.
-    pub fn returned_partitions(&self, group: &str, member: &str) -> Vec<TopicPartition> {
+    /// If a member holds records from an earlier term of this node, returns those of their partitions that it
+    /// leads again.
+    pub fn returned_partitions(&self, group: &str, member: &str) -> Option<Vec<TopicPartition>> {
         let (image, own) = (self.common.context.image(), self.common.context.id);
-        let held = image.inherited_locks(group, member).into_iter();
-        held.filter(|(tp, node)| *node == own && self.leads(&image, *tp)).map(|(tp, _)| tp).collect()
+        let mut held = image.inherited_locks(group, member);
+        held.retain(|(_, node)| *node == own);
+        (!held.is_empty())
+            .then(|| held.iter().map(|(tp, _)| *tp).filter(|tp| self.leads(&image, *tp)).collect())
     }
 
     /// The partitions of a member that this node leads.

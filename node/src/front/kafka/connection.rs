@@ -120,7 +120,7 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     let connection = Arc::new(Connection::new(host, number, front.context().image().index, recipient));
     let Err(end) = tokio::select! {
         biased;
-        ended = converse(&front, reading, &mut responses, connection, login) => ended,
+        ended = converse(&front, &remote, reading, &mut responses, connection, login) => ended,
         // A request that waits for the metadata would keep the client here.
         () = front.context().contacts.next_left_behind() => Err(End::CutOff),
     };
@@ -142,9 +142,27 @@ pub fn host_of(address: &str) -> &str {
     address.rsplit_once(':').map_or(address, |(host, _)| host)
 }
 
+/// Resets the connection of a share session if it ends because the node stops. franz-go does not watch an idle
+/// connection, and uses it again when a partition returns. It repeats a request that it cannot write, but after a
+/// failed read it gives up its session, and the acknowledgements of its running jobs.
+struct ResetAtStop<'a> {
+    front: &'a Arc<KafkaFront>,
+    remote: &'a Arc<str>,
+}
+
+impl Drop for ResetAtStop<'_> {
+    fn drop(&mut self) {
+        let context = self.front.context();
+        if context.stopping.is_cancelled() {
+            context.env.reset_at_close(self.remote.clone());
+        }
+    }
+}
+
 /// Reads and handles requests until the connection ends.
 async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     front: &Arc<KafkaFront>,
+    remote: &Arc<str>,
     io: R,
     responses: &mut Responses<W>,
     connection: Arc<Connection>,
@@ -157,6 +175,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
     let mut has_produced = false;
+    let mut reset: Option<ResetAtStop<'_>> = None;
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
         responses.until_few_are_outstanding().await?;
@@ -180,6 +199,9 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         let call = Call::parse(front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
+        if reset.is_none() && call.key() == Some(ApiKey::ShareFetch) {
+            reset = Some(ResetAtStop { front, remote });
+        }
         has_produced |= call.key() == Some(ApiKey::Produce);
         // A node that takes the others for dead still names itself, for readers. A firewall may have misled it, so a
         // producer must try them.

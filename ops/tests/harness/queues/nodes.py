@@ -44,8 +44,7 @@ def pace(bed: Bed) -> str:
 
 
 def restart(bed: Bed) -> str:
-    """Each client works on one job, and an idle worker beside it would get a second delivery. Only the SDK renews its lock.
-    franz-go without `record_limit` may lose its session and drop the acknowledgement, which is only reported."""
+    """Each client works on one job, and an idle worker beside it would get a second delivery. Only the SDK renews its lock."""
     queues = []
     for number, (client, *mode) in enumerate(map(str.split, [*CLIENTS, "java record_limit", "franz-go record_limit"])):
         queues.append(queue := Queue(bed, "-".join([client, *mode]), 30_000 if client == "sdk" else 2 * LONG_JOB_MS, partitions=3))
@@ -64,8 +63,7 @@ def restart(bed: Bed) -> str:
         bed.cluster.heal(PATIENCE)
     require(time.monotonic() < ends, "the jobs ended before the last restart")
     time.sleep(ends + 20 - time.monotonic())
-    unfinished = [queue.name for queue in queues if not has_noted(queue, "confirmed", 2)]
-    failed = [queue.name for queue in queues if has_noted(queue, "received", 3) or (queue.name in unfinished and queue.name != "franz-go")]
-    note = bed.summary(f"{len(queues) - len(unfinished)} of {len(queues)} jobs ran once and were accepted")
+    failed = [queue.name for queue in queues if has_noted(queue, "received", 3) or queue.describe()["total"]["lag"]]
+    note = bed.summary(f"each of {len(queues)} jobs ran once")
     require(not failed, f"the jobs of {failed} ran again or are unfinished")
     return note

@@ -207,10 +207,15 @@ fn resume(
         session.is_resumed && shares.led_for(group, member).iter().any(|tp| !session.partitions.contains(tp))
     };
     if sessions.get(&key).is_none_or(is_incomplete) {
+        // The client may come for another partition first, or know of the return before this node does.
+        let has_partitions =
+            !request.partitions.is_empty() || sessions.get(&key).is_some_and(|it| !it.partitions.is_empty());
         let held = shares.returned_partitions(group, member);
-        if held.is_empty() {
+        let Some(held) = held.filter(|held| has_partitions || !held.is_empty()) else {
             sessions.remove(&key);
-        } else if sessions.len() < MAX_SESSIONS {
+            return;
+        };
+        if sessions.len() < MAX_SESSIONS {
             sessions.entry(key).or_insert_with(|| Session::new(connection, request.epoch, held));
         }
     }
