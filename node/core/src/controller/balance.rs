@@ -22,7 +22,7 @@ impl Controller {
                 true => self.best_successor(leader, image, partition),
                 false => better_leader(image, partition).filter(|&to| self.may_lead(to, image)),
             };
-            let Some(to) = to else { continue };
+            let Some(to) = to.filter(|&to| !self.is_better_slow(leader, to, tp, image)) else { continue };
             let worse = self.sessions.disk(to) > self.sessions.disk(leader) || self.lacks_keys(to, tp, image);
             if !leader_drains && worse {
                 continue; // It would be moved away again.

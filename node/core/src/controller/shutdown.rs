@@ -35,6 +35,19 @@ impl Controller {
         }
     }
 
+    /// Whether `leader` is slow but accepts the records of this partition, which `to` would refuse.
+    pub(super) fn is_better_slow(
+        &self,
+        leader: BrokerId,
+        to: BrokerId,
+        tp: TopicPartition,
+        image: &Image,
+    ) -> bool {
+        let accepts =
+            |id: BrokerId| self.sessions.disk(id).accepts_records() && !self.lacks_keys(id, tp, image);
+        image.is_slow(leader) && accepts(leader) && !accepts(to)
+    }
+
     /// Moves leadership away from brokers with a poor disk, where one with a better disk is in sync.
     pub(super) fn leave_poor_disks(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let poor = self.sessions.with_poor_disk();
@@ -101,6 +114,7 @@ impl Controller {
                     let refuses = health.accepts_records() && self.lacks_keys(**to, tp, image);
                     self.sessions.disk(**to) < health && !refuses
                 });
+                let better = better && !self.is_better_slow(id, **to, tp, image);
                 **to != id && better && partition.isr.contains(to) && self.may_lead(**to, image)
             };
             // Of equal brokers the first in assignment order.

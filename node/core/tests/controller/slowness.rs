@@ -1,7 +1,9 @@
 //! Which brokers are marked as slow, and when they return.
 
 use super::*;
+use strandline_core::controller::ReportedDisk;
 use strandline_core::delays::{Delay, DelayReport, Window};
+use strandline_core::disk::DiskHealth;
 use strandline_metadata::MetadataVersion;
 use strandline_metadata::slow::{SlowCause, SlowChange};
 
@@ -73,4 +75,24 @@ fn a_broker_that_is_sick_every_other_twenty_seconds_returns_once_and_is_forgiven
         returns += u32::from(has_returned && at < 600);
     }
     assert_eq!((returns, led.cluster.image.slow.len()), (1, 0));
+}
+
+#[test]
+fn a_slow_leader_does_not_hand_over_to_a_broker_that_refuses_records() {
+    let full = ReportedDisk { health: DiskHealth::Full, ..ReportedDisk::default() };
+    let without_keys = ReportedDisk { replicas_without_keys: 1, ..ReportedDisk::default() };
+    for refusing in [full, without_keys] {
+        let mut cluster = Cluster::of(3);
+        cluster.topic(&[&[2, 3]], &[("dedup.key", "key")]);
+        cluster.image.metadata_version = MetadataVersion::V13;
+        let mut led = led(cluster);
+        for (disk, leader) in [(refusing, 2), (ReportedDisk::default(), 3)] {
+            led.controller.report_disk(id(3), disk);
+            for _ in 0..3 {
+                second(&mut led, [steady(1); 3], [0, 200, 0]);
+            }
+            assert_eq!(marked(&led), [(2, SlowCause::Network)]);
+            assert_eq!(led.cluster.partition(0).leader, Some(id(leader)));
+        }
+    }
 }
