@@ -30,8 +30,10 @@ impl RegistryError {
     pub fn new(code: u32, message: impl Into<String>) -> RegistryError {
         let mut message: String = message.into();
         if let Some((_, ours, theirs)) = OPENINGS.iter().find(|(known, ..)| *known == code) {
-            message = match message.strip_prefix(ours) {
-                Some(rest) => format!("{theirs}{rest}"),
+            // The SDK names its call before the cause. That is left out, because the client knows its request.
+            let cause = message.split_once(*ours).filter(|(call, _)| call.matches(": ").count() <= 1);
+            message = match cause {
+                Some((_, rest)) => format!("{theirs}{rest}"),
                 None => format!("{theirs}: {message}"),
             };
         }
@@ -87,6 +89,13 @@ impl From<Error> for RegistryError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_begins_with_the_words_that_programs_match() {
+        let ours = "register a schema for s: the schema is incompatible with an earlier schema";
+        let theirs = "Schema being registered is incompatible with an earlier schema";
+        assert_eq!(RegistryError::new(40901, ours).message, theirs);
+    }
 
     #[test]
     fn problems_of_the_gateway_get_codes_of_the_registry_and_keep_their_advice() {
