@@ -1,6 +1,6 @@
 //! Administrative requests, which any node accepts: decided with the current image, and proposed to Raft.
 
-use super::settings::Settings;
+use super::settings::{Settings, check_many_keys};
 use super::{Controller, bucket, operations, switching};
 use crate::config::{NodeConfig, TopicValue, topic_value, topic_values};
 use crate::error::ServeError;
@@ -103,6 +103,7 @@ impl Controller {
         if image.metadata_version < MetadataVersion::V2 {
             settings.extend(config.topic_defaults());
         }
+        check_many_keys(&new.configs)?;
         settings.extend(new.configs.iter().map(|(k, v)| (Arc::from(k.as_str()), topic_value(k, v))));
         configs::validate(&settings).map_err(ServeError::Rejected)?;
         check_own_minimum(&image, &settings, intended)?;
@@ -260,6 +261,7 @@ impl Controller {
         let known = self.topic(&image, name)?;
         let topic = known.id;
         let replication = usual_replicas(&image, topic);
+        check_many_keys(&set)?;
         let mut set: TopicConfigs =
             set.into_iter().map(|(k, v)| (Arc::from(&*k), topic_value(&k, &v))).collect();
         let mut unset: BTreeSet<Arc<str>> = unset.into_iter().map(Arc::from).collect();

@@ -322,6 +322,12 @@ pub async fn follow(context: Arc<Context>) {
     }
 }
 
+/// Refuses more settings than a topic can have by the first unknown key, before each is converted and proposed.
+pub(super) fn check_many_keys(set: &BTreeMap<String, String>) -> Result<(), Rejection> {
+    const MANY: usize = 200;
+    if set.len() > MANY { set.keys().try_for_each(|key| configs::find(key).map(drop)) } else { Ok(()) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
