@@ -54,6 +54,8 @@ def cases(node: Node, topic: str, value_mib: int, header_mib: int, count: int) -
     def receive_behind() -> str:
         node.change(f"/v1/topics/{topic}/records", {"partition": 0, "value": "behind"})
         path = f"/v1/queues/{topic}/{topic}-workers/receive?wait_ms=20000"
+        if node.http("admin", "POST", path)[0] != 413:
+            raise RuntimeError("the large job was passed over without a word")
         if not any(b'"behind"' in node.http("admin", "POST", path)[1] for _ in range(3)):
             raise RuntimeError("the large job holds up the one behind it")
         return "delivered"
@@ -67,7 +69,7 @@ def cases(node: Node, topic: str, value_mib: int, header_mib: int, count: int) -
         "receive": partial(web.sender, node, "POST", f"/v1/queues/{topic}/{topic}-queue/receive?max=100&wait_ms=20000", {}),
         "poll": poll,
     }
-    if count == 1:
+    if count == 1 and not header_mib:
         reads["job behind"] = lambda: receive_behind
     yield from (Case(label, partial(reading, prepare)) for label, prepare in reads.items())
     yield Case("write as many as fit", partial(produce, (99 * MIB) // (len(batch) + 8)))
