@@ -70,6 +70,11 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     wait_within("the removed rule to count", crate::access::REVOKED_WITHIN, || {
         http_as(&cluster, "alice", "x", "GET", &format!("{path}/records"), "").status == 403
     });
-    ask("alice", "POST", &commit, "{}", 403);
+    // The node refuses at once. A commit of nothing does not reach it, and the gateway remembers answers for a second.
+    wait_within("the gateway to forget the rule", crate::access::REVOKED_WITHIN, || {
+        let answer = http_as(&cluster, "alice", "x", "POST", &commit, "{}");
+        assert!(answer.status == 403 || answer.json()["offsets"] == Value::Array(Vec::new()), "{answer:?}");
+        answer.status == 403
+    });
     ask("alice", "DELETE", path, "", 204);
 }
