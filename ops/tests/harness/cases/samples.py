@@ -80,7 +80,7 @@ class Scene:
 
 WAIT = {"timeoutMs": 30_000}
 CHECK = {"validateOnly": True}
-OFFSET = {"partitionIndex": 0, "committedOffset": 2, "committedLeaderEpoch": -1, "committedMetadata": ""}
+OFFSET: dict = {"partitionIndex": 0, "committedOffset": 2, "committedLeaderEpoch": -1, "committedMetadata": ""}
 NO_MEMBER = {"generationIdOrMemberEpoch": -1, "memberId": "", "groupInstanceId": None}
 STRANGER = {"memberId": "stranger", "groupInstanceId": None}
 NO_RIGHTS = {"includeAuthorizedOperations": False}

@@ -46,5 +46,5 @@ class HostCluster(Cluster):
         files = {"ca": "ca.pem", "certificate": f"{user}.pem", "key": f"{user}.key"}
         return {"mechanism": mechanism} | {field: str(self.certificates / name) for field, name in files.items()}
 
-    def metadata_leader(self) -> int | None:
+    def known_metadata_leader(self) -> int | None:
         return json.loads(self.cli("cluster", "status", "--json"))["raft"]["leader"]

@@ -54,7 +54,7 @@ class Faults:
             "partition-ring": lambda n: self.partition({link for at in range(5) for link in between([n[at]], [n[at - 2]])}, f"neighbours in {n}"),
             "partition-one-way": lambda n: self.partition(set(itertools.product(n[2:], n[:2])), f"{names(n[:2])} do not hear {names(n[2:])}"),
             "partition-leader": lambda _: self.isolate(self.partition_leader()),
-            "partition-metadata-leader": lambda _: self.isolate(find_leader(cluster.metadata_leader)),
+            "partition-metadata-leader": lambda _: self.isolate(find_leader(cluster.known_metadata_leader)),
             "partition-responses": lambda n: self.partition({(node, CLIENTS) for node in n[:2]}, f"the clients do not hear {names(n[:2])}"),
         }
         self.processes: dict[str, Callable[[list[int]], Fault]] = {
@@ -65,7 +65,7 @@ class Faults:
             "damage-after-kill-all": lambda n: self.damage(n, self.random.random()),
             "kill-client": lambda _: self.disturb_client(signal.SIGKILL),
             "pause-leader": lambda _: self.pause([self.partition_leader()]),
-            "pause-metadata-leader": lambda _: self.pause([find_leader(cluster.metadata_leader)]),
+            "pause-metadata-leader": lambda _: self.pause([find_leader(cluster.known_metadata_leader)]),
             "pause-several": lambda n: self.pause(n[:self.random.randint(2, 4)]),
             "pause-client": lambda _: self.disturb_client(signal.SIGSTOP),
         }
