@@ -468,7 +468,7 @@ pub(super) async fn register(
     };
     let tenant = submission.scope.tenant.clone();
     once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
-        aside::run_if(request.is_large(), register_one(mounted, submission, request))
+        aside::run_if(request.is_large(), Box::pin(register_one(mounted, submission, request)))
     })
     .await
 }
