@@ -115,8 +115,8 @@ fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
 
 #[test]
 fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
-    let single = Single::start(&[]);
-    let (cli, backup) = (&single.cli, single.dir.path().join("backup").display().to_string());
+    let dev = Dev::start(1);
+    let (cli, backup) = (&dev.cli, dev.dir.path().join("backup").display().to_string());
     cli.ok(&words(
         "queue create mail g --partitions 1 --config errors.deadletterqueue.copy.record.enable=false",
     ));
@@ -131,9 +131,12 @@ fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
 
     cli.ok(&words("topic create other --partitions 1 --config dedup.key=key"));
     cli.produce_ok(&["other"], "first\n");
-    let headers = ["topic=other", "partition=0", "offset=0", "group=g"]
-        .map(|it| format!(" --header __dlq.errors.{it}"));
-    cli.produce_ok(&words(&format!("dlq.g --key-separator :{}", headers.concat())), "k:x\nk:y\n");
+    let headers = json!({
+        "__dlq.errors.topic": "other", "__dlq.errors.partition": "0", "__dlq.errors.offset": "0",
+        "__dlq.errors.group": "g",
+    });
+    let letters = json!(["x", "y"].map(|value| json!({ "key": "k", "value": value, "headers": headers })));
+    http::post(&dev.http(1), "/v1/topics/dlq.g/records", &letters.to_string()).expect(200);
     for (line, says, records) in [
         ("queue redrive g", "group's topics", "first\n"),
         ("queue redrive g --topic other", "duplicate", "first\nx\n"),

@@ -4,6 +4,7 @@
 pub const CHECKS: &[(&str, &str)] = &[
     (".ci/api", "the SDK's API against that of each release"),
     (".ci/dashboard", "builds the dashboard, and compares it with the committed files"),
+    (".ci/dashboard-types", "writes or compares the dashboard's types from the OpenAPI document"),
     (".ci/lint", "lints of shell, Python and JavaScript"),
     ("ops/deploy/check", "alerts and the Grafana dashboard, with a real Prometheus"),
     ("ops/docs/check", "the commands of the README and the manual"),
