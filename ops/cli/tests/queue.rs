@@ -116,7 +116,7 @@ fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
 #[test]
 fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
     let dev = Dev::start(1);
-    let (cli, backup) = (&dev.cli, dev.dir.path().join("backup").display().to_string());
+    let (cli, backup) = (&dev.cli(), dev.dir.path().join("backup").display().to_string());
     cli.ok(&words(
         "queue create mail g --partitions 1 --config errors.deadletterqueue.copy.record.enable=false",
     ));
@@ -135,11 +135,11 @@ fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
         "__dlq.errors.topic": "other", "__dlq.errors.partition": "0", "__dlq.errors.offset": "0",
         "__dlq.errors.group": "g",
     });
-    let letters = json!(["x", "y"].map(|value| json!({ "key": "k", "value": value, "headers": headers })));
+    let letters = json!([1, 2].map(|value| json!({ "key": "k", "value": value, "headers": headers })));
     http::post(&dev.http(1), "/v1/topics/dlq.g/records", &letters.to_string()).expect(200);
     for (line, says, records) in [
         ("queue redrive g", "group's topics", "first\n"),
-        ("queue redrive g --topic other", "duplicate", "first\nx\n"),
+        ("queue redrive g --topic other", "duplicate", "first\n1\n"),
     ] {
         let output = cli.run(&words(line));
         assert_eq!(output.status.code(), Some(8), "{output:?}");

@@ -138,7 +138,8 @@ fn other_users_cannot_change_the_data_of_a_node_with_the_umask_0() {
     }
     let _node = start(command, Stdio::null());
     setup.wait_ready();
-    assert_eq!(std::fs::metadata(&setup.flags.dir).expect("it exists").mode() & 0o777, 0o775);
+    let mode = |name: &str| std::fs::metadata(setup.flags.dir.join(name)).expect("it exists").mode() & 0o777;
+    assert_eq!((mode("."), mode("meta") & 0o002), (0o700, 0));
 }
 
 #[cfg(target_os = "linux")]

@@ -51,7 +51,7 @@ fn a_late_offset_does_not_replace_a_newer_one_of_its_transaction() {
 #[test]
 fn a_pending_offset_does_not_undo_a_later_commit_or_deletion() {
     let deletion = Command::DeleteOffsets { group: "g".into(), partitions: vec![tp(TOPIC, 0)] };
-    for (later, expected) in [(plain_commit(2), Some(2)), (plain_commit(-1), None), (deletion, None)] {
+    for (later, expected) in [(plain_commit(2), Some(2)), (plain_commit(-1), Some(-1)), (deletion, None)] {
         let mut world = world();
         let mut client = Client::start(&mut world, "t", Implicit);
         let seen = world.accepted(ordered(1, 0, 0, client.offset(5))).index;
