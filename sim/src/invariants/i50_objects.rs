@@ -21,7 +21,7 @@ impl Invariant for Objects {
     fn observe(&mut self, _: &Observation<'_>) -> Check {
         let tiers = &self.0.borrow().tiers;
         for Write { path, content } in &tiers.writes {
-            if let Some(new) = tiers.replacements.get(path) {
+            if let Some(new) = tiers.replacements.get(path).filter(|_| content.is_some()) {
                 let owner =
                     tiers.partitions.values().find(|it| path.starts_with(&format!("{}/", it.view.dir)));
                 let mut agreed = owner.into_iter().flat_map(|tiered| tiered.batches());
