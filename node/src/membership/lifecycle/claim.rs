@@ -175,6 +175,10 @@ async fn ask(context: &Arc<Context>, own_cluster: &str, patience: Duration) -> (
         if enough && unheard.is_empty() {
             return (answers, true);
         }
+        if enough && !voters.is_empty() {
+            let soon = late.deadline().min(Instant::now() + PATIENCE);
+            late.as_mut().reset(soon);
+        }
         // A node that is its own majority needs nobody.
         let enough = enough || voters.is_empty();
         tokio::select! {
