@@ -31,8 +31,12 @@ pub async fn register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Broker
     let read = context.reads.run(read).await.ok_or(RunError::Stopped)?;
     read.map_err(|error| RunError::Storage(error.to_string()))?;
     // A registration needs a majority as well, so that waiting for its answers costs nothing.
+    // The first rounds are short, so that one silent voter does not hide others that have started meanwhile.
+    let mut patience = claim::PATIENCE;
     while context.identity.unconfirmed.load(Ordering::Acquire) && !context.stopping.is_cancelled() {
-        claim::claim(context, REGISTER_DEADLINE).await?;
+        let began = Instant::now();
+        claim::claim(context, patience).await?;
+        patience = (began.elapsed() * 3).clamp(claim::PATIENCE, REGISTER_DEADLINE);
         tokio::time::sleep(ASK_AGAIN).await;
     }
     loop {
