@@ -124,7 +124,13 @@ const SEAMS: &[(&str, &[&str])] = &[
     ("std::net::Udp", &[]),
     (
         "tokio::net",
-        &["node/src/env/mod.rs", "client/src/connection.rs", "node/ingest/src/webhooks/sender/mod.rs"],
+        &[
+            "node/src/env/mod.rs",
+            "node/src/env/resets.rs",
+            "node/src/env/slow_reader.rs",
+            "client/src/connection.rs",
+            "node/ingest/src/webhooks/sender/mod.rs",
+        ],
     ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client/mod.rs"]),
     // It measures syncs. No result depends on that.
