@@ -16,7 +16,7 @@ use std::sync::Arc;
 use strandline_client::AclOperation;
 use utoipa::openapi::OpenApi;
 
-/// Declares the [`Route`](crate::extension::Route) of a handler that has a `#[utoipa::path]`.
+/// Declares the [`Route`] of a handler that has a `#[utoipa::path]`.
 #[macro_export]
 macro_rules! route {
     ($($handler:ident)::+, $rule:expr, $usage:expr $(,)?) => {{
