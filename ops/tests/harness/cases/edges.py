@@ -68,7 +68,11 @@ def edges(side: Side) -> None:
 
 
 def note(scene: Scene, api: str, version: int, body: Json, label: str) -> None:
-    answer = scene.ask(api, version, body)
+    def loaded() -> list[Json]:
+        # Kafka responds with 14 while it loads a coordinator, or its first block of producer ids.
+        found = scene.ask(api, version, body)
+        return [] if isinstance(found, dict) and found.get("errorCode") == 14 else [found]
+    [answer] = scene.side.until(label, loaded)
     if isinstance(answer, dict):
         scene.side.note(label, outline(answer, OWN | OWN_BY_REQUEST.get(api, set()), scene.side.prefix))
     # The protocol has no null for most lists, and Kafka's classes do not write one there.
