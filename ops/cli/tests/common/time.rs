@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 pub const GUARD: Duration = Duration::from_secs(120);
 
 /// The environment of nodes and gateways, in which a stall of the machine starts no election, fences no node
-/// and counts as no fault of a disk. A killed node is still noticed at once. A test's flags override it.
+/// and makes no disk or node slow. A killed node is still noticed at once. A test's flags override it.
 pub const STEADY: &[(&str, &str)] = &[
     ("STRANDLINE_RAFT_HEARTBEAT_MS", "200"),
     ("STRANDLINE_RAFT_ELECTION_MIN_MS", "1000"),
     ("STRANDLINE_RAFT_ELECTION_MAX_MS", "2000"),
     ("STRANDLINE_BROKER_SESSION_TIMEOUT_MS", "8000"),
+    ("STRANDLINE_NODE_SLOW_MS", "10000"),
     ("STRANDLINE_DISK_SLOW_MS", "10000"),
     ("STRANDLINE_DISK_STALL_MS", "30000"),
     ("STRANDLINE_DISK_HANG_TIMEOUT_MS", "120000"),
