@@ -280,8 +280,13 @@ fn nodes_that_have_all_moved_say_whom_they_miss_and_find_each_other_through_one(
         cluster.wait_at(id, cluster.flags[id as usize - 1].peer);
     }
     // Node 1 stops searching once it has a majority, which one of the others is enough for.
-    let log = cluster.log(1);
-    assert!((2..=3).any(|id| log.contains(&format!("node {id} responds at"))), "{log}");
+    // That one may also introduce itself before its response has been read.
+    wait_for("a new address in the log", || {
+        let log = cluster.log(1);
+        let names =
+            |id| ["responds at", "has moved"].iter().any(|it| log.contains(&format!("node {id} {it}")));
+        (2..=3).any(names)
+    });
     assert_eq!(cluster.cli().read("t"), "before\n");
 }
 
