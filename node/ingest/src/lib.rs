@@ -46,4 +46,4 @@ pub use extension::IngestExtension;
 pub use local_topics::LocalTopics;
 pub use metrics::METRICS;
 pub use schemas::SchemaRule;
-pub use strandline_gateway::input::otlp;
+pub use strandline_input::otlp;

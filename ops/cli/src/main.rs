@@ -1,38 +1,6 @@
-//! The `strandline` program: runs nodes and development clusters, and has the commands for operators and
-//! scripts.
-//!
-//! Each command is a module under `commands/`. It reads its arguments, does its work through the SDK, and
-//! prints the result with [`output`]. [`exit`] decides the exit code of each failure.
+//! The entry point. The commands are in the library, which Cargo can compile while its dependencies are still being
+//! optimized.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "the command line is the outside world: it opens files and reads clocks"
-)]
-
-mod cli;
-mod client_settings;
-mod commands;
-mod descriptors;
-mod exit;
-mod gateway_host;
-mod https;
-mod idle_options;
-mod limits;
-mod logging;
-mod metrics;
-mod node_flags;
-mod otlp;
-mod output;
-#[cfg_attr(not(feature = "ingest"), path = "pipeline/absent.rs")]
-mod pipeline;
-mod position;
-mod producer_args;
-mod record_format;
-mod signals;
-mod table;
-mod version;
-
-use clap::{CommandFactory, FromArgMatches};
 use std::process::ExitCode;
 
 /// mimalloc returns memory to the system sooner than the system's allocator, which matters most for idle
@@ -41,44 +9,5 @@ use std::process::ExitCode;
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
-    use_small_pages();
-    let cli = match parse().map_err(node_flags::with_safe_advice) {
-        Ok(cli) => cli,
-        Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
-            return exit::Failure::from(error).report(true);
-        }
-        Err(error) if error.use_stderr() && logging::node_logs_json() => {
-            return exit::Failure::from(error).log();
-        }
-        Err(error) => error.exit(),
-    };
-    let json = cli.global.json;
-    let code = match commands::run(cli) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(failure) if !json && logging::node_logs_json() => failure.log(),
-        Err(failure) => failure.report(json),
-    };
-    logging::writer::flush();
-    code
-}
-
-/// Reads the command line, and warns of options without effect.
-fn parse() -> Result<cli::Cli, clap::Error> {
-    let mut command = cli::Cli::command();
-    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
-    let cli = cli::Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
-    for warning in idle_options::warnings(&command, &matches) {
-        output::Output { json: cli.global.json }.remark(&warning);
-    }
-    Ok(cli)
-}
-
-/// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB
-/// resident where 30 MB were used.
-fn use_small_pages() {
-    #[cfg(target_os = "linux")]
-    // SAFETY: a plain system call without pointers. If the kernel does not know it, more memory is used.
-    unsafe {
-        libc::prctl(libc::PR_SET_THP_DISABLE, 1, 0, 0, 0);
-    }
+    strandline::run()
 }

@@ -234,7 +234,7 @@ fn read_file(path: &Path) -> Result<String, Failure> {
         Failure::usage(format_args!("cannot read the configuration file {name}: {why}"))
     };
     let bytes = std::fs::read(path).map_err(|error| unreadable(&error))?;
-    match strandline_gateway::input::decode(&bytes.into(), None) {
+    match strandline_input::decode(&bytes.into(), None) {
         Ok(text) => Ok(String::from_utf8_lossy(&text).into_owned()),
         Err(_) if name.ends_with(".properties") => Err(Failure::usage(config::import_advice(&name))),
         Err(_) => Err(unreadable(&"it is not text in UTF-8; save it in that encoding")),

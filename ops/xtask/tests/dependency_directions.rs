@@ -27,7 +27,8 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("client", &["record", "schema", "wire"]),
     ("kafka", &["wire"]),
     ("limits", &[]),
-    ("gateway", &["client", "limits", "metrics", "schema"]),
+    ("input", &[]),
+    ("gateway", &["client", "input", "limits", "metrics", "schema"]),
     (
         "node",
         &[
@@ -35,14 +36,14 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
             "storage", "wire",
         ],
     ),
-    ("ingest", &["bucket", "client", "gateway", "metrics", "schema"]),
+    ("ingest", &["bucket", "client", "gateway", "input", "metrics", "schema"]),
     ("demo", &["client", "gateway"]),
     ("backup", &["bucket", "client", "metadata", "record", "schema"]),
     (
         "cli",
         &[
-            "backup", "bucket", "client", "demo", "gateway", "ingest", "kafka", "metadata", "metrics",
-            "node", "record", "schema",
+            "backup", "bucket", "client", "demo", "gateway", "ingest", "input", "kafka", "metadata",
+            "metrics", "node", "record", "schema",
         ],
     ),
     ("bench", &["client", "ingest", "metadata", "raft", "record"]),
@@ -77,6 +78,7 @@ const ONLY: &[(&str, &str)] = &[
     ("openraft-rt", "raft"),
     ("sled", "raft"),
     ("object_store", "bucket"),
+    ("calamine", "input"),
     ("rusqlite", "ingest"),
     // The tests of `cli` look into the database.
     ("tokio-postgres", "ingest cli"),
@@ -96,6 +98,7 @@ const PRODUCT: &[&str] = &[
     "node/core/src",
     "node/limits/src",
     "node/src",
+    "node/input/src",
     "node/gateway/src",
     "node/ingest/src",
     "client/src",

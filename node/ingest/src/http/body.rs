@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use strandline_gateway::http::problem::Problem;
-use strandline_gateway::input::Decimals;
+use strandline_input::Decimals;
 
 /// The events of a body.
 pub(super) struct Body<'a> {

@@ -8,7 +8,7 @@ use super::fields::is_alike;
 use super::unread::{has_word, is_amount};
 use super::{Rules, RulesVersion, excerpt};
 use std::io::BufRead;
-use strandline_gateway::input::{Decimals, Rows, trimmed};
+use strandline_input::{Decimals, Rows, trimmed};
 
 /// The parts of an event, each with the name that all rules know.
 const PARTS: [(&str, &str); 4] =

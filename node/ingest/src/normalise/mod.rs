@@ -32,7 +32,7 @@ pub(crate) use name::composed;
 pub use owner::Sender;
 pub use rules::Rules;
 pub use rules_config::RulesConfig;
-pub use strandline_gateway::input::Amount;
+pub use strandline_input::Amount;
 pub use time::{bound, format_time, is_local_time, parse_bound};
 pub use version::RulesVersion;
 

@@ -2,7 +2,7 @@
 
 use super::excerpt;
 use super::fields::Value;
-use strandline_gateway::input::{Amount, digits_before_exponent, is_invisible, trimmed};
+use strandline_input::{Amount, digits_before_exponent, is_invisible, trimmed};
 use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 
 /// Converts a name to its stored form: trimmed and composed (NFC).

@@ -6,7 +6,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::value::RawValue;
 use std::borrow::Cow;
-use strandline_gateway::input::trimmed;
+use strandline_input::trimmed;
 
 /// Binary data of a CloudEvent.
 const BASE64_FIELD: &str = "data_base64";

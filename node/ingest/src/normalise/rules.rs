@@ -19,7 +19,7 @@ use super::version::RulesVersion;
 use super::{Reason, Rejection, excerpt};
 use crate::analytics::Zone;
 use std::borrow::Cow;
-use strandline_gateway::input::{Amount, digits_before_exponent, is_number, trimmed, without_separators};
+use strandline_input::{Amount, digits_before_exponent, is_number, trimmed, without_separators};
 
 /// Paths to the metric and the amount in the events of OpenTelemetry and Stripe. They are tried last.
 const METRIC_PATHS: [&str; 3] = ["log.eventName", "log.attributes.event.name", "log.attributes.metric"];

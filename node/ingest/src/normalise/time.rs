@@ -8,7 +8,7 @@ use jiff::fmt::strtime::BrokenDownTime;
 use jiff::tz::{Offset, TimeZone};
 use jiff::{Timestamp, ToSpan};
 use std::borrow::Cow;
-use strandline_gateway::input::{Amount, digits_before_exponent, is_number};
+use strandline_input::{Amount, digits_before_exponent, is_number};
 
 /// Numbers below this are seconds (up to the year 5138), others are milliseconds (from March 1973 on).
 const FIRST_MILLISECONDS: i128 = 100_000_000_000;

@@ -5,7 +5,7 @@ use crate::tenant::Tenant;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use strandline_gateway::input::trimmed;
+use strandline_input::trimmed;
 use strandline_schema::{Schema, SchemaType};
 
 /// Beginning of the names of the pipeline's own topics.

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline_client::{Client, Record, TopicDescription};
 use strandline_gateway::extension::GatewayExtension;
-use strandline_gateway::input::{Decimals, Rows};
+use strandline_input::{Decimals, Rows};
 use strandline_metrics::Metric;
 use strandline_node::config::NodeConfig;
 

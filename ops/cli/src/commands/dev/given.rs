@@ -63,7 +63,7 @@ impl Given {
         // The first node reports a file that cannot be used.
         if let Some(path) = given.get("config").map(|value| value.text.clone())
             && let Ok(bytes) = std::fs::read(&path)
-            && let Ok(text) = strandline_gateway::input::decode(&bytes.into(), None)
+            && let Ok(text) = strandline_input::decode(&bytes.into(), None)
             && let Ok(table) = String::from_utf8_lossy(&text).parse::<toml::Table>()
         {
             let stronger = std::mem::take(&mut given.values);

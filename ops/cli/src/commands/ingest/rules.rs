@@ -10,9 +10,9 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::PathBuf;
 use strandline_client::Client;
-use strandline_gateway::input::decode;
 use strandline_ingest::cluster_rules::dry_run::{self, Effect, Report};
 use strandline_ingest::cluster_rules::{Change, Draft, History, Proposal, RulesError, RulesTopic, changes};
+use strandline_input::decode;
 
 /// Maximum number of bytes that are read from a file. It is beyond what the rules may have.
 const MAX_FILE_BYTES: u64 = 4 << 20;

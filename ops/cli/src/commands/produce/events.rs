@@ -17,7 +17,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom}
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_gateway::input::{
+use strandline_input::{
     CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp,
 };
 use tokio::sync::mpsc;
@@ -132,7 +132,7 @@ fn read_twice(
 
 /// Unpacks the input if it is compressed or a workbook.
 fn open<'a>(input: impl Read + 'a, sheet: Option<&str>) -> io::Result<Opened<'a>> {
-    strandline_gateway::input::open(input, sheet).map_err(|error| {
+    strandline_input::open(input, sheet).map_err(|error| {
         match error.get_ref().and_then(|cause| cause.downcast_ref()) {
             Some(Unreadable::Sheet(why)) => {
                 io::Error::new(error.kind(), format!("{why}; name the sheet with --sheet"))

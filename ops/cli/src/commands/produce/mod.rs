@@ -33,7 +33,7 @@ use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Producer, Record};
-use strandline_gateway::input::{DecodingReader, Encoding};
+use strandline_input::{DecodingReader, Encoding};
 use tally::{Counts, Tally};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -80,7 +80,7 @@ pub struct ProduceArgs {
     #[arg(long, value_name = "KIND")]
     pub input: Option<Input>,
     /// Encoding of the input if it is not UTF-8, such as windows-1252; the records have UTF-8
-    #[arg(long, value_name = "NAME", value_parser = strandline_gateway::input::encoding)]
+    #[arg(long, value_name = "NAME", value_parser = strandline_input::encoding)]
     pub encoding: Option<&'static Encoding>,
     /// Sheet of a workbook that has several; implies --input events
     #[arg(long, value_name = "NAME")]

@@ -8,7 +8,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use strandline_client::schemas::{SchemaContent, SchemaReference, SchemaType, Version};
-use strandline_gateway::input::{CheckedReader, DecodingReader};
+use strandline_input::{CheckedReader, DecodingReader};
 use strandline_schema::json::Json;
 
 /// Maximum size of a file. It only bounds memory; the registry has a lower limit.

@@ -8,7 +8,7 @@ use std::borrow::Cow;
 
 /// Precedes a number with a fraction. Its point is a decimal point, whichever sign the text cells of the table have.
 /// Unicode keeps this code free for such uses.
-pub(in crate::input) const NUMBER_MARK: char = '\u{fffe}';
+pub(crate) const NUMBER_MARK: char = '\u{fffe}';
 
 /// Significant digits that a spreadsheet keeps.
 const DIGITS: usize = 15;
@@ -72,7 +72,7 @@ pub(super) fn text<'a>(value: &'a DataRef<'_>, format: Format) -> Result<Cow<'a,
         DataRef::Float(value) => number(*value, format)?.into(),
         DataRef::DateTime(moment) => time(moment, format)?.into(),
         DataRef::Error(error) => {
-            let error = crate::input::header::excerpt(error.to_string().as_bytes());
+            let error = crate::header::excerpt(error.to_string().as_bytes());
             return Err(format!("has the error {error}; correct its formula, or clear it"));
         }
     })

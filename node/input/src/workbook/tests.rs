@@ -1,5 +1,5 @@
 use super::*;
-use crate::input::{Decimals, Rows};
+use crate::{Decimals, Rows};
 use std::io::{Cursor, Write};
 use zip::write::SimpleFileOptions;
 
@@ -83,7 +83,7 @@ fn a_number_keeps_its_value_among_decimal_commas() {
     let file = of_rows(
         r#"<row r="4"><c r="C4"><v>1.234</v></c></row><row r="5"><c r="C5" t="str"><v>12,50</v></c></row>"#,
     );
-    let comma = Decimals::Known(Some(crate::input::DecimalSign::Comma));
+    let comma = Decimals::Known(Some(crate::DecimalSign::Comma));
     assert_eq!(events_with(&file, None, comma).unwrap(), [r#"{"amount":1.234}"#, r#"{"amount":12.5}"#]);
     let configured = events_with(&file, None, Decimals::Configured).unwrap();
     assert_eq!(configured, [r#"{"amount":1.234}"#, r#"{"amount":"12,50"}"#]);

@@ -7,6 +7,7 @@
 //!        ─► events as JSON (one, an array, JSON Lines, CSV rows)
 //!        ─► amounts (exact decimals, with a decimal point or comma)
 //! ```
+#![warn(missing_docs)]
 
 mod amount;
 mod checked;
@@ -22,7 +23,6 @@ pub use amount::{Amount, digits_before_exponent, is_number, without_separators};
 pub use checked::CheckedReader;
 pub use decimals::{DecimalSign, Decimals};
 pub use encoding_rs::Encoding;
-pub(crate) use packed::decompress;
-pub use packed::{Opened, Unpacked, Unreadable, is_packed, open, unpack};
+pub use packed::{Opened, Unpacked, Unreadable, decompress, is_packed, open, unpack};
 pub use rows::Rows;
 pub use text::{DecodingReader, decode, encoding, is_invisible, trimmed};

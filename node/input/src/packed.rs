@@ -62,7 +62,10 @@ pub fn unpack(file: &[u8], sheet: Option<&str>, most: usize) -> Result<Option<Un
 }
 
 /// Reads a decoder to its end, but no more than `most` bytes.
-pub(crate) fn decompress(decoder: impl Read, most: usize) -> Result<Vec<u8>, Unreadable> {
+///
+/// # Errors
+/// If the data is damaged or longer.
+pub fn decompress(decoder: impl Read, most: usize) -> Result<Vec<u8>, Unreadable> {
     let mut plain = Vec::new();
     match decoder.take((most as u64).saturating_add(1)).read_to_end(&mut plain) {
         Ok(length) if length <= most => Ok(plain),

@@ -2,7 +2,7 @@
 //! its own, and the sizes that an archive declares may be wrong.
 
 use super::damaged;
-use crate::input::packed::Unreadable::{self, Invalid, TooLarge};
+use crate::packed::Unreadable::{self, Invalid, TooLarge};
 use std::io::{self, Cursor, Read, Seek, SeekFrom, Write};
 use zip::write::SimpleFileOptions;
 use zip::{CompressionMethod, ZipArchive, ZipWriter};
