@@ -1,5 +1,8 @@
 //! The process's limit on open files and connections.
 
+/// The hard limit of macOS is infinite, and some versions refuse that as a soft limit. All accept this one.
+const MACOS_OPEN_MAX: libc::rlim_t = 10_240;
+
 /// Raises the soft limit on file descriptors to the hard limit, and returns the limit that holds then.
 ///
 /// # Errors
@@ -10,10 +13,13 @@ pub fn raise_limit() -> std::io::Result<u64> {
     if unsafe { libc::getrlimit(libc::RLIMIT_NOFILE, &raw mut limit) } != 0 {
         return Err(std::io::Error::last_os_error());
     }
-    let raised = libc::rlimit { rlim_cur: limit.rlim_max, ..limit };
-    // SAFETY: the call only reads the struct that it is given.
-    match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) } {
-        0 => Ok(raised.rlim_cur),
-        _ => Ok(limit.rlim_cur),
+    for wanted in [limit.rlim_max, MACOS_OPEN_MAX] {
+        let raised = libc::rlimit { rlim_cur: wanted, ..limit };
+        // SAFETY: the call only reads the struct that it is given.
+        if wanted > limit.rlim_cur && unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &raw const raised) } == 0
+        {
+            return Ok(wanted);
+        }
     }
+    Ok(limit.rlim_cur)
 }

@@ -5,7 +5,6 @@ use crate::common::{Cli, Dev, Node, NodeFlags, Single, free_bytes, free_ports, s
 use std::fs::File;
 use std::io::Write;
 use std::net::TcpListener;
-use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
@@ -220,6 +219,7 @@ fn a_bad_configuration_of_a_topic_changes_nothing() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /dev/full")]
 fn a_group_commits_what_was_written_and_not_what_was_read() {
     let single = Single::start(&[]);
     let cli = &single.cli;
@@ -417,15 +417,24 @@ async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
     assert!(lines.ends_with(&rest));
 }
 
-/// A file that takes disk space without writing.
+/// A file that takes disk space; on Linux without writing.
 struct Filler(File);
 
 impl Filler {
     fn new(path: &Path, bytes: u64) -> Filler {
         let file = File::create(path).unwrap();
-        // SAFETY: the descriptor is open for the call.
-        let failed = unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, bytes as i64) };
-        assert_eq!(failed, 0, "a file of {bytes} bytes can be allocated");
+        #[cfg(target_os = "linux")]
+        {
+            use std::os::fd::AsRawFd;
+            // SAFETY: the descriptor is open for the call.
+            let failed = unsafe { libc::posix_fallocate(file.as_raw_fd(), 0, bytes as i64) };
+            assert_eq!(failed, 0, "a file of {bytes} bytes can be allocated");
+        }
+        #[cfg(not(target_os = "linux"))]
+        {
+            use std::io::Read;
+            std::io::copy(&mut std::io::repeat(1).take(bytes), &mut &file).unwrap();
+        }
         Filler(file)
     }
 

@@ -1,6 +1,6 @@
 //! Defaults that follow the limits of the process.
 
-use crate::common::{BIN, Dev, Single, assert_says, wait_for};
+use crate::common::{BIN, Single, assert_says, wait_for};
 use serde_json::Value;
 use std::process::Command;
 
@@ -43,7 +43,7 @@ fn budgets_beyond_the_limits_are_named() {
 #[cfg(target_os = "linux")]
 #[test]
 fn the_nodes_of_a_development_cluster_share_the_memory() {
-    let dev = Dev::start(2);
+    let dev = crate::common::Dev::start(2);
     let variables =
         std::fs::read(format!("/proc/{}/environ", dev.pid(1).expect("it runs"))).expect("a process");
     let variables = String::from_utf8_lossy(&variables);

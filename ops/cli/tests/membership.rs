@@ -126,7 +126,7 @@ async fn a_node_that_comes_back_at_another_peer_address_is_found_there() {
     for _ in 0..2 {
         let leader = status(&cli)["raft"]["leader"].as_u64().unwrap();
         let old = dev.kill(leader as u16);
-        wait_for("its process to be gone", || !std::path::Path::new(&format!("/proc/{old}")).exists());
+        wait_for("its process to be gone", || common::process_state(old).is_none());
         let flags = NodeFlags {
             id: leader,
             dir: dev.data_dir().join(format!("node-{leader}")),

@@ -1,13 +1,14 @@
 //! A node or gateway under supervisors, terminals and log collectors.
 
-use crate::common::{BIN, Cli, NodeFlags, Process, assert_says, free_ports, http, signal, wait_for};
-use std::fs::File;
+use crate::common::{BIN, Cli, NodeFlags, Process, free_ports, http, signal, wait_for};
 use std::io::{PipeReader, PipeWriter, Read, Write};
-use std::os::fd::{AsRawFd, FromRawFd};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::MetadataExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex};
+#[cfg(target_os = "linux")]
+use {crate::common::assert_says, std::fs::File, std::os::fd::FromRawFd};
 
 /// A cluster of one node with HTTP, not yet started.
 struct Setup {

@@ -4,13 +4,14 @@
 use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
 use super::spare::{Access, Spares};
-use super::syncfs::{Watched, is_ext4, is_syncfs_reliable, sync_tree, syncfs};
+#[cfg(target_os = "linux")]
+use super::syncfs::is_ext4;
+use super::syncfs::{Watched, is_syncfs_reliable, sync_tree, syncfs};
 use super::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, FileExt};
 use std::path::{Path, PathBuf};
@@ -467,7 +468,7 @@ impl DiskFile for RealFile {
 
     // Other file systems report the error with the sync, and some of them show long runs of zeros as holes.
     #[cfg(target_os = "linux")]
-    fn is_allocated(&self, range: Range<u64>) -> io::Result<bool> {
+    fn is_allocated(&self, range: std::ops::Range<u64>) -> io::Result<bool> {
         if range.is_empty() || !is_ext4(&self.file) {
             return Ok(true);
         }

@@ -58,6 +58,7 @@ fn kind_of(file: &File) -> Option<u32> {
     }
 }
 
+#[cfg(target_os = "linux")]
 pub(super) fn is_ext4(file: &File) -> bool {
     kind_of(file) == Some(RELIABLE_SYNCFS[0])
 }

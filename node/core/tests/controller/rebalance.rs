@@ -212,6 +212,7 @@ fn processor_time() -> Duration {
 
 /// A plan that looks at every partition for every move takes minutes.
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
 fn a_plan_for_10_000_partitions_takes_seconds_at_most() {
     let even = |_: i32| 1_000_u64;
     // One partition in ten is large, so that numbers and sizes cannot both be even at first.

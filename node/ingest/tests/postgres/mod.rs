@@ -104,6 +104,7 @@ impl Postgres {
             .stderr(std::fs::File::create(directory.path().join("log")).unwrap());
         // SAFETY: only one system call is made between fork and exec. It makes the server end when the test
         // is killed.
+        #[cfg(target_os = "linux")]
         unsafe {
             server.pre_exec(|| match libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) {
                 0 => Ok(()),

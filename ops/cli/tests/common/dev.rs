@@ -1,6 +1,6 @@
 //! `strandline dev` on free ports in its own directory.
 
-use super::{BIN, Cli, GUARD, capture_errors, free_ports, signal, time, wait_for};
+use super::{BIN, Cli, GUARD, capture_errors, free_ports, process_state, signal, time, wait_for};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
@@ -127,7 +127,7 @@ impl Dev {
         // It has its ports until its last thread is gone.
         wait_for("the node to end", || match std::fs::read_to_string(format!("/proc/{pid}/status")) {
             Ok(status) => self.restarts && status.contains("State:\tZ") && status.contains("Threads:\t1\n"),
-            Err(_) => true,
+            Err(_) => process_state(pid).is_none_or(|state| self.restarts && state == 'Z'),
         });
         pid
     }

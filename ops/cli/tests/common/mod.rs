@@ -350,6 +350,16 @@ pub fn signal(pid: i32, signal: i32) {
     unsafe { libc::kill(pid, signal) };
 }
 
+/// The state of a process as `ps` prints it, such as `T` if it is stopped or `Z` for a zombie. `None` if it is gone.
+pub fn process_state(pid: i32) -> Option<char> {
+    if cfg!(target_os = "linux") {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+        return status.split_once("State:\t")?.1.chars().next();
+    }
+    let listed = Command::new("ps").args(["-o", "state=", "-p", &pid.to_string()]).output().expect("ps runs");
+    String::from_utf8_lossy(&listed.stdout).trim().chars().next()
+}
+
 /// Whether these programs are installed. Otherwise the test is reported as skipped.
 pub fn installed(programs: &[&str]) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
@@ -358,13 +368,14 @@ pub fn installed(programs: &[&str]) -> bool {
     missing.next().inspect(|name| crate::skip::missing(name)).is_none()
 }
 
+#[allow(clippy::unnecessary_cast, reason = "the widths of the fields differ between systems")]
 pub fn free_bytes(path: &Path) -> u64 {
     let path = std::ffi::CString::new(path.to_str().unwrap()).unwrap();
     // SAFETY: all zeros is a valid statvfs; the call gets a terminated path and a struct to write.
     unsafe {
         let mut stat: libc::statvfs = std::mem::zeroed();
         assert_eq!(libc::statvfs(path.as_ptr(), &raw mut stat), 0);
-        stat.f_bavail * stat.f_frsize
+        stat.f_bavail as u64 * stat.f_frsize as u64
     }
 }
 

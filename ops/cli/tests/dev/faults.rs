@@ -1,6 +1,6 @@
 //! `strandline dev --faults`, through `strandline fault` and through the route.
 
-use crate::common::{Dev, GUARD, assert_says, free_ports, http, partitions, wait_for};
+use crate::common::{Dev, GUARD, free_ports, http, partitions, process_state, wait_for};
 use bytes::Bytes;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
@@ -148,7 +148,7 @@ fn a_frozen_coordinator_answers_nothing_and_is_replaced() {
     let frozen = cluster.hit("freeze the coordinator of billing");
     assert_eq!(coordinator, frozen);
     let pid = cluster.dev.pid(frozen).unwrap();
-    assert_says(&std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap(), &["State:\tT"]);
+    assert_eq!(process_state(pid), Some('T'));
     assert!(!cluster.answers_http(frozen));
     assert_ne!(cluster.hit("slow the coordinator of billing --delay 1ms"), frozen);
     cluster.heal();
@@ -157,6 +157,7 @@ fn a_frozen_coordinator_answers_nothing_and_is_replaced() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
 fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
     let cluster = Faulty::with_orders(3);
     let isolated = cluster.hit("isolate leader of orders-0");
@@ -268,6 +269,7 @@ fn mistakes_and_web_pages_are_refused() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
 fn a_secured_cluster_takes_faults_only_with_its_token() {
     let cluster = Faulty::start(3, &["--secure"]);
     cluster.refuses("kill 1", 6, "faults.token");

@@ -2,7 +2,7 @@
 
 mod faults;
 
-use crate::common::{BIN, Cli, Process, free_ports, http, signal, wait_for};
+use crate::common::{BIN, Cli, Process, free_ports, http, process_state, signal, wait_for};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader};
@@ -33,7 +33,7 @@ fn text(value: &Value) -> &str {
 }
 
 fn runs(pid: &Value) -> bool {
-    std::fs::read_to_string(format!("/proc/{pid}/status")).is_ok_and(|status| !status.contains("State:\tZ"))
+    process_state(pid.as_i64().expect("a pid") as i32).is_some_and(|state| state != 'Z')
 }
 
 fn wait_until_gone(ready: &Value) {
@@ -129,6 +129,7 @@ fn as_process_1_it_reaps_orphans_and_stops_at_sigterm() {
 }
 
 #[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
 fn clients_get_the_host_and_the_names_that_were_asked_for() {
     let (volume, kafka) = (tempfile::tempdir().unwrap(), format!("127.0.0.3:{}", free_ports(1)));
     std::fs::create_dir(volume.path().join("lost+found")).unwrap();
