@@ -39,6 +39,9 @@ pub const V1_SOURCES: &[&str] = &[
     include_str!("../proto/transactions.proto"),
 ];
 
+#[cfg(feature = "server")]
+include!("generated/replies.rs");
+
 /// The protocol between clients and brokers (`strandline.v1`).
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 pub mod v1 {

@@ -111,6 +111,7 @@ pub struct ProduceResponse {
     #[prost(uint32, tag = "3")]
     pub throttle_ms: u32,
 }
+/// With an error, these are -1: base_offset, log_append_time_ms
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ProducePartitionResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -258,6 +259,7 @@ pub struct ListOffsetsResponse {
     #[prost(message, repeated, tag = "1")]
     pub partitions: ::prost::alloc::vec::Vec<ListOffsetsResult>,
 }
+/// With an error, these are -1: offset, timestamp_ms, leader_epoch
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResult {
     #[prost(bytes = "bytes", tag = "1")]
@@ -333,6 +335,7 @@ pub struct InitProducerIdRequest {
     #[prost(int32, tag = "2")]
     pub producer_epoch: i32,
 }
+/// With an error, these are -1: producer_id, producer_epoch
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InitProducerIdResponse {
     #[prost(message, optional, tag = "1")]
@@ -351,6 +354,7 @@ pub struct DeleteRecordsRequest {
     #[prost(int64, tag = "3")]
     pub before_offset: i64,
 }
+/// With an error, these are -1: log_start_offset
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DeleteRecordsResponse {
     #[prost(message, optional, tag = "1")]
@@ -751,6 +755,7 @@ pub struct GroupProtocol {
     #[prost(bytes = "bytes", tag = "2")]
     pub metadata: ::prost::bytes::Bytes,
 }
+/// With an error, these are -1: generation
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct JoinGroupResponse {
     #[prost(message, optional, tag = "1")]

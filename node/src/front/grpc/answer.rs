@@ -12,47 +12,20 @@ pub trait Reply {
     fn failed(error: v1::Error) -> Self;
 }
 
-/// Implements [`Reply`]. A failure leaves the other fields at their defaults, except those in braces.
+/// Implements [`Reply`]. A failure leaves the other fields at their defaults, and those in braces at -1.
 macro_rules! replies {
-    ($($reply:ident $({ $($field:ident: $value:expr),* })?,)*) => {$(
+    ($($reply:ident { $($field:ident)* })*) => {$(
         impl Reply for $reply {
             #[allow(clippy::needless_update, reason = "some responses have no other field")]
             fn failed(error: v1::Error) -> Self {
-                $reply { error: Some(error), $($($field: $value,)*)? ..Default::default() }
+                $reply { error: Some(error), $($field: -1,)* ..Default::default() }
             }
         }
     )*};
 }
 
-replies! {
-    // Records and topics.
-    ProducePartitionResult { base_offset: -1, log_append_time_ms: -1 },
-    ListOffsetsResult { offset: -1, timestamp_ms: -1, leader_epoch: -1 },
-    InitProducerIdResponse { producer_id: -1, producer_epoch: -1 },
-    DeleteRecordsResponse { log_start_offset: -1 },
-    RestoreRecordsResponse, TopicInfo, CreateTopicResponse, DescribeTopicConfigsResponse, AdminResponse,
-    PreviewResponse,
-    // Groups.
-    JoinGroupResponse { generation: -1 },
-    FindCoordinatorResponse, SyncGroupResponse, HeartbeatResponse, LeaveGroupResponse, OffsetCommitResponse,
-    OffsetFetchResponse, ListGroupsResponse, DescribeGroupResponse,
-    // Transactions.
-    ProducerResponse, TransactionsResponse, AbortTransactionResponse,
-    // Queues.
-    ReceiveResponse, ReceivedPartition, AcknowledgeResponse, ListQueuesResponse, DescribeQueuesResponse,
-    QueueDescription, ListGroupConfigsResponse, DescribeGroupConfigsResponse, ExportQueueResponse,
-    SettleJobResponse,
-    // Links.
-    CheckLinkResponse, MovedTopicsResponse, LinkStatusResponse, VerifyLinkResponse, ListLostResponse,
-    LinkRecordsResponse, AddStraysResponse, CompareLinkResponse,
-    // The cluster.
-    UpgradeResponse, DescribeQuotasResponse, DescribeNodesResponse, MovesResponse, DescribeReplicationResponse,
-    ListMovesResponse, CancelMovesResponse, DescribeElectionResponse, DrainProgressResponse, ListSettingsResponse,
-    AcceptLossResponse,
-    // Users and rules.
-    ListUsersResponse, ExportUsersResponse, DeleteUserResponse, ListAclsResponse, RemoveAclsResponse,
-    CheckAccessResponse,
-}
+// `cargo xtask proto` lists the messages that have an `error`.
+strandline_wire::for_replies!(replies);
 
 /// A gRPC service that turns results into responses.
 pub trait Answers {
