@@ -33,10 +33,13 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status, Streaming};
 
 /// Longest time that a broker may ask for because of a quota. A dead stream is noticed that much later.
-const THROTTLE_MAX: Duration = Duration::from_secs(30);
+/// Only writes without acknowledgements get more than a few seconds, and giving up their stream would lose them.
+const THROTTLE_MAX: Duration = Duration::from_secs(3600);
 /// Time without an expected response after which a stream probes its broker, and the interval between probes.
 const SILENCE: Duration = Duration::from_millis(400);
 const PROBE_PERIOD: Duration = Duration::from_millis(200);
+/// Longest time for which a quota puts off the next probe.
+const PROBE_DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// The messages of one kind of stream.
 pub(crate) trait Kind: 'static {
@@ -105,6 +108,8 @@ pub(crate) struct BrokerStream<K: Kind> {
     hold: Duration,
     /// Time of the next probe, if the stream is still busy and silent then.
     probe_at: Instant,
+    /// The broker may read no request before this time.
+    throttled_until: Instant,
     probe: Option<BoxFuture<'static, Option<u64>>>,
 }
 
@@ -118,6 +123,7 @@ impl<K: Kind> BrokerStream<K> {
             inner: inner.clone(),
             hold,
             probe_at: Instant::now(),
+            throttled_until: Instant::now(),
             probe: None,
             requests_max,
             outstanding: BTreeMap::new(),
@@ -171,7 +177,7 @@ impl<K: Kind> BrokerStream<K> {
             }
         });
         self.state = State::Opening { opening, requests };
-        self.probe_at = now + SILENCE;
+        (self.probe_at, self.throttled_until) = (now + SILENCE, now);
     }
 
     /// Sends a request.
@@ -188,6 +194,7 @@ impl<K: Kind> BrokerStream<K> {
         if self.outstanding.is_empty() {
             self.probe_at = Instant::now() + self.hold + SILENCE;
         }
+        let deadline = deadline + self.throttled_until.saturating_duration_since(Instant::now());
         self.outstanding.insert(id, Flight { deadline, ticket });
     }
 
@@ -299,7 +306,8 @@ impl<K: Kind> BrokerStream<K> {
         match self.outstanding.remove(&id) {
             Some(flight) if K::fits(&flight.ticket, &response) => {
                 let throttled = K::throttled(&response).min(THROTTLE_MAX);
-                self.probe_at = now + throttled + self.hold + SILENCE;
+                self.throttled_until = now + throttled;
+                self.probe_at = now + throttled.min(PROBE_DELAY_MAX) + self.hold + SILENCE;
                 if !throttled.is_zero() {
                     self.outstanding.values_mut().for_each(|flight| flight.deadline += throttled);
                 }

@@ -8,7 +8,7 @@
 //!   [`MAX_MUTE`], its records are refused and its fetches are empty.
 //! * A write over gRPC is counted, and then waits until the earlier ones are paid. A read waits before it is counted.
 //! * For its HTTP callers, a gateway does the same through gRPC (`CountTraffic`).
-//! * A write with `acks=0` is only delayed, because its producer would not send it again.
+//! * A write with `acks=0` would not be sent again, so it has an [`Overdraft`](crate::service::Overdraft).
 //!
 //! The quota is selected in Kafka's order: user and client id, user and any client id, user, any user and
 //! client id, any user and any client id, any user, client id, any client id. Clients that have not logged in

@@ -38,7 +38,14 @@ pub struct Broker {
     fetchers: Arc<Fetchers>,
     confirmations: Arc<Confirmations>,
     produce_budget: Arc<Semaphore>,
+    large_produce_budget: Arc<Semaphore>,
     produce_budget_units: u32,
+}
+
+/// A part of `produce.inflight.max.bytes`, returned when it is dropped.
+pub struct ProduceRoom {
+    _common: OwnedSemaphorePermit,
+    _large: Option<OwnedSemaphorePermit>,
 }
 
 /// Error of a partition that cannot be opened, and the time of the next attempt.
@@ -70,6 +77,7 @@ impl Broker {
             has_keyed: Notify::new(),
             schedule: Arc::default(),
             produce_budget: Arc::new(Semaphore::new(units)),
+            large_produce_budget: Arc::new(Semaphore::new(units - units / 4)),
             produce_budget_units: units as u32,
         })
     }
@@ -163,9 +171,18 @@ impl Broker {
 
     /// Waits until `bytes` more may wait for acknowledgement, and reserves them until the permit is dropped.
     /// A request larger than the whole budget waits for all of it.
-    pub async fn produce_budget(&self, bytes: usize) -> OwnedSemaphorePermit {
-        let units = (bytes.div_ceil(BUDGET_UNIT) as u32).clamp(1, self.produce_budget_units);
-        self.produce_budget.clone().acquire_many_owned(units).await.expect("the budget is never closed")
+    ///
+    /// Large requests together get three quarters of it, so that small ones pass while they are checked and written.
+    pub async fn produce_budget(&self, bytes: usize) -> ProduceRoom {
+        const OPEN: &str = "the budget is never closed";
+        let all = self.produce_budget_units;
+        let units = (bytes.div_ceil(BUDGET_UNIT) as u32).clamp(1, all - all / 4);
+        let mut large = None;
+        if units > all / 16 {
+            large = Some(self.large_produce_budget.clone().acquire_many_owned(units).await.expect(OPEN));
+        }
+        let common = self.produce_budget.clone().acquire_many_owned(units).await.expect(OPEN);
+        ProduceRoom { _common: common, _large: large }
     }
 
     /// Applies a metadata change: each affected partition gets its new role, and leaders write the markers of

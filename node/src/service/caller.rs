@@ -1,6 +1,6 @@
 //! The client of a request: its rights, its lines in the audit log, and its quota.
 
-use super::Service;
+use super::{Overdraft, Service};
 use crate::access::quota::{self, Traffic, Turn};
 use crate::access::{Asked, Identity, Resource, Rights};
 use crate::context::Context;
@@ -151,16 +151,28 @@ impl Caller {
         turn.map_err(ServeError::OverQuota)
     }
 
+    /// Time until the client has paid for its earlier requests.
+    pub fn debt(&self, traffic: Traffic) -> Duration {
+        let (Some(client), context) = (self.quota_client(), self.context()) else { return Duration::ZERO };
+        context.quotas.debt(&context.image(), traffic, client, context.now_ms())
+    }
+
     /// Counts the bytes of a write over gRPC, and waits for their turn. If that is more than `limit` away, the write is
     /// refused; not at once, because clients repeat it at once. A write without acknowledgements would not be repeated,
-    /// so it proceeds after `limit`.
+    /// so it has an `overdraft`, and proceeds after `limit` at the latest.
     pub async fn turn_to_write(
         &self,
         bytes: usize,
         limit: Duration,
-        has_acks: bool,
+        overdraft: Option<&mut Overdraft>,
     ) -> Result<Turn, ServeError> {
-        let turn = self.admit(Traffic::Produced, bytes, if has_acks { limit } else { Duration::MAX });
+        let turn = match overdraft {
+            None => self.admit(Traffic::Produced, bytes, limit),
+            Some(overdraft) => match overdraft.admit(self, bytes) {
+                Err(_) => return overdraft.draw(self, bytes),
+                turn => turn,
+            },
+        };
         let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait.min(limit));
         if !wait.is_zero() {
             self.service.grpc_meters(Traffic::Produced).throttle(wait);

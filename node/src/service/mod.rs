@@ -18,6 +18,7 @@ mod caller;
 pub mod cluster;
 mod groups;
 mod links;
+mod overdraft;
 mod preview;
 mod records;
 pub mod share_admin;
@@ -27,6 +28,7 @@ pub mod transactions;
 
 pub use caller::{Caller, TopicRef};
 pub use groups::{OffsetChange, OffsetToCommit};
+pub use overdraft::Overdraft;
 pub use records::{Appends, FetchWait, Replicas};
 
 use crate::config::{Listener, ListenerProtocol};

@@ -6,6 +6,7 @@
 use super::{Caller, Service, TopicRef};
 use crate::access::Resource;
 use crate::error::ServeError;
+use crate::partition::broker::ProduceRoom;
 use crate::partition::{
     Acks, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
 };
@@ -16,7 +17,6 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
 use strandline_record::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 /// While more bytes than this wait for the journal, no further produce request is admitted.
@@ -29,7 +29,7 @@ const REMOTE_LOOKUPS_AT_ONCE: usize = 16;
 impl Service {
     /// Waits until the node has room for the `bytes` of a produce request, and reserves it until the permit is
     /// dropped. The front does not read from the client meanwhile.
-    pub async fn admit_produce(&self, bytes: usize) -> OwnedSemaphorePermit {
+    pub async fn admit_produce(&self, bytes: usize) -> ProduceRoom {
         let budget = self.broker.produce_budget(bytes).await;
         // Requests that are already answered (acks below all, or timed out) may still wait for the disk.
         while self.context().store.journal_pending_bytes() > MAX_JOURNAL_PENDING {

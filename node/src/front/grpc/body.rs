@@ -11,6 +11,8 @@ use bytes::Bytes;
 use futures::stream;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_limits::aside;
 use tokio::time::Instant;
@@ -27,16 +29,28 @@ const SMALL_SERVICE_BYTES: usize = 4 << 20;
 /// Longest time for which a request waits for memory.
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
+/// Lets the reader of a produce stream return its memory before a long pause.
+#[derive(Clone, Debug, Default)]
+pub struct Pause(Arc<AtomicBool>);
+
+impl Pause {
+    /// Call it between two frames of `body`.
+    pub async fn begin(&self, body: &mut Body) {
+        self.0.store(true, Ordering::Relaxed);
+        drop(body.frame().await);
+    }
+}
+
 /// Adds the limits to the body of a request.
-pub fn limit(request: Request<Body>, budget: &Budget) -> Request<Body> {
+pub fn limit(mut request: Request<Body>, budget: &Budget) -> Request<Body> {
     let path = request.uri().path();
     let is_large = LARGE_SERVICES.iter().any(|service| path.starts_with(service));
     let largest = if is_large { net::MAX_MESSAGE } else { SMALL_SERVICE_BYTES };
-    let message = Message {
-        shape: shape::of_method(path),
-        follows_writes: path == strandline_wire::produce::PATH,
-        ..Message::default()
-    };
+    let follows_writes = path == strandline_wire::produce::PATH;
+    let mut message = Message { shape: shape::of_method(path), follows_writes, ..Message::default() };
+    if follows_writes {
+        request.extensions_mut().insert(message.pause.insert(Pause::default()).clone());
+    }
     request.map(|body| limited(body, message, largest, budget))
 }
 
@@ -66,6 +80,7 @@ struct Message {
     follows_writes: bool,
     /// Whether a costly message has arrived.
     is_costly: bool,
+    pause: Option<Pause>,
 }
 
 impl Message {
@@ -130,6 +145,10 @@ struct Receiver {
 impl Receiver {
     /// Returns the next frame. The reader asks for it once it has decoded all messages that are complete.
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
+        if self.message.pause.as_ref().is_some_and(|pause| pause.0.swap(false, Ordering::Relaxed)) {
+            self.held.shrink(0);
+            return Some(Ok(Frame::data(Bytes::new())));
+        }
         let unfinished = self.message.received;
         // Streams that kept the room of their last message while they wait for more would wait for each other.
         let expected = self.message.expected();

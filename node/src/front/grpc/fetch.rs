@@ -5,7 +5,7 @@ use super::fetch_body::Outgoing;
 use super::login::{Login, login_ended};
 use super::produce::MAX_THROTTLE;
 use super::stream_rights::StreamRights;
-use super::{MAX_LISTED, convert};
+use super::{LONG_LIST, MAX_LISTED, convert};
 use crate::access::quota::Traffic;
 use crate::error::ServeError;
 use crate::front::spans;
@@ -15,7 +15,7 @@ use crate::remote::{Load, Miss};
 use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Disconnect, Recipient, Reservation};
+use strandline_limits::{Disconnect, Recipient, Reservation, aside};
 use strandline_metadata::AclOperation;
 use strandline_record::{Isolation, LeaderEpoch, Offset};
 use strandline_wire::v1;
@@ -47,6 +47,7 @@ pub fn serve(
         let mut rights = StreamRights::new(login, AclOperation::Read);
         tokio::pin!(expired);
         loop {
+            let next = std::pin::pin!(requests.message());
             let request = tokio::select! {
                 biased;
                 () = stopping.cancelled() => break,
@@ -55,14 +56,15 @@ pub fn serve(
                     let _ = tx.send(Err(login_ended())).await;
                     break;
                 }
-                request = requests.message() => request,
+                request = aside::on_demand(next) => request,
             };
             let Ok(Some(mut request)) = request else { break };
             if let Err(status) = rights.renew().await {
                 let _ = tx.send(Err(status)).await;
                 break;
             }
-            let denied = take_denied(&mut rights, &mut request);
+            let is_long = request.partitions.len() > LONG_LIST;
+            let denied = aside::run_if(is_long, async { take_denied(&mut rights, &mut request) }).await;
             let Ok(slot) = in_flight.clone().acquire_owned().await else { break };
             let (tx, caller, recipient) = (tx.clone(), rights.login.caller.clone(), recipient.clone());
             let began = Instant::now();
@@ -73,7 +75,7 @@ pub fn serve(
                     .first()
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
-            crate::env::spawn(async move {
+            let serving = Box::pin(async move {
                 let (closed, broker) = (tx.clone(), &*caller.service.broker);
                 tokio::select! {
                     biased;
@@ -108,6 +110,7 @@ pub fn serve(
                 }
                 drop(slot);
             });
+            crate::env::spawn(aside::run_if(is_long, serving));
         }
     });
     rx

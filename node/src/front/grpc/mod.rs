@@ -60,6 +60,8 @@ const CONFIRM_DEADLINE: Duration = Duration::from_secs(1);
 const UPGRADE_DEADLINE: Duration = Duration::from_secs(5);
 /// Maximum topics or partitions that a request may name, and topics in a response.
 const MAX_LISTED: usize = 100_000;
+/// A request of a stream with more partitions is served off the runtime's workers.
+const LONG_LIST: usize = 4096;
 
 type Out<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 

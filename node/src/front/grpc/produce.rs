@@ -4,15 +4,16 @@
 //! HTTP/2 flow control stops the client.
 
 use super::answer::Reply;
+use super::body::Pause;
 use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
-use super::{MAX_LISTED, convert};
+use super::{LONG_LIST, MAX_LISTED, convert};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
-use crate::service::{Appends, Service};
+use crate::service::{Appends, Overdraft, Service};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::stream::Map;
@@ -22,6 +23,7 @@ use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::aside;
 use strandline_metadata::AclOperation;
 use strandline_wire::produce::{PATH, RequestDecoder};
 use strandline_wire::v1;
@@ -55,9 +57,12 @@ pub fn keep_body(mut request: http::Request<Body>) -> http::Request<Body> {
 }
 
 /// Returns the body that [`keep_body`] moved aside.
-pub fn kept_body<T>(request: &mut tonic::Request<T>) -> Result<Body, Status> {
+pub fn kept_body<T>(request: &mut tonic::Request<T>) -> Result<(Body, Pause), Status> {
     let kept = request.extensions_mut().remove::<RequestBody>();
-    kept.and_then(|body| body.0.lock().take()).ok_or_else(|| Status::internal("the request has no body"))
+    let pause = request.extensions_mut().remove::<Pause>();
+    kept.and_then(|body| body.0.lock().take())
+        .zip(pause)
+        .ok_or_else(|| Status::internal("the request has no body"))
 }
 
 /// A response, and the place in flight that its request holds until tonic takes the response.
@@ -67,6 +72,7 @@ pub type Responses = Map<ReceiverStream<Answer>, fn(Answer) -> Result<v1::Produc
 /// Reads requests from a body.
 struct Reader {
     body: Body,
+    pause: Pause,
     requests: RequestDecoder,
 }
 
@@ -91,8 +97,8 @@ impl Reader {
 }
 
 /// Serves one stream until the client ends it. Returns the responses.
-pub fn serve(login: Login, requests: Body) -> Responses {
-    let requests = Reader { body: requests, requests: RequestDecoder::new(net::MAX_MESSAGE) };
+pub fn serve(login: Login, (body, pause): (Body, Pause)) -> Responses {
+    let requests = Reader { body, pause, requests: RequestDecoder::new(net::MAX_MESSAGE) };
     let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     // Each request holds a permit until its response has left the channel, so there is always room for it and
     // for a last error.
@@ -131,7 +137,16 @@ async fn read(
     let service = &login.caller.service.clone();
     let mut expired = pin!(login.expired());
     let mut rights = StreamRights::new(login, AclOperation::Write);
+    let mut overdraft = Overdraft::default();
     loop {
+        if overdraft.owed().is_some() {
+            requests.pause.begin(&mut requests.body).await;
+            tokio::select! {
+                biased;
+                () = overdraft.repay() => {}
+                () = tx.closed() => return Ok(()),
+            }
+        }
         let admitting = async {
             let Some(request) = requests.next().await? else { return Ok(None) };
             rights.renew().await?;
@@ -139,9 +154,10 @@ async fn read(
             // Before the request has an effect, so that a client that gives up may send it again.
             let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
             let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
+            let unacknowledged = (request.acks() == v1::Acks::NoAcks).then_some(&mut overdraft);
             let turn = tokio::select! {
                 biased;
-                turn = caller.turn_to_write(bytes, limit, request.acks() != v1::Acks::NoAcks) => turn,
+                turn = caller.turn_to_write(bytes, limit, unacknowledged) => turn,
                 // The client has given up, and sends these requests again on another stream.
                 () = tx.closed() => return Ok(None),
             };
@@ -158,8 +174,9 @@ async fn read(
             let (tx, context) = (tx.clone(), service.context().clone());
             // Other clients of the user add to the debt, so the next request may wait as long as this one did.
             let throttled = turn.as_ref().map_or(MAX_THROTTLE, |turn| turn.throttle.min(MAX_THROTTLE));
+            let throttled = throttled + overdraft.owed().unwrap_or_default();
             let answer = move |mut response: v1::ProduceResponse| {
-                response.throttle_ms = throttled.as_millis() as u32;
+                response.throttle_ms = u32::try_from(throttled.as_millis()).unwrap_or(u32::MAX);
                 context.meters.grpc.produce.took.record(began.elapsed());
                 // Fails only when the client is gone.
                 let _ = tx.try_send(Ok((response, slot)));
@@ -167,14 +184,18 @@ async fn read(
             };
             Ok::<_, Status>(Some((request, turn.err(), span, answer)))
         };
-        let admitted = tokio::select! {
-            biased;
-            () = &mut expired => return Err(login_ended()),
-            admitted = admitting => admitted?,
+        let admitted = {
+            let admitting = pin!(admitting);
+            tokio::select! {
+                biased;
+                () = &mut expired => return Err(login_ended()),
+                admitted = aside::on_demand(admitting) => admitted?,
+            }
         };
         let Some((request, refusal, span, answer)) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
-        start(service, &mut rights, request, refusal, span, answer).await;
+        let is_long = request.partitions.len() > LONG_LIST;
+        aside::run_if(is_long, pin!(start(service, &mut rights, request, refusal, span, answer))).await;
     }
 }
 

@@ -29,6 +29,7 @@ use super::shape::ShapeError;
 use crate::front::receiving;
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
+use crate::service::Overdraft;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use kafka_protocol::messages::ApiKey;
@@ -175,6 +176,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
     let mut has_produced = false;
+    let mut overdraft = Overdraft::default();
     let mut reset: Option<ResetAtStop<'_>> = None;
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
@@ -220,7 +222,8 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
-            responses.during(pin!(aside::run_if(built.is_some(), Box::pin(produce::start(call))))).await??
+            let starting = Box::pin(produce::start(call, &mut overdraft));
+            responses.during(pin!(aside::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {
                 Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call)),
@@ -244,7 +247,9 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         if login.has_failed() {
             return Err(Refusal::LoginFailed.into());
         }
-        if !throttled.is_zero() {
+        if overdraft.owed().is_some() {
+            responses.during(Box::pin(overdraft.repay()).as_mut()).await?;
+        } else if !throttled.is_zero() {
             responses.during(pin!(tokio::time::sleep(throttled))).await?;
         }
     }

@@ -1,14 +1,14 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
 
 use super::{NONE, Node, node_of, text, topic_of, wire_id};
-use crate::access::quota::{MAX_MUTE, Traffic, Turn};
+use crate::access::quota::{MAX_MUTE, Turn};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
 use crate::front::kafka::codes::{code, produce_code};
 use crate::front::spans;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
-use crate::service::Appends;
+use crate::service::{Appends, Overdraft};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
     InvalidRequiredAcks, TopicAuthorizationFailed, UnknownTopicId, UnsupportedCompressionType,
@@ -35,10 +35,6 @@ const KNOWS_ZSTD: i16 = 7;
 const IMPLICIT_FLOW: i16 = 12;
 /// For a request without a timeout. Kafka waits only for followers, but here even one replica waits for its disk.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest wait of a request with `acks=0` for its quota, and longest mute after it. Its client may be gone.
-const MAX_HOLD: Duration = Duration::from_secs(300);
-/// Interval at which such a request checks the debt, which a new quota may have shortened.
-const HOLD_STEP: Duration = Duration::from_millis(500);
 
 /// A partition of the response.
 struct Place {
@@ -51,7 +47,7 @@ struct Place {
 /// Result of one partition: an error code from before the append, or the result of the append.
 type PartitionOutcome = Result<ProduceResult, i16>;
 
-pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
+pub async fn start(call: Call, overdraft: &mut Overdraft) -> Result<(Pending, Duration), Refusal> {
     let began = Instant::now();
     let request: ProduceRequest = call.decode()?;
     let bytes: usize = request
@@ -60,9 +56,9 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
         .flat_map(|topic| &topic.partition_data)
         .map(|partition| partition.records.as_ref().map_or(0, Bytes::len))
         .sum();
-    let mut turn = call.admit(Traffic::Produced, bytes, MAX_MUTE);
+    let mut turn = overdraft.admit(&call, bytes);
     if turn.is_err() && request.acks == 0 {
-        turn = Ok(Box::pin(turn_without_acks(&call, bytes)).await);
+        turn = Box::pin(turn_without_acks(&call, bytes, overdraft)).await;
     }
     let throttled = turn.as_ref().map_or(MAX_MUTE, |turn| turn.throttle);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
@@ -98,22 +94,21 @@ pub async fn start(call: Call) -> Result<(Pending, Duration), Refusal> {
 }
 
 /// Waits until the quota admits records that their producer would not send again. If other requests need the memory,
-/// the records are written at once, and the connection waits afterwards.
-async fn turn_without_acks(call: &Call, bytes: usize) -> Turn {
+/// or after a long time, the records overdraw the quota.
+async fn turn_without_acks(call: &Call, bytes: usize, overdraft: &mut Overdraft) -> Result<Turn, ServeError> {
     let began = Instant::now();
-    while began.elapsed() < MAX_HOLD {
+    while began.elapsed() < Overdraft::MAX_DEBT {
         tokio::select! {
             biased;
             () = call.front.receiving.wanted() => break,
             () = call.front.building.wanted() => break,
-            () = tokio::time::sleep(HOLD_STEP) => {}
+            () = tokio::time::sleep(Overdraft::STEP) => {}
         }
-        if let Ok(turn) = call.admit(Traffic::Produced, bytes, MAX_MUTE) {
-            return turn;
+        if let Ok(turn) = overdraft.admit(call, bytes) {
+            return Ok(turn);
         }
     }
-    let turn = call.admit(Traffic::Produced, bytes, Duration::MAX).unwrap_or_default();
-    Turn { throttle: turn.wait.min(MAX_HOLD), ..turn }
+    overdraft.draw(call, bytes)
 }
 
 /// Appends all batches, and calls `finish` when the last one has its result.
