@@ -1,28 +1,115 @@
 //! Limits for the memory of decoded batches. A compressed batch of 100 kB may hold 100 MB of records.
+//!
+//! With limits, a large batch is decoded one part at a time. A record that exceeds a part takes shared memory, which
+//! returns when the last slice of the record is dropped.
 
 use crate::client::Client;
-use crate::error::{Error, ErrorCode, ErrorKind, Result};
+use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::types::{DECODE_LIMITS, TopicPartition};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{
-    BatchError, BatchLimits, Compression, DecodeLimits, DecodedBatch, decode_batch, validate_batch,
+    BatchError, BatchLimits, Compression, DecodeLimits, DecodedBatch, Offset, decode_batch, decode_part,
+    validate_batch,
 };
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Memory that a header of two bytes takes when it is decoded and shown.
+/// Memory that a header takes when it is decoded and shown, and that each byte of its name adds.
 const HEADER_BYTES: usize = 256;
+const NAME_FACTOR: usize = 16;
+/// The shared memory is counted in units of this many bytes.
+const UNIT: usize = 1 << 10;
+/// Shared memory for each large batch that is decompressed at the same time. A window of zstd can take half of it.
+const DECODER_BYTES: usize = 256 << 20;
 
-/// The limits of a program that reads for others, such as a gateway.
+/// The limits of a program that reads for others, such as a gateway. Clones share them.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct ReadLimits {
-    /// Most bytes that one batch may grow to. A larger one is [`ErrorKind::RecordTooLarge`].
-    pub batch_bytes: usize,
-    /// A read ends with the batch that brings it to so many decompressed bytes.
-    pub read_bytes: usize,
-    /// A consumer needs a permit to keep a batch of more than `read_bytes` between its polls.
-    pub large_batches: Arc<Semaphore>,
+    /// Size of a part. A read ends with the batch that brings it to so many decompressed bytes.
+    part_bytes: usize,
+    memory_bytes: usize,
+    memory: Arc<Semaphore>,
+    decoders: Arc<Semaphore>,
+    /// How many times a large record counts.
+    copies: usize,
+    run_long: fn(&mut dyn FnMut()),
+}
+
+impl ReadLimits {
+    /// Large records share `memory_bytes`. `run_long` calls its argument, which may compute for a second.
+    pub fn new(memory_bytes: usize, run_long: fn(&mut dyn FnMut())) -> Self {
+        ReadLimits {
+            part_bytes: (memory_bytes / 128).clamp(512 << 10, 16 << 20),
+            memory_bytes,
+            memory: Arc::new(Semaphore::new(memory_bytes.div_ceil(UNIT))),
+            decoders: Arc::new(Semaphore::new((memory_bytes / DECODER_BYTES).clamp(1, 4))),
+            copies: 1,
+            run_long,
+        }
+    }
+
+    /// Returns the limits for a reader that copies each record once.
+    #[must_use]
+    pub fn with_copy(self) -> Self {
+        ReadLimits { copies: 2, ..self }
+    }
+
+    fn decode(&self, batch: Bytes, from: Offset, is_first: bool) -> Result<DecodedBatch, Undecoded> {
+        let small = DecodeLimits { max_decompressed_bytes: self.part_bytes.max(batch.len()) };
+        let (decoded, held) = match decode_batch(batch.clone(), small) {
+            // The limit also bounds the window of zstd, which reports that as damage.
+            Err(BatchError::DecompressedTooLarge { .. } | BatchError::Decompression { .. }) => {
+                let _turn = self.decoders.try_acquire().ok().filter(|_| is_first).ok_or(Undecoded::Busy)?;
+                let mut part = Err(Undecoded::Busy);
+                (self.run_long)(&mut || part = self.part(&batch, from));
+                part?
+            }
+            decoded => (decoded.map_err(Undecoded::Batch)?, None),
+        };
+        let held_bytes = held.as_ref().map_or(0, |held| held.num_permits() * UNIT);
+        let for_headers =
+            self.header_bytes(&decoded).map(|bytes| self.take(bytes, held_bytes)).transpose()?;
+        Ok(if held.is_some() || for_headers.is_some() {
+            decoded.guarded_by((held, for_headers))
+        } else {
+            decoded
+        })
+    }
+
+    fn part(
+        &self,
+        batch: &[u8],
+        from: Offset,
+    ) -> Result<(DecodedBatch, Option<OwnedSemaphorePermit>), Undecoded> {
+        let mut held = Ok(None);
+        let part = decode_part(batch, from, self.part_bytes, DECODE_LIMITS, &mut |bytes| {
+            held = self.take(bytes * self.copies, 0).map(Some);
+            held.is_ok()
+        });
+        let held = held?;
+        Ok((part.map_err(Undecoded::Batch)?, held))
+    }
+
+    /// The most memory for the headers of one record, if that exceeds a part.
+    fn header_bytes(&self, batch: &DecodedBatch) -> Option<usize> {
+        if batch.records_bytes() / 2 * HEADER_BYTES <= self.part_bytes {
+            return None;
+        }
+        let sizes = batch.scan().map(|record| match record.header_count().saturating_mul(HEADER_BYTES) {
+            bytes if bytes == 0 || bytes > self.memory_bytes => bytes,
+            bytes => bytes + record.header_name_bytes() * NAME_FACTOR,
+        });
+        sizes.max().filter(|bytes| *bytes > self.part_bytes)
+    }
+
+    /// Takes shared memory for a record that already has `held` bytes of it.
+    fn take(&self, bytes: usize, held: usize) -> Result<OwnedSemaphorePermit, Undecoded> {
+        let (needed, limit) = (bytes.saturating_add(held), self.memory_bytes);
+        let units = u32::try_from(bytes.div_ceil(UNIT)).ok().filter(|_| needed <= limit);
+        let units = units.ok_or(Undecoded::TooLarge { needed, limit })?;
+        self.memory.clone().try_acquire_many_owned(units).map_err(|_| Undecoded::Busy)
+    }
 }
 
 impl Client {
@@ -34,60 +121,57 @@ impl Client {
     }
 }
 
+/// The reason why a batch was not decoded.
+pub(crate) enum Undecoded {
+    Batch(BatchError),
+    /// A later read can decode it.
+    Busy,
+    /// A record needs more than all of the shared memory.
+    TooLarge {
+        needed: usize,
+        limit: usize,
+    },
+}
+
+impl Undecoded {
+    pub(crate) fn into_error(self, tp: &TopicPartition, offset: i64) -> Error {
+        let (kind, why) = match self {
+            Undecoded::Batch(error) => return crate::read::damaged(tp, offset, &error),
+            Undecoded::Busy => (
+                ErrorKind::Broker(ErrorCode::Throttled),
+                "other reads hold the memory for large batches".to_owned(),
+            ),
+            Undecoded::TooLarge { needed, limit } => (
+                ErrorKind::RecordTooLarge,
+                format!("a record needs {needed} bytes of memory, and the limit is {limit}"),
+            ),
+        };
+        Error::new(kind, format!("cannot read {tp} at offset {offset}: {why}"))
+    }
+}
+
 /// Decodes the batches of one client.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Decoding(Option<ReadLimits>);
 
 impl Decoding {
-    pub(crate) fn decode(&self, batch: Bytes) -> std::result::Result<DecodedBatch, BatchError> {
-        let Some(limits) = &self.0 else { return decode_batch(batch, DECODE_LIMITS) };
-        let limit = limits.batch_bytes.max(batch.len());
-        let decoded = decode_batch(batch, DecodeLimits { max_decompressed_bytes: limit })?;
-        let most = limit / HEADER_BYTES;
-        if decoded.records_bytes() / 2 > most && decoded.scan().any(|record| record.header_count() > most) {
-            return Err(BatchError::DecompressedTooLarge { limit });
+    /// Returns the batch, or its part that begins at `from`; the header tells where that ends. A large batch is decoded
+    /// only for the first record of a read.
+    pub(crate) fn decode(&self, batch: Bytes, from: i64, is_first: bool) -> Result<DecodedBatch, Undecoded> {
+        match &self.0 {
+            Some(limits) => limits.decode(batch, Offset(from), is_first),
+            None => decode_batch(batch, DECODE_LIMITS).map_err(Undecoded::Batch),
         }
-        Ok(decoded)
     }
 
     /// Bytes that one read may build beyond those that it has fetched.
     pub(crate) fn room(&self) -> usize {
-        self.0.as_ref().map_or(usize::MAX, |limits| limits.read_bytes)
-    }
-
-    /// Whether large batches are decoded. If not, the caller repeats a refused read with higher limits.
-    pub(crate) fn takes_large_batches(&self) -> bool {
-        self.0.as_ref().is_none_or(|limits| limits.batch_bytes > limits.read_bytes)
-    }
-
-    /// Lets a consumer keep a batch.
-    pub(crate) fn keep(&self, batch: &DecodedBatch) -> Result<Option<OwnedSemaphorePermit>> {
-        let limits = self.0.as_ref().filter(|limits| decompressed_bytes(batch) > limits.read_bytes);
-        limits.map(|limits| limits.large_batches.clone().try_acquire_owned()).transpose().map_err(|_| {
-            let message = "other consumers hold the memory for large batches; poll again";
-            Error::new(ErrorKind::Broker(ErrorCode::Throttled), message)
-        })
-    }
-
-    /// Returns the error for a batch that is intact, so that the application must not be advised to skip it.
-    pub(crate) fn refusal(&self, tp: &TopicPartition, offset: i64, error: &BatchError) -> Option<Error> {
-        let kind = match error {
-            BatchError::CodecUnavailable { .. } => ErrorKind::Invalid,
-            BatchError::DecompressedTooLarge { .. } if self.0.is_some() => ErrorKind::RecordTooLarge,
-            // The limit also bounds the window of zstd.
-            BatchError::Decompression { reason, .. }
-                if self.0.is_some() && reason.contains("too much memory") =>
-            {
-                ErrorKind::RecordTooLarge
-            }
-            _ => return None,
-        };
-        Some(Error::new(kind, format!("cannot read {tp} at offset {offset}: {error}")))
+        self.0.as_ref().map_or(usize::MAX, |limits| limits.part_bytes)
     }
 }
 
 /// Verifies the checksum of a batch whose header says that it is skipped.
-pub(crate) fn verify(batch: &[u8]) -> std::result::Result<(), BatchError> {
+pub(crate) fn verify(batch: &[u8]) -> Result<(), BatchError> {
     validate_batch(batch, BatchLimits::log(usize::MAX)).map(drop)
 }
 

@@ -2,13 +2,13 @@
 //! out (hazard 36). Control batches, aborted batches and records before the position are skipped.
 
 use super::progress::{Chunk, Progress};
-use crate::decoding::{Decoding, verify};
+use crate::decoding::{Decoding, Undecoded, verify};
 use crate::error::{Error, ErrorKind};
 use crate::isolation::Aborted;
 use crate::types::{ConsumerRecord, TopicPartition};
+use bytes::Bytes;
 use std::sync::Arc;
 use strandline_record::{BatchError, RecordIter, SharedBatchIter};
-use tokio::sync::OwnedSemaphorePermit;
 
 pub(crate) struct Cursor {
     pub(crate) partition: TopicPartition,
@@ -19,8 +19,10 @@ pub(crate) struct Cursor {
     batches: SharedBatchIter,
     aborted: Aborted,
     decoding: Decoding,
-    /// The rest of the current batch, and the permit to keep it.
-    records: Option<(RecordIter, Option<OwnedSemaphorePermit>)>,
+    /// The rest of the current batch, as far as it is decoded.
+    records: Option<RecordIter>,
+    /// The current batch, and the offset from which it is not decoded yet.
+    undecoded: Option<(Bytes, i64)>,
     leader_epoch: i32,
     /// Offset after the current batch.
     batch_end: i64,
@@ -54,6 +56,7 @@ impl Cursor {
             aborted: chunk.aborted,
             decoding: Decoding::default(),
             records: None,
+            undecoded: None,
             leader_epoch: -1,
             batch_end: -1,
             end: chunk.end,
@@ -72,10 +75,14 @@ impl Cursor {
     pub(crate) fn next(&mut self) -> Next {
         loop {
             let position = self.progress.position();
-            if let Some((records, _)) = &mut self.records {
+            if let Some(records) = &mut self.records {
                 match records.next() {
                     Some(Ok(record)) if record.offset.get() < position => continue,
                     Some(Ok(record)) => {
+                        // An idle consumer must not keep the memory of a large record.
+                        if records.is_finished() {
+                            self.records = None;
+                        }
                         let record = ConsumerRecord::new(&self.partition, self.leader_epoch, record);
                         return Next::Record(record);
                     }
@@ -83,26 +90,29 @@ impl Cursor {
                     None => self.records = None,
                 }
             }
+            if let Some((batch, from)) = self.undecoded.take() {
+                match self.decoding.decode(batch.clone(), from.max(position), true) {
+                    Ok(decoded) => {
+                        let end = decoded.header().next_offset().get();
+                        self.undecoded = (end < self.batch_end).then_some((batch, end));
+                        self.records = Some(decoded.iter());
+                    }
+                    Err(Undecoded::Batch(error)) => return self.damaged(error),
+                    Err(why) => return Next::Damaged(why.into_error(&self.partition, position)),
+                }
+                continue;
+            }
             match self.batches.next() {
                 None => return Next::End { offset: self.end.max(position), epoch: self.end_epoch },
                 Some(Err(error)) => return self.damaged(error),
                 Some(Ok((header, _))) if header.next_offset().get() <= position => {}
                 Some(Ok((header, batch))) => {
                     self.batch_end = header.next_offset().get();
-                    let decoded = match self.aborted.hides(&header) {
-                        true => verify(&batch).map(|()| None),
-                        false => self.decoding.decode(batch).map(Some),
-                    };
-                    match decoded {
-                        Ok(None) => {}
-                        Ok(Some(decoded)) => {
-                            self.leader_epoch = header.leader_epoch().get();
-                            match self.decoding.keep(&decoded) {
-                                Ok(permit) => self.records = Some((decoded.iter(), permit)),
-                                Err(error) => return Next::Damaged(error),
-                            }
-                        }
-                        Err(error) => return self.damaged(error),
+                    if !self.aborted.hides(&header) {
+                        self.leader_epoch = header.leader_epoch().get();
+                        self.undecoded = Some((batch, position));
+                    } else if let Err(error) = verify(&batch) {
+                        return self.damaged(error);
                     }
                 }
             }
@@ -111,8 +121,9 @@ impl Cursor {
 
     fn damaged(&mut self, error: BatchError) -> Next {
         let (tp, position) = (&self.partition, self.progress.position());
-        if let Some(refusal) = self.decoding.refusal(tp, position, &error) {
-            return Next::Damaged(refusal);
+        if matches!(error, BatchError::CodecUnavailable { .. }) {
+            // The batch is intact, so the application must not be advised to skip it.
+            return Next::Damaged(Undecoded::Batch(error).into_error(tp, position));
         }
         let past = self.batch_end.max(position + 1);
         Next::Damaged(Error::new(

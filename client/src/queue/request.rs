@@ -3,8 +3,8 @@
 use super::source::{Source, stub};
 use super::{LockedRecord, Outcome, Receipt, ReceiveOptions};
 use crate::connection::Connection;
-use crate::decoding::decompressed_bytes;
-use crate::error::{Error, ErrorKind, Result};
+use crate::decoding::{Undecoded, decompressed_bytes};
+use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::read::damaged;
 use crate::types::{ConsumerRecord, TopicId, TopicPartition, id_bytes, millis};
 use futures::future::Shared;
@@ -110,9 +110,12 @@ async fn run(
                         response.errors.push((part.partition, error));
                     }
                     Err(error) => {
-                        // Another worker may have the codec that this one lacks. A damaged record must use up its
-                        // deliveries, or it would stay first in its partition.
-                        let is_intact = *error.kind() == ErrorKind::Invalid;
+                        // Another worker may have the codec or the memory that this one lacks. A damaged record must use
+                        // up its deliveries, or it would stay first in its partition.
+                        let is_intact = matches!(
+                            error.kind(),
+                            ErrorKind::Invalid | ErrorKind::Broker(ErrorCode::Throttled)
+                        );
                         let outcome = if is_intact { Outcome::Return } else { Outcome::Release };
                         unused.extend(receipts.into_iter().map(|receipt| (receipt, outcome.clone())));
                         response.errors.push((part.partition, error));
@@ -144,7 +147,7 @@ async fn return_too_large(
     lock: Duration,
 ) {
     let end = match SharedBatchIter::new(part.batches.clone()).next() {
-        Some(Ok((header, _))) if source.decoding.takes_large_batches() => header.next_offset().get(),
+        Some(Ok((header, _))) => header.next_offset().get(),
         _ => i64::MIN,
     };
     let (later, now): (Vec<_>, Vec<_>) = receipts
@@ -198,13 +201,11 @@ fn decode(
     while let Some(offset) = receipts.get(records.len()).map(Receipt::offset).filter(|_| *room > 0) {
         let missing =
             || Error::protocol(format!("the leader of {tp} locked offset {offset} without sending it"));
-        let unreadable = |error| {
-            source.decoding.refusal(&tp, offset, &error).unwrap_or_else(|| damaged(&tp, offset, &error))
-        };
+        let unreadable = |error| damaged(&tp, offset, &error);
         let (header, bytes) = batches.next().ok_or_else(missing)?.map_err(unreadable)?;
-        let batch = match source.decoding.decode(bytes).map_err(unreadable) {
-            Err(error) if *error.kind() == ErrorKind::RecordTooLarge && !records.is_empty() => break,
-            batch => batch?,
+        let batch = match source.decoding.decode(bytes, offset, records.is_empty()) {
+            Err(Undecoded::Busy | Undecoded::TooLarge { .. }) if !records.is_empty() => break,
+            batch => batch.map_err(|why| why.into_error(&tp, offset))?,
         };
         for record in batch.iter() {
             let Some(receipt) = receipts.get(records.len()).filter(|_| *room > 0) else { break };
@@ -217,6 +218,9 @@ fn decode(
             }
         }
         *room = room.saturating_sub(decompressed_bytes(&batch));
+        if batch.header().next_offset() < header.next_offset() {
+            break;
+        }
     }
     Ok(records)
 }

@@ -7,7 +7,7 @@
 use crate::call::{Answer, Effect, Via};
 use crate::client::Client;
 use crate::deadline;
-use crate::decoding::{Decoding, decompressed_bytes, verify};
+use crate::decoding::{Decoding, Undecoded, decompressed_bytes, verify};
 use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::isolation::{Aborted, readable_end};
 use crate::types::{ConsumerRecord, OffsetSpec, TopicPartition, bounded, id_bytes, millis};
@@ -220,15 +220,11 @@ pub(crate) fn page(
             page.next_offset = page.next_offset.max(header.next_offset().get());
             continue;
         }
-        let decoded = match decoding.decode(bytes) {
+        let decoded = match decoding.decode(bytes, page.next_offset, page.records.is_empty()) {
             Ok(decoded) => decoded,
-            Err(error) => match decoding.refusal(tp, page.next_offset, &error) {
-                // The next read begins with this batch.
-                Some(refusal) if *refusal.kind() == ErrorKind::RecordTooLarge && !page.records.is_empty() => {
-                    break;
-                }
-                refusal => return Err(refusal.unwrap_or_else(|| damaged(tp, page.next_offset, &error))),
-            },
+            // The next read begins with this batch.
+            Err(Undecoded::Busy | Undecoded::TooLarge { .. }) if !page.records.is_empty() => break,
+            Err(why) => return Err(why.into_error(tp, page.next_offset)),
         };
         for record in decoded.iter() {
             let record = record.map_err(|error| damaged(tp, page.next_offset, &error))?;
@@ -242,9 +238,9 @@ pub(crate) fn page(
             page.next_offset = record.offset.get() + 1;
             page.records.push(ConsumerRecord::new(tp, header.leader_epoch().get(), record));
         }
-        page.next_offset = header.next_offset().get();
+        page.next_offset = decoded.header().next_offset().get();
         room = room.saturating_sub(decompressed_bytes(&decoded));
-        if room == 0 {
+        if room == 0 || page.next_offset < header.next_offset().get() {
             break;
         }
     }

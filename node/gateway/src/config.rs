@@ -25,7 +25,7 @@ pub struct GatewayConfig {
     pub max_inflight_bytes: usize,
     /// Memory for responses with records, in bytes.
     pub max_response_bytes: usize,
-    /// Maximum size of a compressed batch that is read, in bytes after decompression.
+    /// Memory for the large records of compressed batches that are being read, in bytes.
     pub max_decompressed_bytes: usize,
     /// Time after which a connection is closed that sends no request, or reads nothing of a response. At least 75 s
     /// count.
@@ -61,7 +61,7 @@ impl Default for GatewayConfig {
             max_inflight_reads: 256,
             max_inflight_bytes: 64 << 20,
             max_response_bytes: 16 << 20,
-            max_decompressed_bytes: 256 << 20,
+            max_decompressed_bytes: 2 << 30,
             connections_max_idle: Duration::from_secs(600),
             client_rate: 0,
             client_burst: 1000,

@@ -90,6 +90,15 @@ pub async fn run<T>(work: impl Future<Output = T>) -> T {
     in_turns(turns, work).await
 }
 
+/// Calls `work` while another thread takes over this worker's tasks. It takes no turn, so the caller must bound the
+/// number of such calls.
+pub fn block(work: &mut dyn FnMut()) {
+    match Handle::current().runtime_flavor() {
+        RuntimeFlavor::CurrentThread => work(),
+        _ => tokio::task::block_in_place(work),
+    }
+}
+
 async fn in_turns<T>(turns: &Semaphore, work: impl Future<Output = T>) -> T {
     let mut work = pin!(work);
     loop {

@@ -477,9 +477,9 @@ node_config! {
         http_default_topic: String = "events".to_owned(), "http.default.topic", "events";
         /// Maximum size of an HTTP request body.
         http_max_body_bytes: u64 = 4 * MIB, "http.max.body.bytes", "4MiB" [KIB, 64 * MIB];
-        /// Largest decompressed size of a batch that is read over HTTP. A larger one gets status 413, and stays
-        /// readable for Kafka clients and the SDK.
-        http_max_decompressed_bytes: u64 = 256 * MIB, "http.max.decompressed.bytes", "256MiB" [MIB, 256 * MIB];
+        /// Memory for large records that are decompressed for HTTP reads. Further reads of such records wait. Batches
+        /// of any size are read in parts.
+        http_max_decompressed_bytes: u64 = 2048 * MIB, "http.max.decompressed.bytes", "2GiB" [MIB, 65_536 * MIB];
         /// Time for an HTTP request to arrive, and again for it to be processed.
         http_request_timeout: Duration = ms(15_000), "http.request.timeout.ms", "15000" [100, 600_000];
         /// Maximum HTTP writes processed at the same time. Further ones get status 429 before their body is

@@ -1,6 +1,7 @@
 //! Readers of decompressed records for [`crate::check_records`]: from memory, or as a stream.
 
 use crate::{BatchError, Compression, varint};
+use bytes::BytesMut;
 use std::io::BufRead;
 
 /// Length of the longest variable-length integer.
@@ -103,6 +104,21 @@ impl<R: BufRead> Stream<R> {
                 &[]
             }
         }
+    }
+
+    /// Appends the next `bytes` to `out`.
+    pub fn copy(&mut self, mut bytes: usize, out: &mut BytesMut) -> Option<()> {
+        while bytes > 0 {
+            let window = self.window();
+            let there = window.len().min(bytes);
+            if there == 0 {
+                return None;
+            }
+            out.extend_from_slice(&window[..there]);
+            self.take(there);
+            bytes -= there;
+        }
+        Some(())
     }
 
     fn take(&mut self, bytes: usize) {

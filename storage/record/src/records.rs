@@ -67,8 +67,8 @@ pub struct DecodeLimits {
 /// A decompressed batch; [`DecodedBatch::iter`] reads its records.
 #[derive(Clone, Debug)]
 pub struct DecodedBatch {
-    header: BatchHeader,
-    records: Bytes,
+    pub(crate) header: BatchHeader,
+    pub(crate) records: Bytes,
 }
 
 /// Checks and decompresses `batch`, which must be exactly one batch from a log. The records are checked as
@@ -149,6 +149,12 @@ pub struct RecordIter {
 }
 
 impl RecordIter {
+    /// Whether neither a record nor an error follows.
+    #[inline]
+    pub fn is_finished(&self) -> bool {
+        self.index >= self.header.count() && self.position == self.records.len()
+    }
+
     fn fail(&mut self, reason: &'static str) -> Option<Result<Record, BatchError>> {
         let index = self.index as usize;
         self.index = self.header.count();

@@ -30,6 +30,11 @@ impl<'a> ScannedRecord<'a> {
         take(&mut fields).and_then(|_| usize::try_from(varint::take_i32(&mut fields)?).ok()).unwrap_or(0)
     }
 
+    /// Bytes of the names of all headers.
+    pub fn header_name_bytes(&self) -> usize {
+        self.headers().map(|(name, _)| name.len()).sum()
+    }
+
     /// Iterates over the names and values of the headers, up to the first malformed one.
     pub(crate) fn headers(&self) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
         let mut fields = self.fields;

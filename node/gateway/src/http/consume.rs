@@ -6,17 +6,12 @@ use super::decompression;
 use super::document::RecordDocument;
 use super::extract::{PathParams, QueryParams, ReadRequest};
 use super::problem::Problem;
+use super::records_body::{Encoded, json, records_response};
 use super::typed::{DecodedRecord, Decoder};
 use crate::app::{App, AppState};
-use axum::body::Body;
 use axum::extract::State;
-use axum::http::HeaderValue;
-use axum::http::header::CONTENT_TYPE;
 use axum::response::Response;
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full};
 use serde::{Deserialize, Serialize, Serializer};
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{ConsumerRecord, Isolation, OffsetSpec, Page, ReadOptions, TopicPartition};
@@ -187,7 +182,7 @@ async fn read(
     topic: Arc<str>,
     params: &ConsumeParams,
     permit: Permit,
-    encode: &(dyn Fn(&Page, Records<'_>) -> Bytes + Sync),
+    encode: &(dyn Fn(&Page, Records<'_>) -> Encoded + Sync),
 ) -> Result<Response, Problem> {
     let from = match (params.offset, params.timestamp) {
         (None, None) => OffsetSpec::Earliest,
@@ -209,7 +204,8 @@ async fn read(
     let body = loop {
         let reader = app.decompression.reader(&client);
         let read = reader.read(move |client| async move { client.read(partition, from, options).await });
-        let mut page = read.await?.map_err(decompression::problem)?;
+        let mut page = read.await.map_err(decompression::problem)?;
+        decompression::move_aside_for(&page.records).await;
         let decoded = if params.decode { decode(app, &mut page).await? } else { Vec::new() };
         let body = encode(&page, Records { records: &page.records, decoded: &decoded, place: false });
         if page.records.is_empty() {
@@ -223,7 +219,7 @@ async fn read(
             break body;
         }
         (options.max_records, options.max_wait) = (page.records.len(), Duration::ZERO);
-        drop((page, decoded, body, reader));
+        drop((page, decoded, body));
         let part = tokio::time::timeout(app.config.request_timeout, memory.take(bytes, position)).await;
         taken = Some(part.map_err(|_| app.admission.no_memory())?);
     };
@@ -273,33 +269,4 @@ pub(crate) fn at_most(name: &str, number: usize, most: usize) -> Result<usize, P
         true => Ok(number),
         false => Err(Problem::invalid(format!("{name} must be from 1 to {most}"))),
     }
-}
-
-/// Encodes the body of a response.
-pub(crate) fn json(answer: &impl Serialize) -> Bytes {
-    let mut json = serde_json::to_vec(answer).unwrap_or_default();
-    // The budget counts the length.
-    json.shrink_to_fit();
-    json.into()
-}
-
-/// A JSON response that holds its `memory` until the body is written, or the client has disconnected.
-pub(crate) fn records_response(json: Bytes, memory: Reservation, permit: Permit) -> Response {
-    let json = match memory.send() {
-        Some(memory) => memory.attach(json),
-        None => json,
-    };
-    guarded(json, permit)
-}
-
-/// A JSON response that holds its admission permit until the server has taken the body.
-fn guarded(json: Bytes, permit: Permit) -> Response {
-    // The body owns this function, and with it the permit.
-    let hold_permit = move |never: Infallible| {
-        let _held = &permit;
-        never
-    };
-    let mut response = Response::new(Body::new(Full::new(json).map_err(hold_permit)));
-    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    response
 }

@@ -1,21 +1,23 @@
 //! Bounds the memory and the time for decompressing stored batches.
 //!
-//! A read is first tried with a small limit. One that meets a larger batch waits for the gateway's one turn for those,
-//! and is repeated off the runtime's workers, with `http.max.decompressed.bytes`.
+//! [`ReadLimits`] decodes a large batch in parts, off the runtime's workers, and lets large records share
+//! `http.max.decompressed.bytes`. A read that finds no room keeps nothing, and is repeated here.
 
 use super::problem::Problem;
 use crate::config::GatewayConfig;
-use axum::http::StatusCode;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Client, Error, ErrorKind, ReadLimits};
+use strandline_client::{Client, ConsumerRecord, Error, ErrorCode, ErrorKind, ReadLimits};
 use strandline_limits::aside;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep, timeout_at};
 
-/// The small limit is the large one divided by this.
-const SMALL_DIVISOR: usize = 16;
-/// Large batches that all group consumers together may keep between their polls.
-const KEPT_BATCHES: usize = 2;
+/// Interval between the repeated reads of all requests together.
+const PAUSE: Duration = Duration::from_millis(40);
+/// A record with more memory is neither copied nor encoded on a worker.
+pub(super) const LARGE_RECORD_BYTES: u64 = 2 << 20;
+/// Memory of a record besides its bytes.
+pub(super) const RECORD_OVERHEAD: u64 = size_of::<ConsumerRecord>() as u64;
 const ADVICE: &str = "the record is intact; read it with `strandline consume`, the SDK or a Kafka client, or raise \
     http.max.decompressed.bytes";
 
@@ -23,59 +25,75 @@ const ADVICE: &str = "the record is intact; read it with `strandline consume`, t
 #[derive(Clone, Debug)]
 pub(crate) struct Decompression {
     pub(crate) limits: ReadLimits,
+    /// The queue of the reads that are repeated.
     turn: Arc<Semaphore>,
     patience: Duration,
 }
 
 impl Decompression {
     pub(crate) fn new(config: &GatewayConfig) -> Self {
-        let limits = ReadLimits {
-            batch_bytes: config.max_decompressed_bytes,
-            read_bytes: config.max_decompressed_bytes / SMALL_DIVISOR,
-            large_batches: Arc::new(Semaphore::new(KEPT_BATCHES)),
-        };
+        let limits = ReadLimits::new(config.max_decompressed_bytes, aside::block);
         Decompression { limits, turn: Arc::new(Semaphore::new(1)), patience: config.request_timeout }
     }
 
-    /// Begins the reads of one request. Drop the result after their records.
+    /// Begins the reads of one request.
     pub(crate) fn reader(&self, client: &Client) -> Reader {
-        Reader { client: client.clone(), shared: self.clone(), turn: OnceCell::new() }
+        Reader { client: client.clone(), shared: self.clone() }
     }
 }
 
-/// The reads of one request. It keeps the turn once it has needed it.
+/// The reads of one request.
 pub(crate) struct Reader {
     client: Client,
     shared: Decompression,
-    turn: OnceCell<OwnedSemaphorePermit>,
 }
 
 impl Reader {
-    /// Calls `read` once or twice, and returns its last result.
-    ///
-    /// # Errors
-    /// 429 if other requests keep the turn for too long.
-    pub(crate) async fn read<T, F>(&self, read: impl Fn(Client) -> F) -> Result<Result<T, Error>, Problem>
+    /// Also takes the memory for a copy of each large record.
+    pub(crate) fn with_copy(mut self) -> Reader {
+        self.shared.limits = self.shared.limits.with_copy();
+        self
+    }
+
+    /// Calls `read` until it finds room or the request's time is over, and returns its last result.
+    pub(crate) async fn read<T, F>(&self, read: impl Fn(Client) -> F) -> Result<T, Error>
     where
         F: Future<Output = Result<T, Error>>,
     {
         let Decompression { limits, turn, patience } = &self.shared;
-        if !self.turn.initialized() {
-            let small = ReadLimits { batch_bytes: limits.read_bytes, ..limits.clone() };
-            match read(self.client.with_read_limits(small)).await {
-                Err(error) if *error.kind() == ErrorKind::RecordTooLarge => {}
-                result => return Ok(result),
-            }
-            let taking = self.turn.get_or_try_init(|| turn.clone().acquire_owned());
-            if tokio::time::timeout(*patience, taking).await.is_err() {
-                let detail = "too many requests wait to decompress large batches";
-                return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, "too-many-bytes-in-flight", detail)
-                    .hint("try again in a moment, or use another gateway")
-                    .retry_after(Duration::from_secs(1)));
-            }
-            aside::begin().await;
+        let mut deadline = None;
+        loop {
+            let error = match read(self.client.with_read_limits(limits.clone())).await {
+                Err(error) if is_busy(&error) => error,
+                result => return result,
+            };
+            let pause = async {
+                let _turn = turn.acquire().await;
+                sleep(PAUSE).await;
+            };
+            let until = *deadline.get_or_insert_with(|| Instant::now() + *patience);
+            timeout_at(until, pause).await.map_err(|_| error)?;
         }
-        Ok(read(self.client.with_read_limits(limits.clone())).await)
+    }
+}
+
+/// Whether a read has failed only because others hold the memory.
+pub(super) fn is_busy(error: &Error) -> bool {
+    *error.kind() == ErrorKind::Broker(ErrorCode::Throttled)
+}
+
+/// Approximate memory of a record, in bytes.
+pub(super) fn weight(record: &ConsumerRecord) -> u64 {
+    let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
+    let headers =
+        record.headers.iter().map(|header| size_of_val(header) + header.key.len() + length(&header.value));
+    (length(&record.key) + length(&record.value) + headers.sum::<usize>()) as u64 + RECORD_OVERHEAD
+}
+
+/// Moves the rest of the request off the workers if one of its records is large.
+pub(super) async fn move_aside_for(records: &[ConsumerRecord]) {
+    if records.iter().any(|record| weight(record) > LARGE_RECORD_BYTES) {
+        aside::begin().await;
     }
 }
 

@@ -7,9 +7,9 @@
 
 use super::event::Encoding;
 use super::nesting::is_readable;
+use super::records_body::{Base64, Field, Form};
 use super::typed::{self, DecodedPart, DecodedRecord};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
+use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -30,6 +30,19 @@ pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes)
         .ok()
         .filter(|_| bytes.len() <= MAX_ESCAPES || escaped.nth(MAX_ESCAPES).is_none())
+}
+
+/// Returns the bytes as JSON, if a response can have them unchanged.
+fn as_json(bytes: &[u8]) -> Option<&RawValue> {
+    // The parser takes memory for each level, so the depth is checked first.
+    let is_nested = matches!(bytes.trim_ascii_start().first(), Some(b'[' | b'{'));
+    if is_nested && !is_readable(bytes) {
+        return None;
+    }
+    let json = serde_json::from_slice::<&RawValue>(bytes).ok()?;
+    // The four bytes `null` are returned as text, because JSON `null` means that there is no value.
+    (json.get() != "null" && json.get().len() == bytes.len() && (is_nested || is_readable(bytes)))
+        .then_some(json)
 }
 
 /// A record as it is returned to clients.
@@ -89,9 +102,9 @@ impl Serialize for RecordDocument<'_> {
             Some(decoded) => (&decoded.key, &decoded.value),
             None => (&DecodedPart::Plain, &DecodedPart::Plain),
         };
-        part(&mut map, ["key", "keySchema", "keyError"], key, |map| stored_key(map, record.key.as_deref()))?;
+        part(&mut map, ["key", "keySchema", "keyError"], key, |map| stored_key(map, record.key.as_ref()))?;
         part(&mut map, ["value", "valueSchema", "valueError"], value, |map| {
-            stored_value(map, record.value.as_deref())
+            stored_value(map, record.value.as_ref())
         })?;
         let hidden = [(Part::Key, key), (Part::Value, value)]
             .map(|(part, decoded)| decoded.replaces_header().then(|| typed::header_name(part)));
@@ -120,34 +133,30 @@ fn part<M: SerializeMap>(
     }
 }
 
-fn stored_key<M: SerializeMap>(map: &mut M, key: Option<&[u8]>) -> Result<(), M::Error> {
+fn stored_key<M: SerializeMap>(map: &mut M, key: Option<&Bytes>) -> Result<(), M::Error> {
     match key.map(|key| (key, as_text(key))) {
         None => map.serialize_entry("key", &())?,
-        Some((_, Some(text))) => map.serialize_entry("key", text)?,
+        Some((bytes, Some(text))) => map.serialize_entry("key", &Field(bytes, Form::Text, text))?,
         Some((bytes, None)) => {
-            map.serialize_entry("key", &BASE64.encode(bytes))?;
+            map.serialize_entry("key", &Base64(bytes))?;
             map.serialize_entry("keyEncoding", &Encoding::Base64)?;
         }
     }
     Ok(())
 }
 
-fn stored_value<M: SerializeMap>(map: &mut M, value: Option<&[u8]>) -> Result<(), M::Error> {
+fn stored_value<M: SerializeMap>(map: &mut M, value: Option<&Bytes>) -> Result<(), M::Error> {
     match value {
         None => map.serialize_entry("value", &())?,
-        Some(bytes) => match serde_json::from_slice::<&RawValue>(bytes) {
-            // A value of the four bytes `null` is returned as text, because JSON `null` means that there
-            // is no value.
-            Ok(json) if json.get() != "null" && json.get().len() == bytes.len() && is_readable(bytes) => {
-                map.serialize_entry("value", json)?;
-            }
-            _ => match as_text(bytes) {
+        Some(bytes) => match as_json(bytes) {
+            Some(json) => map.serialize_entry("value", &Field(bytes, Form::Json, json))?,
+            None => match as_text(bytes) {
                 Some(text) => {
-                    map.serialize_entry("value", text)?;
+                    map.serialize_entry("value", &Field(bytes, Form::Text, text))?;
                     map.serialize_entry("valueEncoding", &Encoding::Text)?;
                 }
                 None => {
-                    map.serialize_entry("value", &BASE64.encode(bytes))?;
+                    map.serialize_entry("value", &Base64(bytes))?;
                     map.serialize_entry("valueEncoding", &Encoding::Base64)?;
                 }
             },
@@ -170,7 +179,7 @@ impl Serialize for HeadersDocument<'_> {
             if self.hidden.contains(&Some(&*name)) {
                 continue;
             }
-            by_name.entry(name).or_default().push(HeaderDocument(header.value.as_deref()));
+            by_name.entry(name).or_default().push(HeaderDocument(header.value.as_ref()));
         }
         let mut map = serializer.serialize_map(Some(by_name.len()))?;
         for (name, values) in &by_name {
@@ -183,16 +192,16 @@ impl Serialize for HeadersDocument<'_> {
     }
 }
 
-struct HeaderDocument<'a>(Option<&'a [u8]>);
+struct HeaderDocument<'a>(Option<&'a Bytes>);
 
 impl Serialize for HeaderDocument<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self.0.map(|bytes| (bytes, as_text(bytes))) {
             None => serializer.serialize_unit(),
-            Some((_, Some(text))) => serializer.serialize_str(text),
+            Some((bytes, Some(text))) => Field(bytes, Form::Text, text).serialize(serializer),
             Some((bytes, None)) => {
                 let mut map = serializer.serialize_map(Some(1))?;
-                map.serialize_entry("base64", &BASE64.encode(bytes))?;
+                map.serialize_entry("base64", &Base64(bytes))?;
                 map.end()
             }
         }

@@ -2,12 +2,14 @@
 //! HTTP clients ([`super::instances`]).
 
 use super::access;
-use super::consume::{IsolationLevel, Records, json, max_records, records_response, wait};
+use super::consume::{IsolationLevel, Records, max_records, wait};
 use super::declared::{DryRunParams, no_body};
+use super::decompression;
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::instances::Instance;
 use super::preview::{self, Preview};
 use super::problem::Problem;
+use super::records_body::{json, records_response};
 use super::typed::{DecodedRecord, Decoder};
 use crate::app::{AppState, check_topic_name};
 use axum::Json;
@@ -386,6 +388,7 @@ pub(crate) async fn poll(
     let body = instance
         .with(async |consumer| {
             let (records, decoded) = gather(&instance, consumer, most, wait, decoder).await?;
+            decompression::move_aside_for(&records).await;
             let body =
                 json(&PollResponse { events: Records { records: &records, decoded: &decoded, place: true } });
             if !records.is_empty() {
@@ -425,7 +428,9 @@ async fn gather(
         let record = match consumer.poll(1, left).await.map(|mut polled| polled.pop()) {
             Ok(Some(record)) => record,
             Ok(None) => break,
-            Err(error) if records.is_empty() => return Err(super::decompression::problem(error)),
+            // The consumer fetches the batch again.
+            Err(error) if decompression::is_busy(&error) => continue,
+            Err(error) if records.is_empty() => return Err(decompression::problem(error)),
             Err(error) => {
                 *instance.next_error.lock() = Some(error);
                 break;

@@ -29,6 +29,7 @@ mod produce;
 mod queues;
 mod quota;
 pub(crate) mod readiness;
+mod records_body;
 pub(crate) mod registry;
 mod search;
 mod sender_id;

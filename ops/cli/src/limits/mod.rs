@@ -47,7 +47,8 @@ const SHARES: &[Share] = &[
     share("log.cleaner.dedupe.buffer.size", 64, 1, |_| MIB),
     // Only a node with a bucket fills it.
     share("remote.log.cache.bytes", 32, 0, |config| config.bucket().map_or(u64::MAX, |_| 8 * MIB)),
-    share("http.max.decompressed.bytes", 16, 0, |_| 8 * MIB),
+    // Only records of many megabytes use it, while they are sent.
+    share("http.max.decompressed.bytes", 2, 0, |_| 8 * MIB),
     share("http.max.consumers", 8 * MIB, 0, |_| 16),
     share(CONNECTIONS, 64 << 10, 0, |_| 256),
 ];

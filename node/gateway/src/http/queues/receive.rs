@@ -2,11 +2,12 @@
 
 use super::{MAX_RECORDS, QueueName};
 use crate::app::{App, AppState};
-use crate::http::consume::{at_most, json, page_bytes, records_response, wait};
+use crate::http::consume::{at_most, page_bytes, wait};
 use crate::http::decompression;
 use crate::http::document::RecordDocument;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
+use crate::http::records_body::{Encoded, json, records_response};
 use crate::http::typed::Decoder;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
@@ -94,7 +95,7 @@ pub(super) async fn receive(
         let (reader, name) = (app.decompression.reader(&client), &queue);
         let read =
             reader.read(move |client| async move { client.receive(&name.topic, &name.group, options).await });
-        let records = read.await?.map_err(decompression::problem)?;
+        let records = read.await.map_err(decompression::problem)?;
         let mut unsent = Unsent { client: &client, queue: &queue, records };
         let (count, body) = encode(&app, &unsent.records, params.decode, max_bytes as usize).await?;
         if count == 0 {
@@ -107,7 +108,7 @@ pub(super) async fn receive(
             app.meters.read(count);
             break body;
         }
-        drop((unsent, body, reader));
+        drop((unsent, body));
         options = options.max_records(count).max_wait(RETURN_WAIT);
         let part = timeout_at(deadline, memory.take(bytes, position)).await.ok();
         taken = Some(part.filter(|_| Instant::now() < deadline).ok_or_else(|| app.admission.no_memory())?);
@@ -131,7 +132,7 @@ async fn encode(
     records: &[LockedRecord],
     decode: bool,
     max_bytes: usize,
-) -> Result<(usize, Bytes), Problem> {
+) -> Result<(usize, Encoded), Problem> {
     let mut decoder = decode.then(|| Decoder::new(app));
     let (mut fitting, mut bytes) = (Vec::new(), 0);
     for locked in records {
@@ -140,6 +141,7 @@ async fn encode(
             break;
         }
         bytes += size(&locked.record);
+        decompression::move_aside_for(std::slice::from_ref(&locked.record)).await;
         let decoded = match &mut decoder {
             Some(decoder) => Some(decoder.record(&locked.record).await?),
             None => None,

@@ -16,10 +16,11 @@ mod scan;
 mod stored;
 mod turns;
 
-use super::consume::{IsolationLevel, at_most, json, records_response};
+use super::consume::{IsolationLevel, at_most};
 use super::extract::{PathParams, ReadRequest, text_of};
 use super::problem::Problem;
 use super::quota::{HasQuota, Scanned};
+use super::records_body::{json, records_response};
 use crate::app::{App, AppState, check_topic_name};
 use crate::filter::Filter;
 use axum::Extension;
@@ -223,7 +224,10 @@ async fn run(
     let topic = client.admin().describe_topic(name).await?;
     let located = ranges::locate(&client, &topic, request).await?;
 
-    let query = Query { reader: app.decompression.reader(&client), codec: super::access::codec(app), filter };
+    let reader = app.decompression.reader(&client);
+    // A filter compares JSON without its escapes.
+    let reader = if filter.is_empty() { reader } else { reader.with_copy() };
+    let query = Query { reader, codec: super::access::codec(app), filter };
     let after = |ms: usize| Instant::now() + Duration::from_millis(ms as u64);
     let budget = Budget {
         matches,

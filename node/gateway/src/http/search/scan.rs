@@ -5,7 +5,7 @@
 
 use super::Order;
 use crate::filter::{Filter, Verdict};
-use crate::http::decompression::{self, Reader};
+use crate::http::decompression::{self, LARGE_RECORD_BYTES, RECORD_OVERHEAD, Reader, weight};
 use crate::http::problem::Problem;
 use crate::http::typed;
 use axum::http::StatusCode;
@@ -25,8 +25,6 @@ const MAX_EXCESS: u64 = 2;
 const MAX_WAITING_BYTES: u64 = 2 << 20;
 /// Largest growth from one window to the next.
 const GROWTH: i64 = 8;
-/// Memory of a record besides its bytes.
-const RECORD_OVERHEAD: u64 = size_of::<ConsumerRecord>() as u64;
 const READ_TIMEOUT: Duration = Duration::from_secs(4);
 /// Time for which a leader may hold a fetch after it has answered one without records.
 const SECOND_TRY: Duration = Duration::from_secs(1);
@@ -169,6 +167,7 @@ impl Scan {
                 return Ok(());
             }
         };
+        decompression::move_aside_for(&records).await;
         if self.order == Order::Newest {
             records.reverse();
         }
@@ -221,7 +220,7 @@ impl Scan {
                         return Ok(false);
                     }
                     self.bytes_held = bytes;
-                    self.matches.push_back((record.detached(), self.undecoded));
+                    self.matches.push_back((detach(record), self.undecoded));
                 }
             }
             self.pass(record.offset..record.offset + 1);
@@ -279,7 +278,7 @@ impl Scan {
             };
             let (tp, from) = (&self.tp, OffsetSpec::Offset(position));
             let read = reader.read(move |client| async move { client.read(tp, from, options).await });
-            let page = match read.await.map_err(|problem| problem.message())? {
+            let page = match read.await {
                 Ok(page) => page,
                 Err(error) => match error.kind() {
                     ErrorKind::OffsetOutOfRange { log_start_offset, .. } if *log_start_offset > position => {
@@ -297,7 +296,7 @@ impl Scan {
                 bytes += weight(&record);
                 self.bytes_read += weight(&record) - RECORD_OVERHEAD;
                 // A small record must not keep its batch in memory while further ones are read.
-                records.push(if position < window.end { record.detached() } else { record });
+                records.push(if position < window.end { detach(&record) } else { record });
             }
         }
         self.bytes_per_offset = (bytes / position.abs_diff(window.start).max(1)).max(1);
@@ -305,10 +304,7 @@ impl Scan {
     }
 }
 
-/// Approximate memory of a record, in bytes.
-pub(super) fn weight(record: &ConsumerRecord) -> u64 {
-    let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, bytes::Bytes::len);
-    let headers =
-        record.headers.iter().map(|header| size_of_val(header) + header.key.len() + length(&header.value));
-    (length(&record.key) + length(&record.value) + headers.sum::<usize>()) as u64 + RECORD_OVERHEAD
+/// Separates a record from the memory of its batch. A large one is most of that memory, and is not copied.
+fn detach(record: &ConsumerRecord) -> ConsumerRecord {
+    if weight(record) > LARGE_RECORD_BYTES { record.clone() } else { record.detached() }
 }

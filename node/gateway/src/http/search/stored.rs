@@ -1,13 +1,13 @@
 //! A record with its exact bytes. Unlike an event of `/consume`, it passes through a JSON parser unchanged.
 
-use super::scan::weight;
 use crate::app::App;
+use crate::http::decompression::weight;
 use crate::http::document::as_text;
 use crate::http::problem::Problem;
+use crate::http::records_body::{Base64, Field, Form};
 use crate::http::typed::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD as BASE64;
-use serde::Serialize;
+use bytes::Bytes;
+use serde::{Serialize, Serializer};
 use strandline_client::ConsumerRecord;
 use utoipa::ToSchema;
 
@@ -72,12 +72,12 @@ struct StoredHeader {
 struct StoredBytes {
     /// The bytes, if they are UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    text: Option<String>,
+    #[schema(value_type = Option<String>, nullable = false)]
+    text: Option<Text>,
     /// The bytes otherwise.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(nullable = false)]
-    base64: Option<String>,
+    #[schema(value_type = Option<String>, nullable = false)]
+    base64: Option<Binary>,
     /// The text of the JSON that `schema` makes of the bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -91,34 +91,52 @@ struct StoredBytes {
     error: Option<String>,
 }
 
+/// Bytes that are UTF-8.
+struct Text(Bytes);
+
+impl Serialize for Text {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let text = std::str::from_utf8(&self.0).map_err(serde::ser::Error::custom)?;
+        Field(&self.0, Form::Text, text).serialize(serializer)
+    }
+}
+
+struct Binary(Bytes);
+
+impl Serialize for Binary {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        Base64(&self.0).serialize(serializer)
+    }
+}
+
 impl StoredRecord {
     fn new(record: &ConsumerRecord, decoded: DecodedRecord) -> StoredRecord {
         let headers = record.headers.iter().map(|header| StoredHeader {
             name: String::from_utf8_lossy(&header.key).into_owned(),
-            value: StoredBytes::new(header.value.as_deref(), DecodedPart::Plain),
+            value: StoredBytes::new(header.value.as_ref(), DecodedPart::Plain),
         });
         StoredRecord {
             partition: record.partition,
             offset: record.offset,
             timestamp: record.timestamp_ms,
-            key: StoredBytes::new(record.key.as_deref(), decoded.key),
-            value: StoredBytes::new(record.value.as_deref(), decoded.value),
+            key: StoredBytes::new(record.key.as_ref(), decoded.key),
+            value: StoredBytes::new(record.value.as_ref(), decoded.value),
             headers: headers.collect(),
         }
     }
 }
 
 impl StoredBytes {
-    fn new(bytes: Option<&[u8]>, decoded: DecodedPart) -> Option<StoredBytes> {
+    fn new(bytes: Option<&Bytes>, decoded: DecodedPart) -> Option<StoredBytes> {
         let bytes = bytes?;
-        let text = as_text(bytes).map(str::to_owned);
+        let text = as_text(bytes).map(|_| Text(bytes.clone()));
         let (decoded, schema, error) = match decoded {
             DecodedPart::Plain => (None, None, None),
             DecodedPart::Json(json, schema) => (Some(json.get().to_owned()), Some(schema), None),
             DecodedPart::Failed(why) => (None, None, Some(why)),
         };
         Some(StoredBytes {
-            base64: text.is_none().then(|| BASE64.encode(bytes)),
+            base64: text.is_none().then(|| Binary(bytes.clone())),
             text,
             decoded,
             schema,

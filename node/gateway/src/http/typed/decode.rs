@@ -18,6 +18,8 @@ use uuid::Uuid;
 
 /// A key or value with more JSON is returned as it is stored.
 const MAX_JSON_BYTES: usize = 4 << 20;
+/// A larger key or value is not tried.
+const MAX_STORED_BYTES: usize = 8 * MAX_JSON_BYTES;
 /// An answer ends with the record that brings its decoded JSON to this size.
 const ANSWER_BYTES: usize = 2 << 20;
 /// An answer ends with the record that brings the time for decoding to this. A few bytes can take long.
@@ -126,6 +128,12 @@ impl Decoder {
             (None, Some((id @ 1.., _))) => Name::Id(id),
             (None, _) => return Ok(DecodedPart::Plain),
         };
+        if bytes.len() > MAX_STORED_BYTES {
+            return Ok(self.failed(format!(
+                "it has {} bytes, and at most {MAX_STORED_BYTES} are decoded",
+                bytes.len()
+            )));
+        }
         if let Some(why) = self.unknown.get(&name) {
             return Ok(self.failed(why.clone()));
         }
