@@ -1,24 +1,29 @@
 //! Linearizable reads: waits until this node's image contains everything that was committed before the read.
 //!
-//! A node has one round at a time in which a quorum confirms the leader's index. The reads that arrive during a round
-//! share the next one. They must not use the running one, whose index may lack what was committed since it began.
+//! In a round, a quorum confirms the leader's index. The reads that arrive during a round share the next one. They must
+//! not use the running one, whose index may lack what was committed since it began. The next round begins when that one
+//! ends, or beside it if it is slow.
 
 use crate::feed::ImageFeed;
 use crate::handle::{Inner, Leadership, ProposeError, RaftHandle};
 use crate::network::{RESPONSE_DEADLINE, TrafficClass};
 use crate::proto::ReadIndexRequest;
 use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
 use openraft::ReadPolicy;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_metadata::Image;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// Pause before asking again when no leader confirmed an index, unless leadership changes earlier.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// Time within which a confirmed index should be applied here; then another one is requested.
 const APPLY_PATIENCE: Duration = Duration::from_millis(500);
+/// Age of a round from which the next one does not wait for it. With [`RESPONSE_DEADLINE`], it bounds the running rounds.
+const OVERLAP_AFTER: Duration = Duration::from_millis(250);
 
 impl RaftHandle {
     /// Waits until this node has applied everything that was committed anywhere when the call was made, and
@@ -95,7 +100,7 @@ pub struct ReadRounds {
     begun: AtomicU64,
     /// The last round that a read waits for.
     wanted: watch::Sender<u64>,
-    /// The last round that has ended, and the index that it confirmed.
+    /// The latest of the rounds that have ended, and the index that it confirmed.
     ended: watch::Sender<(u64, Option<u64>)>,
 }
 
@@ -120,20 +125,41 @@ impl ReadRounds {
         ask: impl Fn() -> F,
     ) {
         let mut wanted = self.wanted.subscribe();
-        let mut ended = 0;
-        while wanted.wait_for(|wanted| *wanted > ended).await.is_ok() {
-            let round = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
-            leadership.borrow_and_update();
+        let mut running = FuturesUnordered::new();
+        // `covered` is the latest round that runs or has ended.
+        let (mut ended, mut covered, mut began) = (0_u64, 0_u64, Instant::now());
+        loop {
+            let overlap_at = (covered > ended).then(|| began + OVERLAP_AFTER);
+            let due = async {
+                drop(wanted.wait_for(|wanted| *wanted > covered).await);
+                if let Some(at) = overlap_at {
+                    tokio::time::sleep_until(at).await;
+                }
+            };
             tokio::select! {
                 biased;
-                index = ask() => {
-                    self.ended.send_replace((round, index));
-                    ended = round;
+                Some((round, index)) = running.next() => {
+                    if ended < round {
+                        self.ended.send_replace((round, index));
+                        ended = round;
+                    }
                 }
-                () = change_of(&mut leadership) => {}
+                () = change_of(&mut leadership) => {
+                    running.clear();
+                    covered = ended;
+                }
+                () = due => {
+                    let round = self.begun.fetch_add(1, Ordering::SeqCst) + 1;
+                    (covered, began) = (round, Instant::now());
+                    running.push(numbered(round, ask()));
+                }
             }
         }
     }
+}
+
+async fn numbered<F: Future>(round: u64, asking: F) -> (u64, F::Output) {
+    (round, asking.await)
 }
 
 /// Runs the rounds of this node's reads until Raft stops.
@@ -170,7 +196,7 @@ impl Inner {
 mod tests {
     use super::*;
     use crate::change_kind::ChangeKind;
-    use futures::future::join_all;
+    use futures::future::{FutureExt, join_all};
     use strandline_metadata::Delta;
 
     #[tokio::test(start_paused = true)]
@@ -194,6 +220,28 @@ mod tests {
             () = rounds.run(watched, ask) => unreachable!("it never ends"),
         }
         assert_eq!(asked.load(Ordering::Relaxed), 4);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_round_neither_delays_nor_answers_later_reads() {
+        let (rounds, asked, start) = (ReadRounds::default(), AtomicU64::new(0), Instant::now());
+        let (_leadership, watched) = watch::channel(Leadership::default());
+        let ask = || {
+            let round = asked.fetch_add(1, Ordering::Relaxed) + 1;
+            let seconds = if round == 3 { 7 } else { 4 };
+            tokio::time::sleep(Duration::from_secs(seconds)).map(move |()| Some(round))
+        };
+        let read_after = async |ms: u64| {
+            tokio::time::sleep(Duration::from_millis(ms)).await;
+            (rounds.next_index().await.unwrap(), start.elapsed().as_secs())
+        };
+        // The fourth round overtakes the third, which ends during the fifth.
+        let expected = [(1, 4), (2, 4), (2, 4), (4, 6), (4, 6), (5, 11)];
+        tokio::select! {
+            biased;
+            reads = join_all([0, 10, 20, 1_000, 2_000, 7_000].map(read_after)) => assert_eq!(reads, expected),
+            () = rounds.run(watched, ask) => unreachable!("it never ends"),
+        }
     }
 
     #[tokio::test(start_paused = true)]
@@ -232,7 +280,7 @@ mod tests {
             }
             std::future::ready(Some(if first { 8 } else { 7 }))
         };
-        let began = tokio::time::Instant::now();
+        let began = Instant::now();
         assert_eq!(wait_until_current(&feed, watched.clone(), ask).await.index, 7);
         assert!(began.elapsed() < APPLY_PATIENCE, "the change of leadership is reason enough");
 
