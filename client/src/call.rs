@@ -125,11 +125,7 @@ fn attempt<'a>(
         let outcome = tokio::select! {
             biased;
             outcome = tokio::time::timeout(timeout, call) => outcome,
-            () = inner.until_given_up(address) => {
-                inner.doubt(address);
-                let message = format!("{address} does not respond, and the cluster has taken it out of service");
-                return Err(Error::new(ErrorKind::Broker(ErrorCode::RequestTimedOut), message));
-            }
+            error = inner.until_given_up(address) => return Err(error),
         };
         inner.observe(address, outcome.as_ref().ok());
         match outcome {

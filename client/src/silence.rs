@@ -1,6 +1,7 @@
 //! The end of calls to a broker that is frozen or cut off. Such a broker breaks no connection, so a call that has been
 //! waiting for a while asks another broker about it. Streams have their own probes.
 
+use crate::error::{Error, ErrorCode, ErrorKind};
 use crate::inner::Inner;
 use std::time::Duration;
 use strandline_wire::v1;
@@ -19,14 +20,17 @@ pub(crate) type FencedBrokers = tokio::sync::Mutex<Option<(Instant, v1::Metadata
 
 impl Inner {
     /// Completes when the cluster has fenced the broker at `address`, and that broker does not know it. One that knows it
-    /// is starting or stopping, and still finishes its calls.
-    pub(crate) async fn until_given_up(&self, address: &str) {
+    /// is starting or stopping, and still finishes its calls. Returns the error for a call that waits.
+    pub(crate) async fn until_given_up(&self, address: &str) -> Error {
         tokio::time::sleep(FIRST_QUESTION).await;
         loop {
             if let Some(index) = self.fenced_at(address).await {
                 let own_view = self.ask_for_brokers(address, LAST_CHANCE).await;
                 if own_view.is_none_or(|view| has_missed_fence(&view, address, index)) {
-                    return;
+                    self.doubt(address);
+                    let message =
+                        format!("{address} does not respond, and the cluster has taken it out of service");
+                    return Error::new(ErrorKind::Broker(ErrorCode::RequestTimedOut), message);
                 }
             }
             tokio::time::sleep(QUESTION_PERIOD).await;

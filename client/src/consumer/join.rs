@@ -84,11 +84,17 @@ pub(super) async fn join_and_sync(
     // The coordinator answers when all members have joined, or after the rebalance time-out.
     let patience = options.max_poll_interval + inner.options.request_timeout;
     let mut wire = inner.wire(&address).map_err(JoinFailure::Refused)?;
-    let joined = match tokio::time::timeout(patience, wire.join_group(request)).await {
+    let outcome = tokio::select! {
+        biased;
+        outcome = tokio::time::timeout(patience, wire.join_group(request)) => outcome,
+        error = inner.until_given_up(&address) => return Err(join_failure(shared, group, &error)),
+    };
+    let joined = match outcome {
         Ok(Ok(answer)) => answer.into_inner(),
         Ok(Err(status)) => return Err(join_failure(shared, group, &Error::from_status(&status, &address))),
         Err(_) => {
-            let error = Error::indeterminate(format!("{address} did not respond a join within {patience:?}"));
+            let error =
+                Error::indeterminate(format!("{address} did not respond to a join within {patience:?}"));
             return Err(join_failure(shared, group, &error));
         }
     };

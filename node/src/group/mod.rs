@@ -371,6 +371,8 @@ impl Groups {
             answer = tokio::time::timeout(wait + GRACE, answer) => answer.map_err(|_| timed_out())?,
             // The member can ask the next coordinator, or this node after its restart.
             () = self.context.stopping.cancelled() => return Err(ServeError::ShuttingDown),
+            // A node that is cut off commits no generation, and does not learn that the group has moved.
+            () = self.context.contacts.next_left_behind() => return Err(self.moved(group)),
         };
         answer.unwrap_or(Err(GroupError::NotCoordinator)).map_err(|error| self.refused(group, error))
     }

@@ -166,3 +166,24 @@ fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
     let nodes = cluster(3, |_| ());
     block_on(test(&nodes)).unwrap();
 }
+
+#[test]
+fn a_join_leaves_a_frozen_coordinator_once_that_is_fenced() {
+    async fn test(nodes: &[Node]) -> Result<()> {
+        create(&nodes[0], "t", 2, 1).await?;
+        let own = client(&nodes[0]);
+        let mut first = member(reader(&own))?;
+        take(&mut first, 2).await?;
+        let coordinator = own.admin().describe_group("g").await?.coordinator;
+        first.close().await?;
+        nodes[coordinator as usize - 1].hang(ms(60_000));
+        let listener = Listener::default();
+        let mut second = member(reader(&own).rebalance_listener(listener.clone()))?;
+        // The connection itself is given up after 10 s.
+        run(&mut [&mut second], 8_000).await?;
+        assert_eq!(listener.calls(), "assigned 2");
+        Ok(())
+    }
+    let nodes = cluster(3, |_| ());
+    block_on(test(&nodes)).unwrap();
+}
