@@ -414,6 +414,7 @@ impl RunPlan {
                     instance_id: self.static_members.then(|| format!("static-{number}")),
                     session_timeout: Duration::from_secs(6),
                     work: self.pace.pause(Duration::from_millis(rng.random_range(1..200))),
+                    poll_records: 50,
                     commits: self.pace.commits(0.7),
                 };
                 (self.overrides.member)(number, &mut plan);

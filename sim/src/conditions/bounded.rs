@@ -6,7 +6,7 @@ use crate::pace::Pace;
 use crate::run_plan::RunPlan;
 use crate::seeds::Seed;
 use crate::workload::http;
-use crate::workload::kafka::client_mix::{self, KafkaClientMix};
+use crate::workload::kafka::client_mix;
 use crate::world::{Failure, STEP};
 use std::time::Duration;
 use strandline_node::config::NodeConfig;
@@ -18,8 +18,10 @@ pub fn use_defaults(plan: &mut RunPlan) {
     (plan.producers, plan.readers, plan.members) =
         (plan.producers.min(2), plan.readers.min(1), plan.members.min(2));
     (plan.kafka, plan.http, plan.access, plan.registry, plan.transactions) = (None, None, None, None, None);
-    plan.overrides.member = |_, member| (member.work, member.commits) = (Duration::from_millis(20), 0.5);
-    // A member that waits for slow commits must keep up.
+    // A member that waits for slow commits must keep up, and catch up. 500 is Kafka's `max.poll.records`.
+    plan.overrides.member = |_, member| {
+        (member.work, member.commits, member.poll_records) = (Duration::from_millis(20), 0.5, 500);
+    };
     plan.overrides.producer = |_, producer| producer.pause = Duration::from_millis(300);
     plan.overrides.node = |config| {
         let defaults = NodeConfig::new(config.node_id, "/data");
@@ -34,8 +36,8 @@ pub fn use_defaults(plan: &mut RunPlan) {
 pub fn use_all_protocols(plan: &mut RunPlan, seed: Seed) {
     let seeds = || (0..u64::MAX).map(|number| seed.fork("clients").nth(number));
     plan.kafka = seeds().find_map(|seed| client_mix::draw(seed, 2));
-    if let Some(KafkaClientMix { invalid_producers, .. }) = &mut plan.kafka {
-        *invalid_producers = 0;
+    if let Some(kafka) = &mut plan.kafka {
+        (kafka.producers, kafka.sticky_producers, kafka.invalid_producers) = (2, true, 0);
     }
     plan.http = seeds().find_map(|seed| http::draw(seed, 1));
 }

@@ -17,7 +17,7 @@ use crate::faults::plan::PlannedFault;
 use crate::history::{Event, EventKind, TopicSettings};
 use crate::invariants;
 use crate::invariants::Violation;
-use crate::invariants::i19_liveness::{self, LeaderWaits, converged};
+use crate::invariants::i19_liveness::{self, LeaderWaits, converged, converged_except};
 use crate::observe::NodeView;
 use crate::run::{Recovery, WorkCounters};
 use crate::run_plan::{GROUP, RunPlan};
@@ -390,12 +390,8 @@ impl Harness<'_> {
     pub fn converge(&mut self) -> Result<(), Failure> {
         let healed = self.world.now_us();
         let (mut led_after, mut waits) = (None, LeaderWaits::since(healed));
-        // A node that was slow again and again returns later on purpose.
-        let nodes = self.world.node_ids().into_iter().filter_map(|id| self.world.node(id).inspect());
-        let relapses =
-            nodes.filter_map(|node| node.image().slow.values().map(|slow| slow.relapses).max()).max();
-        let calm = Duration::from_secs((10 << relapses.unwrap_or(0).min(4)) - 10);
-        self.until(self.recovers_within + calm, "the cluster did not recover", |harness| {
+        let mut delays: BTreeMap<u64, Duration> = BTreeMap::new();
+        self.until(self.recovers_within, "the cluster did not recover", |harness| {
             if led_after.is_none()
                 && let Some(leaderless) = i19_liveness::leaderless(harness.world.views())
             {
@@ -403,19 +399,42 @@ impl Harness<'_> {
                 led_after = leaderless.is_empty().then_some(now - healed);
                 waits.see(now, &leaderless, &harness.injector.awaiting_operator(&harness.world));
             }
-            let nodes = harness.world.node_ids().len();
-            if !harness.injector.operator_is_idle() {
-                return Err(
-                    "the operator has not finished: a node is not back yet, or still kept away".to_owned()
-                );
-            }
-            converged(harness.world.views(), nodes)?;
-            harness.has_intended_replicas()
+            delays = harness.delayed_returns();
+            harness.has_recovered(&delays.keys().copied().collect())
         })?;
+        while let Some(delay) = delays.values().copied().min() {
+            delays.retain(|_, other| *other > delay);
+            let kept_out: BTreeSet<u64> = delays.keys().copied().collect();
+            let passed = Duration::from_micros(self.world.now_us() - healed);
+            let left = (self.recovers_within + delay).saturating_sub(passed);
+            self.until(left, "a node that was slow did not return", |harness| {
+                harness.has_recovered(&kept_out)
+            })?;
+        }
         let whole_us = self.world.now_us() - healed;
         let leaders_us = led_after.unwrap_or(whole_us);
         self.recovery.slowest(Recovery { leaders_us, whole_us });
         waits.check().map_err(Failure::Liveness)
+    }
+
+    /// The nodes that are marked as slow after relapses, each with the time that those add to its calm time of 10 s.
+    fn delayed_returns(&self) -> BTreeMap<u64, Duration> {
+        let nodes = self.world.node_ids().into_iter().filter_map(|id| self.world.node(id).inspect());
+        let Some(image) = nodes.map(|node| node.image()).max_by_key(|image| image.index) else {
+            return BTreeMap::new();
+        };
+        let relapsed = image.slow.iter().filter(|(_, slow)| slow.slowness.is_some() && slow.relapses > 0);
+        relapsed.map(|(id, slow)| (id.0, Duration::from_secs((10 << slow.relapses.min(4)) - 10))).collect()
+    }
+
+    fn has_recovered(&self, kept_out: &BTreeSet<u64>) -> Result<(), String> {
+        if !self.injector.operator_is_idle() {
+            return Err(
+                "the operator has not finished: a node is not back yet, or still kept away".to_owned()
+            );
+        }
+        converged_except(self.world.views(), self.world.node_ids().len(), kept_out)?;
+        self.has_intended_replicas()
     }
 
     /// Checks that the cluster has restored the replicas of every partition automatically.

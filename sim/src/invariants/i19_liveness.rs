@@ -25,6 +25,18 @@ pub const LEADERS_WITHIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// Describes the first deviation.
 pub fn converged(views: &BTreeMap<u64, NodeView>, nodes: usize) -> Result<(), String> {
+    converged_except(views, nodes, &BTreeSet::new())
+}
+
+/// Like [`converged`], but the nodes in `kept_out` may be missing from ISRs.
+///
+/// # Errors
+/// Describes the first deviation.
+pub fn converged_except(
+    views: &BTreeMap<u64, NodeView>,
+    nodes: usize,
+    kept_out: &BTreeSet<u64>,
+) -> Result<(), String> {
     let newest = views.values().max_by_key(|view| view.image.index).ok_or("no node runs")?;
     if views.len() != nodes {
         return Err(format!("{} of {nodes} nodes run", views.len()));
@@ -47,7 +59,7 @@ pub fn converged(views: &BTreeMap<u64, NodeView>, nodes: usize) -> Result<(), St
         }
     }
     for (tp, agreed) in &newest.image.partitions {
-        settled(views, tp, agreed)?;
+        settled(views, tp, agreed, kept_out)?;
     }
     Ok(())
 }
@@ -161,9 +173,15 @@ pub fn identical(views: &BTreeMap<u64, NodeView>) -> Result<(), String> {
     }
 }
 
-fn settled(views: &BTreeMap<u64, NodeView>, tp: &Tp, agreed: &PartitionView) -> Result<(), String> {
+fn settled(
+    views: &BTreeMap<u64, NodeView>,
+    tp: &Tp,
+    agreed: &PartitionView,
+    kept_out: &BTreeSet<u64>,
+) -> Result<(), String> {
     let Some(leader) = agreed.leader else { return Err(format!("{tp} has no leader")) };
-    if agreed.isr.len() != agreed.replicas.len() {
+    let excused = agreed.replicas.iter().filter(|id| kept_out.contains(id) && !agreed.isr.contains(id));
+    if agreed.isr.len() + excused.count() != agreed.replicas.len() {
         return Err(format!("{tp}: ISR {:?} of {:?}", agreed.isr, agreed.replicas));
     }
     for node in &agreed.replicas {
@@ -201,6 +219,16 @@ mod tests {
     #[test]
     fn a_whole_cluster_has_converged() {
         converged(&bench().nodes, 3).unwrap();
+    }
+
+    #[test]
+    fn a_node_that_is_kept_out_is_only_excused_from_the_isr() {
+        let mut bench = bench();
+        bench.agree(|agreed| agreed.isr = [1, 2].into());
+        converged_except(&bench.nodes, 3, &[3].into()).unwrap();
+        assert!(converged_except(&bench.nodes, 3, &[2].into()).unwrap_err().contains("ISR"));
+        bench.replica(3).role = Role::Idle;
+        assert!(converged_except(&bench.nodes, 3, &[3].into()).unwrap_err().contains("Idle"));
     }
 
     #[test]

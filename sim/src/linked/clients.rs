@@ -84,6 +84,7 @@ impl Pair<'_, '_> {
             }
             EVENTS if self.rng.random_bool(0.5) => {
                 let plan = KafkaProducer {
+                    stays_after_timeout: false,
                     bootstrap: Self::addresses(side, KAFKA_PORT).join(","),
                     topic: name,
                     partitions,
@@ -124,6 +125,7 @@ impl Pair<'_, '_> {
         self.ledger.borrow_mut().begin_stay(side);
         for _ in 0..self.rng.random_range(1..=2) {
             let plan = MemberPlan {
+                poll_records: 50,
                 bootstrap: Self::addresses(side, GRPC_PORT).join(","),
                 group: GROUP.to_owned(),
                 topics: SUBSCRIBED.map(str::to_owned).into(),

@@ -13,6 +13,7 @@ use crate::run_plan::RunPlan;
 use crate::world::Failure;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use std::time::Duration;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 
 pub const TORN_WRITE: Scenario = Scenario {
@@ -328,21 +329,27 @@ pub const SLOW_DISK: Scenario = Scenario {
     about: "one disk is a thousand times slower: its replicas leave the ISR, and the others continue without it",
     setup: |plan: &mut RunPlan| {
         small_cluster(plan, 3, 1);
-        // The rule of the lag must suffice. The condition `sick-minority` has the defaults.
-        plan.overrides.node = |config| {
-            short_replica_lag(config);
-            config.node_slow = ms(0);
-        };
+        plan.overrides.node = short_replica_lag;
     },
-    script: slow_disk,
+    // No node is marked as slow that soon, so the rule of the lag must suffice.
+    script: |harness| slow_disk(harness, ms(2_500), seconds(3)),
 };
 
-fn slow_disk(harness: &mut Harness<'_>) -> Result<(), Failure> {
+pub const SLOW_FOLLOWER: Scenario = Scenario {
+    name: "slow-follower",
+    hazard: 43,
+    about: "a follower's syncs take 800 ms, far below the default limit of its lag: it is marked as slow, and leaves \
+        the ISR",
+    setup: |plan: &mut RunPlan| small_cluster(plan, 3, 1),
+    script: |harness| slow_disk(harness, ms(800), seconds(10)),
+};
+
+fn slow_disk(harness: &mut Harness<'_>, sync: Duration, leaves_within: Duration) -> Result<(), Failure> {
     let tp = first_partition();
     let (leader, second, last) = get_trio(harness, &tp)?;
     let slow = if harness.controller() == Some(second) { last } else { second };
-    harness.slow_disk(slow, ms(2_500));
-    harness.until(seconds(20), "a follower with a slow disk stays in the ISR", |harness| {
+    harness.slow_disk(slow, sync);
+    harness.until(leaves_within, "a follower with a slow disk stays in the ISR", |harness| {
         let isr = &harness.partition(&tp).isr;
         if isr.contains(&slow) { Err(format!("node {slow} is in {isr:?}")) } else { Ok(()) }
     })?;

@@ -125,6 +125,9 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     // The member's next commit gets stuck between the coordinator and the leader of Raft.
     let before = generation(&harness.agreed());
     let held = harness.hold(&host(old), &host(controller));
+    harness.run_for(ms(100))?;
+    // A member that runs would repeat the commit at the new coordinator, and stay in the group.
+    let paused = harness.pause("member-0");
     let replaced = |harness: &Harness<'_>| harness.coordinator(&harness.agreed(), GROUP) != Some(old);
     let noticed = harness.wait(seconds(4), replaced)?;
     // The second member joins through the new coordinator, which cannot reach the first one and removes it.
@@ -142,6 +145,8 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         && harness.wait(seconds(4), goes_on)?
         && open_commits(&harness.history[told..]).contains(&before);
     harness.repair(held);
+    harness.run_for(ms(200))?;
+    harness.repair(paused);
     harness.run_for(seconds(1))?;
     Ok(late)
 }

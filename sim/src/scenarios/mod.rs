@@ -117,6 +117,7 @@ static SCENARIOS: &[Scenario] = &[
     retention::RETENTION_AHEAD,
     retention::BAD_TIMESTAMPS,
     disk::SLOW_DISK,
+    disk::SLOW_FOLLOWER,
     lasting::SLOW_READS,
     network::MESSY_NETWORK,
     network::LOST_ANSWER,

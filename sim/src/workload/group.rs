@@ -24,6 +24,8 @@ pub struct MemberPlan {
     /// Makes it a static member, which keeps its partitions over a restart (KIP-345).
     pub instance_id: Option<String>,
     pub session_timeout: Duration,
+    /// Most records of one poll.
+    pub poll_records: usize,
     /// Mean processing time of one poll's records.
     pub work: Duration,
     /// Share of polls after which the member commits.
@@ -123,7 +125,7 @@ pub async fn join(world: ClientWorld, plan: MemberPlan, stop: Signal) {
     let mut consumer = builder.build().expect("the plan's options are usable");
     consumer.subscribe(plan.topics.iter().map(String::as_str)).expect("a member may subscribe");
     while !stop.is_set() {
-        match consumer.poll(50, Duration::from_millis(500)).await {
+        match consumer.poll(plan.poll_records, Duration::from_millis(500)).await {
             Ok(records) => {
                 for record in &records {
                     world.recorder.record(&world.name, read_of(session, record));

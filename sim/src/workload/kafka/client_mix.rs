@@ -50,6 +50,8 @@ pub struct KafkaClientMix {
     pub rack: Option<u64>,
     /// Producers and members of classic groups draw among old request versions too.
     pub old_versions: bool,
+    /// Producers leave a broker that responds only if it sends them away. Every second one uses `acks=1`.
+    pub sticky_producers: bool,
     seed: Seed,
 }
 
@@ -69,6 +71,7 @@ pub fn draw(seed: Seed, clients: usize) -> Option<KafkaClientMix> {
         protocol,
         rack: None,
         old_versions: false,
+        sticky_producers: false,
         seed,
     })
 }
@@ -95,6 +98,7 @@ impl KafkaClientMix {
             protocol,
             rack: None,
             old_versions: false,
+            sticky_producers: false,
             seed,
         }
     }
@@ -116,6 +120,11 @@ impl KafkaClientMix {
         for number in 0..self.producers {
             let mut plan = producer(&mut rng, number, bootstrap, &keep_all);
             plan.pause = pace.pause(plan.pause);
+            if self.sticky_producers {
+                plan.stays_after_timeout = true;
+                plan.acks = [Acks::All, Acks::Leader][number % 2];
+                plan.idempotent &= plan.acks == Acks::All;
+            }
             if self.old_versions {
                 // Zstandard needs version 7.
                 plan.version =
@@ -190,6 +199,7 @@ fn producer(rng: &mut StdRng, number: usize, bootstrap: &str, topics: &[TopicPla
         pause: Duration::from_millis(rng.random_range(80..300)),
         value_bytes: rng.random_range(20..400),
         version: rng.random_range(9..=13),
+        stays_after_timeout: false,
     }
 }
 

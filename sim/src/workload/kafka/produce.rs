@@ -17,6 +17,7 @@ use crate::history::{Acks, Attempt, EventKind, Outcome, Session, Tp};
 use crate::workload::Signal;
 use crate::workload::produce::value_of;
 use crate::world::ClientWorld;
+use kafka_protocol::error::ResponseError::RequestTimedOut;
 use kafka_protocol::messages::InitProducerIdRequest;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
 use rand::RngExt;
@@ -56,6 +57,8 @@ pub struct KafkaProducer {
     pub value_bytes: usize,
     /// Version of its produce requests.
     pub version: i16,
+    /// Whether it retries at the same broker after `REQUEST_TIMED_OUT`, without asking for metadata, as librdkafka does.
+    pub stays_after_timeout: bool,
 }
 
 struct Shared {
@@ -74,6 +77,8 @@ struct Partition {
     tp: Tp,
     queue: RefCell<VecDeque<Entry>>,
     filled: Notify,
+    /// Whether the last response of this round was `REQUEST_TIMED_OUT`.
+    has_timed_out: Cell<bool>,
 }
 
 pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
@@ -94,7 +99,7 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
         .map(|number| {
             let tp = Tp::new(plan.topic.as_str(), number);
             let (queue, filled) = (RefCell::default(), Notify::new());
-            Rc::new(Partition { shared: shared.clone(), tp, queue, filled })
+            Rc::new(Partition { shared: shared.clone(), tp, queue, filled, has_timed_out: Cell::new(false) })
         })
         .collect();
     let senders: Vec<_> =
@@ -202,8 +207,11 @@ impl Partition {
             }
             self.fill(&mut window, &mut next);
             let results = self.transmit(&mut window).await;
+            let stays = self.has_timed_out.take() && self.shared.plan.stays_after_timeout;
             if !self.settle(&mut window, &mut next, results) {
-                self.shared.cluster.refresh_soon();
+                if !stays {
+                    self.shared.cluster.refresh_soon();
+                }
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -280,6 +288,7 @@ impl Partition {
     fn answered(&self, answer: &PartitionProduceResponse) -> SendResult {
         let leader = &answer.current_leader;
         self.shared.cluster.learn_leader(&self.tp, leader.leader_id.0, leader.leader_epoch);
+        self.has_timed_out.set(answer.error_code == RequestTimedOut.code());
         SendResult::of(answer.error_code, answer.base_offset)
     }
 
