@@ -50,6 +50,22 @@ fn retention_by_size_does_not_guess_the_rest_of_a_partly_uploaded_segment() {
 }
 
 #[test]
+fn retention_by_size_does_not_count_the_uploaded_part_of_the_active_segment_again() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, &[ENABLED, FOR_EVER[0], ("retention.bytes", "4000")]).await;
+        // The segment's index has no entry for any of these.
+        for offset in 0..3 {
+            side.fill("t", 0, 1).await;
+            side.await_offset("t", 0, LAST_UPLOADED, offset).await;
+        }
+        side.alter("t", &[("remote.log.copy.disable", "true")]).await.unwrap();
+        side.write("t", 0, &["x"]).await;
+        sleep(A_WHILE).await;
+        assert_eq!((side.offset("t", 0, LOG_START).await, bucket.record_paths().len()), (0, 3));
+    });
+}
+
+#[test]
 fn uploads_keep_to_the_nodes_rate() {
     let limit = |node: &mut Node| node.config.remote_log_copy_bytes_per_second = Some(2_000);
     on_tiered_cluster_with(1, limit, async |side, _| {

@@ -48,11 +48,19 @@ impl PartitionLog {
         self.lock().bytes_from(from)
     }
 
-    /// Like [`bytes_from`](Self::bytes_from), but leaves out a first segment whose rest it would have to
-    /// guess. Retention must not delete records because of a guess.
+    /// Returns a lower bound of [`bytes_from`](Self::bytes_from). Retention must not delete records because of a
+    /// guess.
     pub fn known_bytes_from(&self, from: Offset) -> u64 {
         let inner = self.lock();
-        inner.segments_from(from).filter_map(|segment| inner.rest_of(segment, from)).sum()
+        let known = |segment: &Segment| match &inner.loaded {
+            _ if from <= segment.base => segment.bytes,
+            Some(loaded) if !segment.closed => {
+                let indexed = loaded.index.after_offset(from.plus(-1));
+                indexed.map_or(0, |(position, _)| segment.bytes.saturating_sub(position))
+            }
+            _ => 0,
+        };
+        inner.segments_from(from).map(known).sum()
     }
 
     /// Returns the closed segments from `from` on. One that begins earlier counts with no bytes.

@@ -174,7 +174,7 @@ impl Ledger {
                 partition.deletable_below = partition.deletable_below.max(*dropped);
             }
             match self.tiers.partitions.get(&tp) {
-                Some(tiered) => partition.permit_remote_retention(&tp, tiered, seen),
+                Some(tiered) => partition.permit_remote_retention(&tp, tiered, &self.tiers, seen),
                 None => partition.permit_retention(&tp, seen),
             }
         }

@@ -21,11 +21,10 @@
 //! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
 
 use super::ledger::Moment;
-use super::tier_ledger::TieredPartition;
+use super::tier_ledger::{TierLedger, TieredPartition};
 use super::{Observation, batch};
 use crate::history::{Attempt, Session, TopicSettings, Tp};
 use crate::observe::{PartitionView, ReplicaView, Role};
-use crate::workload::tiers::SEGMENT_BYTES_MAX;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -290,6 +289,7 @@ impl PartitionLedger {
         &mut self,
         tp: &Tp,
         tiered: &TieredPartition,
+        tiers: &TierLedger,
         observed: &Observation<'_>,
     ) {
         let keeps = self.settings.and_then(|settings| settings.retention_bytes);
@@ -299,15 +299,14 @@ impl PartitionLedger {
             let all = batches.last().map_or(0, |last| last.bytes.end);
             let uploaded =
                 batches.iter().find(|it| it.last >= tiered.view.end()).map_or(all, |it| it.bytes.start);
-            // The leader estimates how much of one segment is uploaded.
-            Some(all - uploaded.saturating_sub(SEGMENT_BYTES_MAX))
+            Some(all - uploaded)
         };
         // Only the leader that has decided has all the bytes that it counted.
         let leader = self.agreed.as_ref().and_then(|agreed| {
             let leading = Role::Leader { epoch: agreed.leader_epoch };
             self.live().find(|(_, seen)| seen.view.role == leading).map(|(node, _)| node)
         });
-        let remote: usize = tiered.objects.iter().map(|object| object.content.len()).sum();
+        let remote: usize = tiered.objects.iter().map(|object| tiers.size_max(object)).sum();
         if leader.as_ref().and_then(local).is_none_or(|local| (remote + local) as u64 >= keeps) {
             self.deletable_below = tiered.view.log_start;
         }

@@ -166,6 +166,13 @@ impl TierLedger {
         })
     }
 
+    /// The size of an object, or that of its replacements if they are larger.
+    pub fn size_max(&self, object: &Object) -> usize {
+        let replaces =
+            |it: &&Rc<Object>| it.run() == object.run() && object.offsets.contains(&(it.offsets.end - 1));
+        object.content.len().max(self.replacements.values().filter(replaces).map(|it| it.content.len()).sum())
+    }
+
     /// Whether a fault has taken the object.
     pub fn is_lost(&self, object: &Object) -> bool {
         self.bucket.iter().flat_map(SimBucket::lost).any(|lost| lost.path == object.path)
