@@ -6,13 +6,13 @@
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
 use crate::plan::{Adopted, Plan};
-use crate::restore::{SET_BY_CLUSTER, keeps_less};
-use crate::{RETENTION, is_refused, tiered};
+use crate::restore::SET_BY_CLUSTER;
+use crate::{RETENTION, is_refused, retention, tiered};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
-use strandline_client::{Admin, Isolation, NewTopic, OffsetSpec, TopicDescription, TopicPartition};
+use strandline_client::{Admin, Client, Isolation, NewTopic, OffsetSpec, TopicDescription, TopicPartition};
 use strandline_metadata::configs::REMOTE_STORAGE_ENABLE as ENABLE;
 use strandline_record::BatchHeader;
 
@@ -30,13 +30,12 @@ pub(crate) fn mark(identity: &str) -> i64 {
 /// Fits the manifest to the topics that exist: each log ends where it will after the restore, and no committed offset
 /// lies beyond that.
 pub(crate) async fn without_bucket<'a>(
-    admin: &Admin,
+    client: &Client,
     manifest: &mut Manifest,
-    now_ms: i64,
 ) -> Result<Plan<'a>, Failure> {
     // The bucket has older records of a topic whose uploads are disabled, too.
     let may_exist = |topic: &TopicBackup| topic.in_bucket || tiered::is_paused(&topic.configs);
-    let (mut plan, admin) = (Plan::default(), &admin.with_isolation(Isolation::Uncommitted));
+    let (mut plan, admin) = (Plan::default(), &client.admin().with_isolation(Isolation::Uncommitted));
     if !manifest.topics.iter().any(may_exist) {
         return Ok(plan);
     }
@@ -56,8 +55,9 @@ pub(crate) async fn without_bucket<'a>(
         let saved_ends: Vec<i64> = topic.partitions.iter().map(|partition| partition.end).collect();
         if let Some(adopted) = adopt(admin, topic, known, producer_id, &mut plan).await? {
             let is_newer = |(number, end): (usize, &i64)| *end > saved_ends.get(number).copied().unwrap_or(0);
-            if adopted.takes_settings && adopted.ends.iter().enumerate().any(is_newer) {
-                plan.remarks.extend(withhold_retention(admin, topic, known, now_ms).await?);
+            if adopted.takes_settings {
+                let is_newer = adopted.ends.iter().enumerate().any(is_newer);
+                plan.remarks.extend(retention::withhold(client, topic, known, is_newer).await?);
             }
             let offsets = manifest.groups.iter_mut().flat_map(|group| &mut group.offsets);
             for offset in offsets.filter(|offset| offset.topic == name) {
@@ -128,39 +128,6 @@ async fn adopt(
     }
     let takes_settings = is_restored || !has_records && !is_original;
     Ok(Some(Adopted { ends: logs.iter().map(|log| log.end).collect(), takes_settings, producer_id }))
-}
-
-/// Drops the backup's limits that may delete restored records. The topic has newer records than the backup, so it
-/// may have had higher limits too. Returns warnings.
-async fn withhold_retention(
-    admin: &Admin,
-    topic: &mut TopicBackup,
-    known: &TopicDescription,
-    now_ms: i64,
-) -> Result<Vec<String>, Failure> {
-    let (mut warnings, mut oldest_ms) = (Vec::new(), now_ms);
-    for partition in &known.partitions {
-        let tp = TopicPartition::new(known.name.clone(), partition.partition);
-        let first = admin.list_offsets([(tp.clone(), OffsetSpec::Timestamp(0))]).await?;
-        oldest_ms = oldest_ms.min(first[&tp].timestamp_ms.filter(|ms| *ms >= 0).unwrap_or(now_ms));
-    }
-    // The limit in force may be a default.
-    let in_force = admin.topic_configs(&topic.name).await?;
-    for (key, needed) in RETENTION.into_iter().zip([now_ms - oldest_ms, i64::MAX]) {
-        let saved = topic.configs.get(key).or(topic.retention.get(key)).and_then(|it| it.parse::<i64>().ok());
-        let present = in_force.iter().find(|config| config.name == key).map(|config| &*config.value);
-        let (Some(saved), Some(present)) = (saved, present) else { continue };
-        if (0..needed).contains(&saved) && keeps_less(&saved.to_string(), present) {
-            warnings.push(format!(
-                "topic {} keeps {key}={present}: it has newer records than the backup, whose limit could delete \
-                 restored ones. `strandline topic alter --config {key}={saved} {}` applies it",
-                topic.name,
-                strandline_client::shell::operand(&topic.name)
-            ));
-            topic.configs.insert(key.to_owned(), present.to_owned());
-        }
-    }
-    Ok(warnings)
 }
 
 async fn bounds(admin: &Admin, tp: &TopicPartition) -> Result<Range<i64>, Failure> {

@@ -3,7 +3,8 @@
 use crate::failure::{Cause, Failure};
 use crate::fill::Appender;
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
-use crate::restore::{create_topics, keeps_less, missing_topics, warn_of_fewer_replicas};
+use crate::restore::{create_topics, missing_topics, warn_of_fewer_replicas};
+use crate::retention::keeps_less;
 use crate::source::{FoundTopic, PartitionCopy, Source};
 use crate::{CONCURRENCY, Pass, Progress, RETENTION, adopt, compare, tiered};
 use futures::future::LocalBoxFuture;

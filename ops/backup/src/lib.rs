@@ -21,6 +21,7 @@ mod passwords;
 mod plan;
 mod queues;
 mod restore;
+mod retention;
 pub mod schemas;
 mod settings;
 mod source;

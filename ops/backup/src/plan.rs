@@ -9,7 +9,7 @@
 
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
-use crate::restore::keeps_less;
+use crate::retention::keeps_less;
 use crate::source::{FoundTopic, Source};
 use crate::{RETENTION, count};
 use std::collections::BTreeMap;

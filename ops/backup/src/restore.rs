@@ -2,9 +2,10 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, TopicBackup};
 use super::state::CheckedState;
-use super::{Options, Pass, Progress, RETENTION, Report, adopt, count, plan, queues, replicas, tiered};
+use super::{Options, Pass, Progress, RETENTION, Report, adopt, plan, queues, replicas, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
+use crate::retention::keeps_less;
 use crate::source::Source;
 use futures::future::LocalBoxFuture;
 use std::cell::Cell;
@@ -84,7 +85,7 @@ async fn run(
     admin.quotas().await.map_err(failed)?;
     let plan = match source {
         Some(source) => plan::with_bucket(source, &mut manifest, options.topics.is_empty()).await?,
-        None => adopt::without_bucket(admin, &mut manifest, client.now_ms()).await?,
+        None => adopt::without_bucket(client, &mut manifest).await?,
     };
     queues::select(&mut manifest.queues, &manifest.topics, options);
     must_have_no_members(admin, &manifest.groups).await?;
@@ -199,56 +200,6 @@ pub(crate) async fn warn_of_fewer_replicas(
     Ok(topics.iter().filter_map(warning).collect())
 }
 
-/// Keeps records as long as the old cluster did. Returns warnings.
-pub(crate) async fn keep_retention(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
-    let (mut warnings, mut denied) = (Vec::new(), Vec::new());
-    for topic in topics {
-        match keep_retention_of(admin, topic).await {
-            Ok(changes) => warnings.extend(changes),
-            Err(error) if error.is_access_denied() => denied.push(error),
-            Err(error) => return Err(error.into()),
-        }
-    }
-    if let Some(error) = denied.first() {
-        warnings.push(format!(
-            "{} may keep records for a shorter time than in the old cluster: {error}",
-            count(denied.len(), "topic")
-        ));
-    }
-    Ok(warnings)
-}
-
-/// Sets the limits that were in force in the old cluster if the defaults here would keep less. Returns warnings
-/// about that.
-async fn keep_retention_of(admin: &Admin, topic: &TopicBackup) -> Result<Vec<String>, Error> {
-    let inherited: Vec<_> =
-        topic.retention.iter().filter(|(key, _)| !topic.configs.contains_key(*key)).collect();
-    if inherited.is_empty() {
-        return Ok(Vec::new());
-    }
-    let here = admin.topic_configs(&topic.name).await?;
-    let value = |name: &str| here.iter().find(|config| config.name == name).map(|config| &*config.value);
-    if !value("cleanup.policy").is_some_and(|policy| policy.contains("delete")) {
-        return Ok(Vec::new());
-    }
-    let mut warnings = Vec::new();
-    for (key, old) in inherited {
-        let Some(new) = value(key).filter(|new| keeps_less(new, old)) else { continue };
-        admin.alter_topic(&topic.name, [(key.clone(), old.clone())], []).await?;
-        warnings.push(format!(
-            "topic {} gets {key}={old}, as in the old cluster; the default here, {new}, could delete restored records",
-            topic.name
-        ));
-    }
-    Ok(warnings)
-}
-
-/// Compares two values of a key in [`RETENTION`], where a negative one means no limit.
-pub(crate) fn keeps_less(value: &str, than: &str) -> bool {
-    let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);
-    limit(value) < limit(than)
-}
-
 pub(crate) fn new_topic(topic: &TopicBackup) -> NewTopic {
     let new = NewTopic::new(&topic.name)
         .partitions(topic.partitions.len() as i32)
@@ -284,13 +235,12 @@ pub(crate) async fn missing_topics<'a>(
 
 /// Whether a restore of `topic` could have created the topic `known`.
 fn is_alike(topic: &TopicBackup, known: &TopicDescription) -> bool {
-    let may_be_added = |key: &String, value: &String| {
-        SET_BY_CLUSTER.contains(&&**key)
-            || RETENTION.contains(&&**key) && topic.retention.get(key) == Some(value)
-    };
     let same_value = |(key, value): (&String, &String)| match topic.configs.get(key) {
+        own if RETENTION.contains(&&**key) => {
+            own.or(topic.retention.get(key)).is_some_and(|old| !keeps_less(value, old))
+        }
         Some(expected) => expected == value,
-        None => may_be_added(key, value),
+        None => SET_BY_CLUSTER.contains(&&**key),
     };
     known.partitions.len() == topic.partitions.len()
         // There may have been too few nodes for all replicas.
@@ -374,11 +324,5 @@ mod tests {
         for other in [("cleanup.policy", "compact"), ("retention.ms", "5")] {
             assert!(!is_alike(&topic, &known(&[1, 2], &[own, other])), "{other:?}");
         }
-    }
-
-    #[test]
-    fn a_negative_limit_keeps_everything() {
-        assert!(keeps_less("604800000", "-1") && keeps_less("1", "2"));
-        assert!(!keeps_less("-1", "604800000") && !keeps_less("-1", "-1") && !keeps_less("2", "2"));
     }
 }

@@ -1,7 +1,7 @@
 //! Settings of running nodes (`strandline cluster settings`) in a backup.
 
 use super::format::Manifest;
-use super::restore::keeps_less;
+use super::retention::keeps_less;
 use super::{RETENTION, Report, is_refused};
 use crate::failure::Failure;
 use serde::{Deserialize, Serialize};

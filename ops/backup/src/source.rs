@@ -96,6 +96,22 @@ impl<'a> Source<'a> {
         }
     }
 
+    /// Returns the timestamp of an object's first committed batch from `from` on, or its largest one if that cannot
+    /// be read.
+    pub async fn first_timestamp(self, dir: &PartitionDir, piece: &Piece, from: i64) -> Result<i64, Failure> {
+        let (object, from) = (self.object(dir, piece), Offset(from));
+        if let Ok(header) = self.call(async || object.header().await).await? {
+            for block in header.blocks.iter().filter(|block| block.end > from) {
+                let Ok(bytes) = self.call(async || object.block(block).await).await? else { continue };
+                let committed = committed_in_log(&bytes, from.max(block.base), &header.aborted).batches;
+                if let Some((batch, _)) = committed.batches().find(|(batch, _)| batch.count() > 0) {
+                    return Ok(batch.max_timestamp());
+                }
+            }
+        }
+        Ok(piece.name.max_timestamp_ms)
+    }
+
     /// Lists the partitions of a topic. Stops as soon as it has a name, if it is not wanted.
     pub async fn survey(
         self,

@@ -104,7 +104,7 @@ impl CheckedState {
                 StateKind::TopicSettings => {
                     (remarks, lacks) = settings::restore_log_defaults(admin, manifest).await?;
                     lacks.extend(crate::adopt::apply_settings(admin, &manifest.topics, plan).await?);
-                    remarks.extend(restore::keep_retention(admin, &manifest.topics).await?);
+                    remarks.extend(crate::retention::raise(client, &manifest.topics, directory, plan).await?);
                 }
                 StateKind::Schemas => {
                     if let Some(schemas) = self.schemas.take() {

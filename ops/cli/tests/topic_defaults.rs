@@ -166,6 +166,19 @@ fn a_restore_brings_the_defaults_before_the_records_and_spares_other_topics() {
     write_old(&used.cli, "other", 100);
     assert!(restore(&used).contains("could delete records of topic other"));
     assert_eq!(used.cli.read("other"), "old\n");
+
+    // As if the records had outgrown both limits since the backup.
+    let file = directory.path().join("manifest.json");
+    let mut manifest: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+    manifest["topics"][0]["configs"] = serde_json::json!({"retention.ms": "1", "retention.bytes": "1"});
+    std::fs::write(file, manifest.to_string()).unwrap();
+    empty.cli.ok(&["topic", "delete", "t"]);
+    let said = restore(&empty);
+    assert!(
+        said.contains("--config retention.ms=1 t") && said.contains("--config retention.bytes=1 t"),
+        "{said}"
+    );
+    assert_eq!(config(&empty.cli, "t", "retention.ms").0.parse::<i64>().unwrap() / DAY_MS, 21);
 }
 
 #[test]

@@ -331,7 +331,6 @@ fn compare(
         if !(bounds.end..=latest.end).contains(&log.bounds.end)
             || log.bounds.start < bounds.start && !may_start_lower
             || log.bounds.start > bounds.start.max(latest.start)
-                && original.settings.retention_bytes.is_none()
         {
             broken(format!("{tp} was restored with the offsets {:?} instead of {bounds:?}", log.bounds))
                 .map_err(Failure::Safety)?;
@@ -339,5 +338,12 @@ fn compare(
         original.check_records(bounds.start, log).map_err(Failure::Safety)?;
     }
     let newest = harness.world.views().values().max_by_key(|view| view.image.index);
-    backup.states.check(&newest.expect("all nodes run").facts(), &excused).map_err(Failure::Safety)
+    let facts = newest.expect("all nodes run").facts();
+    for topic in &backup.manifest.topics {
+        let fact = format!("retention.bytes of topic {}", topic.name);
+        let limit = |value: Option<&String>| value.map(|value| value.parse().unwrap_or(u64::MAX));
+        let limits = limit(topic.configs.get("retention.bytes")).zip(limit(facts.get(&fact)));
+        excused.extend(limits.is_some_and(|(old, new)| old < new).then_some(fact));
+    }
+    backup.states.check(&facts, &excused).map_err(Failure::Safety)
 }

@@ -1,0 +1,207 @@
+//! The retention of restored topics. A restore deletes nothing: a topic gets the limits that it had, except those that
+//! its restored records exceed already.
+
+use crate::directory::Directory;
+use crate::failure::Failure;
+use crate::format::{BatchReader, TopicBackup};
+use crate::plan::Plan;
+use crate::{RETENTION, count, tiered};
+use std::time::Duration;
+use strandline_client::{Admin, Client, OffsetSpec, TopicDescription, TopicPartition, shell};
+use strandline_record::HEADER_BYTES;
+
+const DAY_MS: u64 = 86_400_000;
+/// Time for the leaders to report the sizes of their logs.
+const SIZES_WAIT: Duration = Duration::from_secs(10);
+
+/// The lowest limits under which a topic keeps all its records.
+#[derive(Clone, Copy, Default)]
+struct Needs {
+    ms: u64,
+    bytes: u64,
+}
+
+impl Needs {
+    /// Adds a partition. Only its first timestamp counts, because retention deletes from the start of a log.
+    fn add(&mut self, first_ms: Option<i64>, now_ms: i64, bytes: u64) {
+        let age_ms = first_ms.filter(|ms| (0..now_ms).contains(ms)).map_or(0, |ms| now_ms.abs_diff(ms));
+        // An eighth more, for the headers of new objects.
+        (self.ms, self.bytes) = (self.ms.max(age_ms), self.bytes.max(bytes.saturating_add(bytes / 8)));
+    }
+
+    /// Returns each key with its lowest value, and with one that leaves the operator time to decide. That one is
+    /// finite, so that the disks do not fill if nobody does.
+    fn by_key(self) -> [(&'static str, u64, u64); 2] {
+        let [ms, bytes] = RETENTION;
+        [(ms, self.ms, self.ms + DAY_MS), (bytes, self.bytes, self.bytes)]
+    }
+}
+
+/// Parses the value of a key in [`RETENTION`], where a negative one means no limit.
+fn limit(value: &str) -> u64 {
+    value.parse().unwrap_or(u64::MAX)
+}
+
+/// Compares two values of a key in [`RETENTION`].
+pub(crate) fn keeps_less(value: &str, than: &str) -> bool {
+    limit(value) < limit(than)
+}
+
+fn withheld(topic: &str, key: &str, value: &str, old: &str) -> String {
+    format!(
+        "topic {topic} gets {key}={value}, because {old} could delete restored records; `strandline topic alter \
+         --config {key}={old} {}` applies that limit",
+        shell::operand(topic)
+    )
+}
+
+/// Raises the limits that keep less than the old cluster's defaults, or than the records that are about to be
+/// restored. Returns warnings.
+pub(crate) async fn raise(
+    client: &Client,
+    topics: &[TopicBackup],
+    directory: &dyn Directory,
+    plan: &Plan<'_>,
+) -> Result<Vec<String>, Failure> {
+    let (admin, mut warnings, mut denied) = (&client.admin(), Vec::new(), Vec::new());
+    for topic in topics {
+        let needs = match plan.adopted.get(&topic.name) {
+            Some(adopted) if !adopted.takes_settings => Needs::default(),
+            _ => needs_of_backup(topic, directory, plan, client.now_ms()).await?,
+        };
+        match raise_limits_of(admin, topic, needs).await {
+            Ok(changes) => warnings.extend(changes),
+            Err(error) if error.is_access_denied() => denied.push(error),
+            Err(error) => return Err(error.into()),
+        }
+    }
+    if let Some(error) = denied.first() {
+        warnings.push(format!(
+            "{} may keep records for a shorter time than in the old cluster, or delete restored ones: {error}",
+            count(denied.len(), "topic")
+        ));
+    }
+    Ok(warnings)
+}
+
+async fn raise_limits_of(
+    admin: &Admin,
+    topic: &TopicBackup,
+    needs: Needs,
+) -> strandline_client::Result<Vec<String>> {
+    let (name, mut warnings) = (&topic.name, Vec::new());
+    let suffices = |key: &str, least: u64| topic.configs.get(key).is_some_and(|own| limit(own) >= least);
+    if needs.by_key().into_iter().all(|(key, least, _)| suffices(key, least)) {
+        return Ok(warnings);
+    }
+    let here = admin.topic_configs(name).await?;
+    let in_force =
+        |key: &str| here.iter().find(|config| config.name == key).map_or("", |config| &*config.value);
+    if !in_force("cleanup.policy").contains("delete") {
+        return Ok(warnings);
+    }
+    for (key, least, ample) in needs.by_key() {
+        let present = in_force(key);
+        let inherited = topic
+            .retention
+            .get(key)
+            .filter(|old| !topic.configs.contains_key(key) && keeps_less(present, old));
+        let old = inherited.map_or(present, String::as_str);
+        let value = if limit(old) < least {
+            let value = if tiered::is_tiered(&topic.configs) { "-1".to_owned() } else { ample.to_string() };
+            warnings.push(withheld(name, key, &value, old));
+            value
+        } else if inherited.is_some() {
+            warnings.push(format!(
+                "topic {name} gets {key}={old}, as in the old cluster; the default here, {present}, could delete \
+                 restored records"
+            ));
+            old.to_owned()
+        } else {
+            continue;
+        };
+        admin.alter_topic(name, [(key.to_owned(), value)], []).await?;
+    }
+    Ok(warnings)
+}
+
+/// Measures the records in a topic's files and in its parts of the bucket.
+async fn needs_of_backup(
+    topic: &TopicBackup,
+    directory: &dyn Directory,
+    plan: &Plan<'_>,
+    now_ms: i64,
+) -> Result<Needs, Failure> {
+    let mut needs = Needs::default();
+    for (number, partition) in topic.partitions.iter().enumerate() {
+        // Each range of offsets without records takes an empty batch.
+        let empty = partition.end.unsigned_abs().saturating_sub(partition.records).min(partition.records);
+        let mut bytes = partition.bytes.saturating_add(empty.saturating_mul(HEADER_BYTES as u64));
+        let mut first_ms = None;
+        if partition.bytes > 0 {
+            let first = BatchReader::open(directory, &topic.name, number, partition)?.next_batch()?;
+            first_ms = first.map(|(header, _)| header.max_timestamp());
+        }
+        let parts = plan.parts.get(&TopicPartition::new(topic.name.as_str(), number as i32));
+        for part in parts.into_iter().flatten() {
+            bytes = part.survey.pieces.iter().fold(bytes, |sum, piece| sum.saturating_add(piece.bytes));
+            if let Some((source, piece)) = plan.source.zip(part.survey.pieces.first()) {
+                needs.add(
+                    Some(source.first_timestamp(&part.dir, piece, part.offsets.start).await?),
+                    now_ms,
+                    0,
+                );
+            }
+        }
+        needs.add(first_ms, now_ms, bytes);
+    }
+    Ok(needs)
+}
+
+/// Drops the backup's limits that may delete the records which `known` has got from the bucket. If it `is_newer` than
+/// the backup, it may have had a higher limit of its size too. Returns warnings.
+pub(crate) async fn withhold(
+    client: &Client,
+    topic: &mut TopicBackup,
+    known: &TopicDescription,
+    is_newer: bool,
+) -> Result<Vec<String>, Failure> {
+    let (admin, topics) = (client.admin(), std::slice::from_ref(known));
+    let brokers = admin.cluster_status().await?.brokers;
+    let mut sizes = admin.log_sizes(&brokers, topics, SIZES_WAIT).await;
+    if known.is_tiered() {
+        let tiers = admin.describe_tiers(&brokers, topics, SIZES_WAIT).await.into_iter();
+        sizes = tiers.map(|(tp, tier)| (tp, tier.remote_bytes.saturating_add(tier.backlog_bytes))).collect();
+    }
+    let mut needs = Needs::default();
+    for partition in &known.partitions {
+        let tp = TopicPartition::new(known.name.clone(), partition.partition);
+        let first = admin.list_offsets([(tp.clone(), OffsetSpec::Timestamp(0))]).await?;
+        let added = topic.partitions.get(partition.partition as usize).map_or(0, |saved| saved.bytes);
+        let bytes = sizes.get(&tp).filter(|_| !is_newer).map_or(u64::MAX, |size| size.saturating_add(added));
+        needs.add(first[&tp].timestamp_ms, client.now_ms(), bytes);
+    }
+    // The limit in force may be a default.
+    let (in_force, mut warnings) = (admin.topic_configs(&topic.name).await?, Vec::new());
+    for (key, least, _) in needs.by_key() {
+        let saved = topic.configs.get(key).or(topic.retention.get(key));
+        let present = in_force.iter().find(|config| config.name == key).map(|config| &*config.value);
+        let (Some(saved), Some(present)) = (saved, present) else { continue };
+        if limit(saved) < least && keeps_less(saved, present) {
+            warnings.push(withheld(&topic.name, key, present, saved));
+            topic.configs.insert(key.to_owned(), present.to_owned());
+        }
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_negative_limit_keeps_everything() {
+        assert!(keeps_less("604800000", "-1") && keeps_less("1", "2"));
+        assert!(!keeps_less("-1", "604800000") && !keeps_less("-1", "-1") && !keeps_less("2", "2"));
+    }
+}
