@@ -304,7 +304,8 @@ fn whole(
     }
     if scenario.is_none() && harness.plan.has_applications {
         // Applications do not write their reads and commits into the history.
-        harness.world.replace_oracle(invariants::of_nodes(false));
+        let oracle = invariants::of_nodes_and_bucket(false, harness.world.bucket());
+        harness.world.replace_oracle(oracle);
         harness.form()?;
         harness.make_topics()?;
         let checks = explore(harness, options)?;
@@ -342,6 +343,9 @@ fn finish(harness: &mut Harness<'_>, checks: Vec<PendingCheck>) -> Result<(), Fa
     for (condition, seed, state) in checks {
         harness.of_condition = state;
         (condition.check)(harness, seed)?;
+    }
+    if harness.plan.has_applications && harness.plan.tiering.is_some() {
+        conditions::tiering::await_uploads(harness)?;
     }
     harness.world.finish()
 }

@@ -18,7 +18,7 @@ mod lost_majority;
 mod missing_volume;
 mod older_copy;
 mod operator;
-mod queues;
+pub(crate) mod queues;
 mod recovering_connections;
 mod restart_alone;
 mod restored_application;
@@ -115,7 +115,7 @@ pub const ALL: &[(usize, Condition)] = &[
 const PARTNERS: &[(&str, &[&str])] = &[
     ("tiering", &["queues", "backup", "missing-volume", "older-copy", "unreadable"]),
     ("tiering", &["migration", "mirror", "migrated-application", "mirrored-application"]),
-    ("queues", &["backup", "missing-volume", "older-copy", "unreadable"]),
+    ("queues", &["backup", "missing-volume", "older-copy", "unreadable", "migration", "mirror"]),
 ];
 
 /// The first condition that the exploration with this seed draws.

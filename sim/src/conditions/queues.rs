@@ -1,6 +1,8 @@
 //! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 judge. After the faults
 //! its groups must finish all jobs, and a single waiting worker must get new ones promptly. In some runs,
 //! jobs first wait without any worker for longer than committed offsets are kept.
+//!
+//! Beside a link, [`crate::linked`] runs the queue instead.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};
@@ -17,7 +19,7 @@ use crate::seeds::Seed;
 use crate::workload::Signal;
 use crate::workload::http::{GATEWAY, HttpUser};
 use crate::workload::queues::worker::Workers;
-use crate::workload::queues::{Journal, QueuePlan, configs_of, partitions, producer};
+use crate::workload::queues::{Journal, Keeping, QueuePlan, configs_of, partitions, producer};
 use crate::world::Failure;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
@@ -31,7 +33,7 @@ const WORKERS: [(&str, Protocol); 4] = [
     ("worker-http", Protocol::Http),
 ];
 const LAST_WORKER: &str = "worker-last";
-const WAIT: Duration = Duration::from_secs(2);
+pub(crate) const WAIT: Duration = Duration::from_secs(2);
 /// So long that a new request does not make up for a missing wake-up.
 const LAST_WAIT: Duration = Duration::from_secs(18);
 /// The first jobs may still meet connections that a fault has silenced.
@@ -39,12 +41,12 @@ const PROMPT_TRIES: usize = 3;
 const LAST_DELAY: Duration = Duration::from_millis(500);
 /// Time in which the groups finish their jobs after the faults, besides the error of the clocks. It is well
 /// below the minute for which a node may doubt its clock.
-const DRAIN: Duration = Duration::from_secs(30);
+pub(crate) const DRAIN: Duration = Duration::from_secs(30);
 /// The share of runs with an idle time.
 const IDLE_SHARE: f64 = 0.33;
 /// Longer than the session of a member and the shortest retention of offsets together.
 const IDLE: Duration = Duration::from_secs(75);
-const IDLE_SESSION_MS: &str = "6000";
+pub(crate) const SHORT_SESSION_MS: &str = "6000";
 
 pub const QUEUES: Condition = Condition {
     name: "queues",
@@ -55,7 +57,7 @@ pub const QUEUES: Condition = Condition {
 };
 
 fn setup(plan: &mut RunPlan, seed: Seed) {
-    plan.use_applications(QueuePlan::draw(seed).topics());
+    plan.use_applications(draw(plan, seed).topics());
     plan.has_queues = true;
     plan.overrides.node = |config| config.log_retention_check_interval = Duration::from_secs(1);
     if has_idle_time(seed) {
@@ -67,6 +69,18 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
     }
 }
 
+fn draw(run: &RunPlan, seed: Seed) -> QueuePlan {
+    let mut plan = QueuePlan::draw(seed);
+    // A topic with delays or compaction cannot be tiered.
+    if run.tiering.is_some() {
+        plan.has_delays = false;
+        if plan.keeping == Keeping::Compacted {
+            plan.keeping = Keeping::Durable;
+        }
+    }
+    plan
+}
+
 fn has_idle_time(seed: Seed) -> bool {
     seed.fork("idle").rng().random_bool(IDLE_SHARE)
 }
@@ -74,7 +88,8 @@ fn has_idle_time(seed: Seed) -> bool {
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let mut rng = seed.rng();
     before_faults(harness, |harness| {
-        start(harness, QueuePlan::draw(seed))?;
+        let plan = draw(&harness.plan, seed);
+        start(harness, plan)?;
         harness.run_for(draw_ms(&mut rng, 0..3_000))
     })?;
     // Most seeds draw no crashes of clients.
@@ -154,7 +169,7 @@ fn idle(harness: &mut Harness<'_>, shell: &Shell, plan: &QueuePlan) -> Result<()
     for &group in &plan.groups {
         calmly(harness, "a share group cannot be altered", |harness| {
             run_calm(harness, shell, async move |client| {
-                let session = ("share.session.timeout.ms".to_owned(), IDLE_SESSION_MS.to_owned());
+                let session = ("share.session.timeout.ms".to_owned(), SHORT_SESSION_MS.to_owned());
                 client.admin().alter_group_configs(group.name, [session].into(), Vec::new()).await
             })
         })?;

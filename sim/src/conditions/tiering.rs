@@ -78,13 +78,22 @@ fn swap_replicas(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fail
 }
 
 fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
-    // Records from the future are not uploaded while no majority of the clocks agrees.
+    let set = vec![(COPY_DISABLE.to_owned(), "false".to_owned())];
+    harness.carry_out(AdminCommand::AlterTopic { name: SWITCHED.to_owned(), set })?;
+    await_uploads(harness)
+}
+
+/// Sets all clocks right. Records from the future are not uploaded while no majority of the clocks agrees.
+pub(crate) fn set_clocks(harness: &Harness<'_>) {
     for id in harness.world.node_ids() {
         let (clock, now_us) = (&harness.world.node(id).machine().clock, harness.world.now_us());
         clock.jump(now_us, WallClock::default().read_ms(now_us) - clock.read_ms(now_us));
     }
-    let set = vec![(COPY_DISABLE.to_owned(), "false".to_owned())];
-    harness.carry_out(AdminCommand::AlterTopic { name: SWITCHED.to_owned(), set })?;
+}
+
+/// Waits until the bucket has all records and no expired ones (I53). The clients must have ended.
+pub(crate) fn await_uploads(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    set_clocks(harness);
     let bucket = harness.world.bucket().expect("the plan has tiering").clone();
     let until_us = harness.world.now_us() + SETTLING.as_micros() as u64;
     while let Err(left) = i53_tier_bounds::drained(harness.world.views(), &bucket) {

@@ -7,6 +7,7 @@
 
 use super::queue_ledger::{DeliveryState, QueueLedger};
 use super::{Check, named};
+use std::ops::Range;
 
 named!("I43-accepted-jobs");
 
@@ -22,4 +23,15 @@ pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
         return violated(format!("the accept of {one} was answered, but the metadata has {progress:?}"));
     }
     Ok(())
+}
+
+/// Checks a delivery after a switch of mirrors against the accepts that were answered `before_us`.
+pub fn check_switch(ledger: &QueueLedger, one: &DeliveryState, before_us: &Range<u64>) -> Check {
+    let mut accepts = ledger.of_job(one.group.name, one.job.attempt).filter_map(|other| other.accepted);
+    match accepts.find(|(at_us, _)| before_us.start < *at_us && *at_us <= before_us.end) {
+        Some((at_us, _)) => {
+            violated(format!("{one} was accepted at {at_us} µs, and came again after a switch"))
+        }
+        None => Ok(()),
+    }
 }

@@ -10,7 +10,8 @@ use crate::history::queues::QueueStep;
 
 named!("I46-deliveries");
 
-pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
+/// The checks that need no other delivery.
+pub fn check_alone(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     let (count, limit) = (one.delivery.count, one.group.delivery_limit);
     if !(1..=limit).contains(&count) {
         return violated(format!("{one} has the delivery count {count}, and the limit is {limit}"));
@@ -21,7 +22,15 @@ pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     if one.group.read_committed && one.job.transaction.is_some_and(|it| !ledger.commits.contains(&it)) {
         return violated(format!("{one} was delivered, but its producer has not asked for a commit"));
     }
-    let all = ledger.of_job(one.group.name, one.job.attempt);
+    Ok(())
+}
+
+pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
+    check_alone(ledger, one)?;
+    if !ledger.is_clean(&one.job.tp) {
+        return Ok(());
+    }
+    let (all, limit) = (ledger.of_job(one.group.name, one.job.attempt), one.group.delivery_limit);
     let first = all.clone().map(|other| *other.epochs.start()).fold(i32::MAX, i32::min);
     let last = all.clone().map(|other| *other.epochs.end()).fold(first, i32::max);
     let (seen, changes) = (all.count() as u32, last.abs_diff(first));

@@ -49,11 +49,16 @@ fn true_ms(now_us: u64) -> i64 {
     EPOCH_MS + (now_us / 1000) as i64
 }
 
-pub fn check_times(ledger: &QueueLedger, one: &DeliveryState, clocks: &Clocks) -> Check {
+pub fn check_due(one: &DeliveryState, clocks: &Clocks) -> Check {
     let latest_ms = true_ms(one.during_us.end + SLACK_US) + clocks.ahead_ms;
     if let Some(due_ms) = one.job.deliver_at_ms.filter(|due_ms| *due_ms > latest_ms) {
         return violated(format!("{one} was delivered at least {} ms before its time", due_ms - latest_ms));
     }
+    Ok(())
+}
+
+pub fn check_times(ledger: &QueueLedger, one: &DeliveryState, clocks: &Clocks) -> Check {
+    check_due(one, clocks)?;
     let all = ledger.of_job(one.group.name, one.job.attempt);
     if all.clone().any(|other| other.epochs != one.epochs || other.delivery.offset != one.delivery.offset) {
         return Ok(());

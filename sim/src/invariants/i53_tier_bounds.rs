@@ -59,7 +59,10 @@ pub fn drained(views: &BTreeMap<u64, NodeView>, bucket: &SimBucket) -> Result<()
             }
         }
     }
-    for path in bucket.record_paths().iter().filter(|path| !bucket.may_be_overlooked(path)) {
+    let own = newest.bucket_dir().unwrap_or_default();
+    for path in
+        bucket.record_paths().iter().filter(|path| path.starts_with(own) && !bucket.may_be_overlooked(path))
+    {
         let parts: Vec<&str> = path.rsplitn(3, '/').collect();
         let end = parts[0].split('-').nth(1).and_then(|end| end.parse::<i64>().ok());
         let start = newest.remote.values().find(|it| it.dir == parts[2]).map(|it| it.log_start);

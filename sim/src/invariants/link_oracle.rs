@@ -13,6 +13,7 @@ use crate::world::Recorder;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use strandline_testbed::bucket::SimBucket;
 
 pub struct LinkOracle {
     ledger: Rc<RefCell<LinkLedger>>,
@@ -23,7 +24,16 @@ pub struct LinkOracle {
 
 impl LinkOracle {
     pub fn new(ledger: Rc<RefCell<LinkLedger>>, recorder: Recorder) -> LinkOracle {
-        let clusters = Side::BOTH.map(|side| (side, super::of_nodes(true)));
+        LinkOracle::with_bucket(ledger, recorder, None)
+    }
+
+    /// Both clusters use `bucket`, each below its own id.
+    pub(crate) fn with_bucket(
+        ledger: Rc<RefCell<LinkLedger>>,
+        recorder: Recorder,
+        bucket: Option<&SimBucket>,
+    ) -> LinkOracle {
+        let clusters = Side::BOTH.map(|side| (side, super::of_nodes_and_bucket(true, bucket)));
         LinkOracle { ledger, recorder, cuts: i36_same_log::Cuts::default(), clusters }
     }
 }

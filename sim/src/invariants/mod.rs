@@ -64,6 +64,7 @@ pub(crate) mod i55_latency;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;
+pub(crate) mod linked_queue_oracle;
 mod member_epochs;
 mod partition_ledger;
 mod queue_ledger;
@@ -136,6 +137,12 @@ pub fn all() -> Vec<Box<dyn Invariant>> {
 /// [`all`], and the invariants of tiered storage.
 pub fn with_bucket(bucket: &SimBucket) -> Vec<Box<dyn Invariant>> {
     let ledger = ledger::Shared::default();
+    let mut all = all_on(&ledger);
+    add_bucket(&mut all, &ledger, bucket);
+    all
+}
+
+fn add_bucket(all: &mut Vec<Box<dyn Invariant>>, ledger: &ledger::Shared, bucket: &SimBucket) {
     ledger.borrow_mut().tiers.bucket = Some(bucket.clone());
     let of_tiers: [Box<dyn Invariant>; 5] = [
         Box::new(i49_two_tiers::TwoTiers(ledger.clone())),
@@ -144,10 +151,8 @@ pub fn with_bucket(bucket: &SimBucket) -> Vec<Box<dyn Invariant>> {
         Box::new(i52_restorable::Restorable(ledger.clone())),
         Box::new(i53_tier_bounds::TierBounds(ledger.clone())),
     ];
-    let mut all = all_on(&ledger);
     // They follow the ledger at once, because they name a cause more exactly than the others.
     all.splice(1..1, of_tiers);
-    all
 }
 
 fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
@@ -190,9 +195,15 @@ fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
 
 /// The invariants of one cluster that need no history. `has_copies`: its logs may have come through a link.
 pub fn of_nodes(has_copies: bool) -> Vec<Box<dyn Invariant>> {
+    of_nodes_and_bucket(has_copies, None)
+}
+
+/// [`of_nodes`], and the invariants of tiered storage if the run has a bucket.
+pub(crate) fn of_nodes_and_bucket(has_copies: bool, bucket: Option<&SimBucket>) -> Vec<Box<dyn Invariant>> {
     let ledger = ledger::Shared::default();
     ledger.borrow_mut().has_copies = has_copies;
-    vec![
+    ledger.borrow_mut().tiers.is_linked = has_copies;
+    let mut all: Vec<Box<dyn Invariant>> = vec![
         Box::new(ledger::LedgerKeeper(ledger.clone())),
         Box::new(i07_log_matching::LogMatching::new(ledger.clone())),
         Box::new(i08_candidates::Candidates::new(ledger.clone())),
@@ -200,8 +211,12 @@ pub fn of_nodes(has_copies: bool) -> Vec<Box<dyn Invariant>> {
         Box::new(i10_leadership::Leadership::new(ledger.clone())),
         Box::new(i12_raft::Raft::default()),
         Box::new(i13_metadata::Metadata::default()),
-        Box::new(i17_integrity::Integrity::new(ledger)),
-    ]
+        Box::new(i17_integrity::Integrity::new(ledger.clone())),
+    ];
+    if let Some(bucket) = bucket {
+        add_bucket(&mut all, &ledger, bucket);
+    }
+    all
 }
 
 /// Defines the name of an invariant and a function that reports a violation of it.

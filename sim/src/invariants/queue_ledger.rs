@@ -142,16 +142,7 @@ impl QueueLedger {
         }
         let newest = seen.nodes.values().map(|view| &view.image).max_by_key(|image| image.index);
         let Some(newest) = newest.filter(|image| image.index > self.newest.index) else { return false };
-        for (queue, progress) in &newest.queues {
-            let opened = self.opened.entry(queue.clone()).or_default();
-            for (range, deliveries) in progress.open.iter().cloned() {
-                for offset in range {
-                    let open =
-                        opened.entry(offset).or_insert(OpenRecord { since_us: seen.now_us, deliveries });
-                    open.deliveries = open.deliveries.max(deliveries);
-                }
-            }
-        }
+        self.see_open_records(newest, seen.now_us);
         for (tp, state) in &mut self.partitions {
             let unclean_epoch = |image: &ImageView| image.partitions.get(tp).map_or(0, |it| it.unclean_epoch);
             let before = unclean_epoch(&self.newest);
@@ -162,6 +153,18 @@ impl QueueLedger {
         }
         self.newest = newest.clone();
         true
+    }
+
+    pub fn see_open_records(&mut self, image: &ImageView, now_us: u64) {
+        for (queue, progress) in &image.queues {
+            let opened = self.opened.entry(queue.clone()).or_default();
+            for (range, deliveries) in progress.open.iter().cloned() {
+                for offset in range {
+                    let open = opened.entry(offset).or_insert(OpenRecord { since_us: now_us, deliveries });
+                    open.deliveries = open.deliveries.max(deliveries);
+                }
+            }
+        }
     }
 
     /// Notes a step. The delivery of a record that nobody has sent is left out.

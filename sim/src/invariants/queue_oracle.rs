@@ -2,7 +2,7 @@
 
 use super::i28_backup::Log;
 use super::i48_timely_jobs::Clocks;
-use super::queue_ledger::QueueLedger;
+use super::queue_ledger::{DeliveryState, QueueLedger};
 use super::{
     Check, Invariant, Observation, i43_accepted_jobs, i44_one_lock, i45_no_lost_job, i46_deliveries,
     i47_key_order, i48_timely_jobs,
@@ -29,6 +29,18 @@ impl QueueOracle {
             ledger: Rc::new(QueueLedger::new(groups).into()),
             clocks: Rc::new(Clocks::new(clocks).into()),
         }
+    }
+
+    /// Forgets everything but the clocks, and then notes these steps with their times.
+    pub(super) fn begin_again(&self, steps: &[(QueueStep, u64)]) {
+        let ledger = &mut *self.ledger.borrow_mut();
+        *ledger = QueueLedger::new(ledger.groups.clone());
+        steps.iter().for_each(|(step, at_us)| ledger.step(step, *at_us));
+    }
+
+    /// Checks that a delivery has not come before the time of its job.
+    pub(super) fn check_due(&self, one: &DeliveryState) -> Check {
+        i48_timely_jobs::check_due(one, &self.clocks.borrow())
     }
 
     /// Whether every group has got this job.

@@ -28,7 +28,8 @@ impl Pair<'_, '_> {
     /// The script of an exploration: random acts until its time is up.
     pub fn explore(&mut self) -> Result<(), Failure> {
         self.has_extras = extras::are_drawn(self.harness.world.seed());
-        if self.kind == Kind::Migration && self.rng.random_bool(0.2) {
+        // A dead-letter topic may be quiet for long, so an early cutover would open it.
+        if self.kind == Kind::Migration && self.queue.is_none() && self.rng.random_bool(0.2) {
             self.cut_over_too_early()?;
         } else {
             self.disturb();
@@ -63,11 +64,15 @@ impl Pair<'_, '_> {
                 self.silence_old_cluster()?;
                 self.cutover()?;
             }
-            (Kind::Migration, Side::Old) => self.back()?,
+            (Kind::Migration, Side::Old) => {
+                self.kill_clients(Side::New, Job::Worker);
+                self.back()?;
+            }
             (Kind::Mirror, _) => {
                 // A switch leaves out a topic that no link knows yet.
                 self.await_states()?;
                 self.kill_a_leader()?;
+                self.kill_clients(self.open, Job::Worker);
                 self.switch_mirrors(to)?;
             }
         }
@@ -78,6 +83,7 @@ impl Pair<'_, '_> {
         if !self.has_clients(to, Job::Writer) {
             self.start_writers(to);
         }
+        self.move_workers(to);
         self.disturb();
         self.pass(500..3_000)?;
         self.kill_a_leader()?;
@@ -113,6 +119,7 @@ impl Pair<'_, '_> {
             pair.converge(Side::Old)?;
             let cut = pair.rng.random_bool(0.5).then(|| pair.separate());
             pair.pass(500..1_500)?;
+            pair.silence_workers()?;
             pair.stop_clients(Side::Old, Job::Writer)?;
             let what = "the old cluster did not come to rest";
             pair.within(pair.recovers_within, i19_liveness::NAME, what, |pair| pair.is_still(Side::Old))?;
@@ -147,7 +154,7 @@ impl Pair<'_, '_> {
         })
     }
 
-    /// Stops the group's members, and starts others in the other cluster at once.
+    /// Stops the group's members, and starts others in the other cluster at once. The workers of a queue go along.
     pub fn move_group(&mut self) -> Result<(), Failure> {
         self.await_states()?;
         let from = self.group_side();
@@ -163,6 +170,10 @@ impl Pair<'_, '_> {
             })?;
         }
         self.start_members(from.other());
+        // A cluster without a link would write letters although it is the copy.
+        if self.is_pulled() {
+            self.move_workers(from.other());
+        }
         self.pass(2_000..5_000)?;
         self.kill_a_leader()?;
         self.pass(0..2_000)?;

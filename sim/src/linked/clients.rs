@@ -31,6 +31,8 @@ const ENDING: Duration = Duration::from_secs(60);
 pub(super) enum Job {
     Writer,
     Member,
+    /// A worker of the [queue](super::queues).
+    Worker,
 }
 
 #[derive(Debug, Default)]
@@ -63,8 +65,11 @@ impl Pair<'_, '_> {
             return;
         }
         for topic in self.harness.plan.topics.clone() {
-            self.start_writer(side, &topic);
+            if self.is_recorded(&topic.name) {
+                self.start_writer(side, &topic);
+            }
         }
+        self.start_job_producers(side);
     }
 
     pub(super) fn start_writer(&mut self, side: Side, topic: &TopicPlan) {
@@ -153,7 +158,14 @@ impl Pair<'_, '_> {
         true
     }
 
-    fn add_client(&mut self, side: Side, job: Job, role: &str, stop: Signal, code: ClientSoftware) {
+    pub(super) fn add_client(
+        &mut self,
+        side: Side,
+        job: Job,
+        role: &str,
+        stop: Signal,
+        code: ClientSoftware,
+    ) {
         self.clients.started += 1;
         let (name, stopped) = (side.client_name(role, self.clients.started), stop.clone());
         // The end of a fault may restart a client that was stopped meanwhile.

@@ -222,7 +222,7 @@ impl Pair<'_, '_> {
         self.pass(500..4_000)?;
         let of_gone = (gone, self.now_us(), self.status(gone)?);
         let group_moves = self.group_side() == gone;
-        [Job::Writer, Job::Member].into_iter().for_each(|job| self.kill_clients(gone, job));
+        [Job::Writer, Job::Member, Job::Worker].into_iter().for_each(|job| self.kill_clients(gone, job));
         self.switch_off(gone);
         cut.into_iter().for_each(|cut| self.harness.repair(cut));
         self.pass(1_000..4_000)?;
@@ -244,6 +244,7 @@ impl Pair<'_, '_> {
         self.insist(heir, "promote", async |here, _| here.admin().links().promote(LINK, &[]).await)?;
         self.open = heir;
         self.audit_promotion()?;
+        self.inherit_queue();
         if group_moves {
             self.start_members(heir);
         }

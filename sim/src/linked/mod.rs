@@ -14,6 +14,7 @@ mod deleted_keys;
 mod extras;
 mod losses;
 mod operator;
+mod queues;
 mod rest;
 mod transactional;
 
@@ -75,6 +76,8 @@ impl LinkedPlan {
     /// Replaces the nodes, topics and clients of a plan.
     pub fn apply(self, plan: &mut RunPlan) {
         let has_compaction = plan.topics.iter().any(|topic| topic.settings.compacted);
+        // A queue runs beside the usual clients.
+        plan.has_applications &= !plan.has_queues;
         let mut fragile = topic(LOGS, 1, 2);
         fragile.configs.push(("min.insync.replicas".to_owned(), "1".to_owned()));
         plan.topics = vec![topic(EVENTS, 2, 3), topic(ORDERS, 1, 3), fragile];
@@ -113,6 +116,7 @@ pub struct Pair<'a, 'w> {
     has_extras: bool,
     /// The [`application`], if it replaces the usual clients.
     billing: Option<Rc<Billing>>,
+    queue: Option<queues::LinkedQueue>,
     /// Both mirrors are known to have the schemas that were registered before this time.
     schemas_copied_until_us: u64,
     /// End of an exploration's acts.
@@ -134,7 +138,8 @@ pub(crate) fn run(
     mut faults: Vec<PlannedFault>,
 ) -> Result<(), Failure> {
     let ledger = Rc::<RefCell<LinkLedger>>::default();
-    let oracle = LinkOracle::new(ledger.clone(), harness.world.recorder().clone());
+    let oracle =
+        LinkOracle::with_bucket(ledger.clone(), harness.world.recorder().clone(), harness.world.bucket());
     harness.world.replace_oracle(vec![Box::new(oracle)]);
     harness.world.report_on(Side::New.nodes());
     for config in
@@ -154,6 +159,7 @@ pub(crate) fn run(
     let mut pair = Pair {
         kind,
         billing,
+        queue: None,
         schemas_copied_until_us: 0,
         shell: Shell::open(harness, "operator"),
         harness,
@@ -312,7 +318,7 @@ impl Pair<'_, '_> {
 
     /// Whether the history has the records of this topic.
     fn is_recorded(&self, topic: &str) -> bool {
-        self.billing.is_none() || topic == PURCHASES
+        if self.billing.is_some() { topic == PURCHASES } else { !queues::is_of_queue(topic) }
     }
 
     /// Whether this cluster has a link.

@@ -3,13 +3,16 @@
 use super::clients::{Job, SUBSCRIBED};
 use super::operator::LINK;
 use super::{Kind, LOGS, Pair};
-use crate::conditions::shell::all_logs;
+use crate::conditions::shell::{SETTLING, all_logs};
+use crate::conditions::tiering::set_clocks;
 use crate::history::Tp;
 use crate::invariants::i28_backup::Log;
 use crate::invariants::i38_moved_records::{ReadLog, check_log};
 use crate::invariants::i40_caught_up::{self as i40, WITHIN, all_in_state};
 use crate::invariants::link_ledger::Side;
-use crate::invariants::{Check, Violation, i19_liveness as i19, i36_same_log, i39_moved_groups};
+use crate::invariants::{
+    Check, Violation, i19_liveness as i19, i36_same_log, i39_moved_groups, i53_tier_bounds,
+};
 use crate::observe::{Direction, TransactionsView};
 use crate::run_plan::GROUP;
 use crate::world::Failure;
@@ -34,6 +37,9 @@ impl Pair<'_, '_> {
         Side::BOTH.into_iter().try_for_each(|side| self.converge(side))?;
         for topic in self.harness.plan.created_topics() {
             self.create_topic(topic)?;
+        }
+        if self.harness.plan.has_queues {
+            self.create_queue()?;
         }
         self.start_writers(Side::Old);
         self.start_members(Side::Old);
@@ -95,6 +101,7 @@ impl Pair<'_, '_> {
             // The application's member writes too.
             self.stop_clients(side, Job::Member)?;
         }
+        self.finish_queue()?;
         self.within(self.recovers_within, i19::NAME, "writes did not end", |pair| pair.is_still(open))?;
         let logs = self.rest()?;
         // A rest compares only the offsets that both logs have.
@@ -119,6 +126,15 @@ impl Pair<'_, '_> {
             self.insist(open, "finish", async |new, _| match new.admin().links().list().await?.is_empty() {
                 true => Ok(()),
                 false => new.admin().links().finish(LINK, false).await,
+            })?;
+        }
+        if let Some(bucket) = self.harness.world.bucket().cloned() {
+            set_clocks(self.harness);
+            self.within(SETTLING, i53_tier_bounds::NAME, "uploads and deletions did not end", |pair| {
+                let views = pair.harness.world.views();
+                Side::BOTH
+                    .into_iter()
+                    .try_for_each(|side| i53_tier_bounds::drained(&side.views(views), &bucket))
             })?;
         }
         self.within(WITHIN, i19::NAME, "the replicas are not identical", |pair| {
@@ -274,7 +290,8 @@ impl Pair<'_, '_> {
             let topics = self.harness.plan.topics.iter().map(|topic| &*topic.name);
             all_in_state(&self.image(side), topics, self.is_linked(side).then_some(wanted))
                 .map_err(|deviation| format!("in {side}, {deviation}"))
-        })
+        })?;
+        self.queue_is_known()
     }
 
     /// Checks that all records of a cluster are visible, and that no transaction is open.

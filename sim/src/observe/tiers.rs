@@ -26,6 +26,13 @@ impl RemoteView {
     }
 }
 
+impl ImageView {
+    /// The cluster's directory in the bucket, if it has a tiered partition.
+    pub(crate) fn bucket_dir(&self) -> Option<&str> {
+        self.remote.values().next()?.dir.split_inclusive('/').next()
+    }
+}
+
 impl NodeView {
     /// Bytes that are used or reserved in the node's cache of the bucket.
     pub fn remote_cache_bytes(&self) -> u64 {

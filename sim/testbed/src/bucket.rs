@@ -238,6 +238,11 @@ impl SimBucket {
     pub fn take_writes(&self) -> Vec<Write> {
         std::mem::take(&mut self.store.lock().writes)
     }
+
+    /// Like [`Self::take_writes`], for the paths that begin with `prefix`.
+    pub fn take_writes_below(&self, prefix: &str) -> Vec<Write> {
+        self.store.lock().writes.extract_if(.., |write| write.path.starts_with(prefix)).collect()
+    }
 }
 
 impl Default for SimBucket {

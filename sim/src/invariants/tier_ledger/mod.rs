@@ -42,6 +42,14 @@ impl Object {
         }
     }
 
+    /// The object without its batches from `end` on.
+    fn cut(&self, end: i64) -> Object {
+        let mut object = Object::new(&self.path, &self.content);
+        object.offsets.end = end;
+        object.batches.retain(|batch| batch.last < end);
+        object
+    }
+
     /// The path of its run.
     pub fn run(&self) -> &str {
         self.path.rsplit_once('/').map_or("", |(run, _)| run)
@@ -82,6 +90,10 @@ impl TieredPartition {
 pub struct TierLedger {
     /// `None` in a run without tiering.
     pub bucket: Option<SimBucket>,
+    /// The cluster has a link: another cluster uses the bucket too, and a rewind may end a run inside an object.
+    pub is_linked: bool,
+    /// The cluster's directory, once it is known.
+    dir: Option<String>,
     /// By path, deleted ones too.
     pub objects: BTreeMap<String, Rc<Object>>,
     /// The objects that were written later for agreed offsets, by path, each with its newest content.
@@ -101,7 +113,12 @@ impl TierLedger {
     /// Takes in the writes of a step, and the newest metadata if it has changed.
     pub(super) fn observe(&mut self, newer: Option<&ImageView>) {
         let Some(bucket) = &self.bucket else { return };
-        self.writes = bucket.take_writes();
+        self.dir = self.dir.take().or_else(|| newer?.bucket_dir().map(str::to_owned));
+        self.writes = match &self.dir {
+            _ if !self.is_linked => bucket.take_writes(),
+            Some(dir) => bucket.take_writes_below(dir),
+            None => Vec::new(),
+        };
         self.changed.clear();
         for (tp, view) in newer.iter().flat_map(|image| &image.remote) {
             if self.partitions.get(tp).is_none_or(|known| known.view != *view) {
@@ -147,7 +164,13 @@ impl TierLedger {
         let mut objects = Vec::new();
         for (run, end) in &view.runs {
             let counts = |it: &&Rc<Object>| it.offsets.start < *end && it.offsets.end > view.log_start;
-            objects.extend(self.below(run).filter(counts).cloned());
+            objects.extend(self.below(run).filter(counts).map(|object| {
+                if self.is_linked && object.offsets.end > *end {
+                    Rc::new(object.cut(*end))
+                } else {
+                    object.clone()
+                }
+            }));
         }
         objects.sort_by_key(|object| object.offsets.start);
         objects

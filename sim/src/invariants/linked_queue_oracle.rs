@@ -1,0 +1,121 @@
+//! The oracle of a work queue whose workers move between two linked clusters.
+//!
+//! A *shift* is the time from the start of the workers in one cluster until their end. I43 to I48 judge each shift that
+//! begins in the open cluster. In a copy, the link may replace the progress at any time, and jobs then run again.
+//!
+//! Across all shifts, no job is lost (I45), made up or aborted (I46), or early (I48). A job that was accepted in a
+//! mirror's primary does not run again after a switch (I43).
+
+use super::i28_backup::Log;
+use super::link_ledger::Side;
+use super::queue_ledger::QueueLedger;
+use super::queue_oracle::QueueOracle;
+use super::{Check, Invariant, Observation, i43_accepted_jobs, i45_no_lost_job, i46_deliveries};
+use crate::clock::WallClock;
+use crate::history::queues::{GroupSettings, QueueStep};
+use crate::history::{Event, EventKind, Tp};
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Clones share their state.
+#[derive(Clone, Debug)]
+pub(crate) struct LinkedQueueOracle(Rc<RefCell<State>>);
+
+#[derive(Debug)]
+struct State {
+    /// The deliveries of all shifts.
+    whole: QueueLedger,
+    /// The newest Raft index of each cluster that `whole` has seen.
+    indexes: [u64; 2],
+    /// The steps of the producers, which each shift must know.
+    produced: Vec<(QueueStep, u64)>,
+    shift: QueueOracle,
+    /// The cluster of the present shift, if `shift` judges it.
+    judged: Option<Side>,
+    /// The time of the earlier shifts whose accepts bind the present one. `None` after a move that repeats jobs.
+    binding_us: Option<Range<u64>>,
+}
+
+impl LinkedQueueOracle {
+    /// `clocks` are those of the nodes of both clusters.
+    pub(crate) fn new(groups: Vec<GroupSettings>, clocks: Vec<WallClock>) -> LinkedQueueOracle {
+        let (whole, shift) = (QueueLedger::new(groups.clone()), QueueOracle::new(groups, clocks));
+        let state =
+            State { whole, indexes: [0; 2], produced: Vec::new(), shift, judged: None, binding_us: None };
+        LinkedQueueOracle(Rc::new(state.into()))
+    }
+
+    /// Notes that new workers start: in the `open` cluster, or with `None` in the copy.
+    pub(crate) fn begin_shift(&self, open: Option<Side>, now_us: u64) {
+        let state = &mut *self.0.borrow_mut();
+        state.shift.begin_again(&state.produced);
+        let since_us = state.binding_us.as_ref().map_or(now_us, |before| before.start);
+        (state.judged, state.binding_us) = (open, open.map(|_| since_us..now_us));
+    }
+
+    /// Notes that the next shift may run the jobs of earlier ones again.
+    pub(crate) fn allow_repeats(&self) {
+        self.0.borrow_mut().binding_us = None;
+    }
+
+    /// Notes a promotion, after which the offsets of lost jobs go to others.
+    pub(crate) fn allow_loss(&self) {
+        self.allow_repeats();
+        self.0.borrow_mut().produced.retain(|(step, _)| !matches!(step, QueueStep::Written { .. }));
+    }
+
+    /// The largest error that the clock of a node has had.
+    pub(crate) fn clock_error(&self) -> Duration {
+        self.0.borrow().shift.clock_error()
+    }
+
+    /// Checks the logs of the open cluster, once the groups have finished them.
+    pub(crate) fn check_logs(&self, logs: &BTreeMap<Tp, Log>) -> Check {
+        i45_no_lost_job::check(&self.0.borrow().whole, logs)
+    }
+}
+
+impl Invariant for LinkedQueueOracle {
+    fn name(&self) -> &'static str {
+        "linked queues"
+    }
+
+    fn observe(&mut self, seen: &Observation<'_>) -> Check {
+        let state = &mut *self.0.borrow_mut();
+        for (side, index) in Side::BOTH.into_iter().zip(&mut state.indexes) {
+            let images = seen.nodes.range(side.nodes()).map(|(_, view)| &view.image);
+            if let Some(newest) = images.max_by_key(|image| image.index).filter(|it| it.index > *index) {
+                *index = newest.index;
+                state.whole.see_open_records(newest, seen.now_us);
+            }
+        }
+        let nodes = state.judged.map(|side| side.views(seen.nodes)).unwrap_or_default();
+        state.shift.observe(&Observation { now_us: seen.now_us, nodes: &nodes })
+    }
+
+    fn event(&mut self, event: &Event) -> Check {
+        let EventKind::Queue { step, .. } = &event.kind else { return Ok(()) };
+        let state = &mut *self.0.borrow_mut();
+        state.whole.step(step, event.at_us);
+        match step {
+            QueueStep::Send(_) | QueueStep::Written { .. } | QueueStep::Commit { .. } => {
+                state.produced.push((step.clone(), event.at_us));
+            }
+            QueueStep::Received { call, .. } => {
+                let Some(one) = state.whole.deliveries.get(call) else {
+                    return i46_deliveries::phantom(step);
+                };
+                i46_deliveries::check_alone(&state.whole, one)?;
+                state.shift.check_due(one)?;
+                if let Some(binding_us) = &state.binding_us {
+                    i43_accepted_jobs::check_switch(&state.whole, one, binding_us)?;
+                }
+            }
+            QueueStep::Acknowledge { .. } | QueueStep::Acknowledged { .. } => {}
+        }
+        if state.judged.is_some() { state.shift.event(event) } else { Ok(()) }
+    }
+}
