@@ -126,6 +126,11 @@ pub struct NodeReport {
     /// Offsets that its replicas cannot read; at most 1000 ranges. Empty if this node, or the one that passed the
     /// report on, does not support metadata version 12.
     pub damaged_ranges: Vec<DamagedRange>,
+    /// Number of Kafka's produce requests since the start, by their duration in microseconds, which is rounded up by
+    /// at most 6.25 %. Empty if this node, or the one that passed the report on, runs a release without it.
+    pub kafka_produce_micros: BTreeMap<u64, u64>,
+    /// The same for gRPC, which the SDK and the HTTP gateways use.
+    pub grpc_produce_micros: BTreeMap<u64, u64>,
 }
 
 impl NodeReport {
@@ -174,6 +179,8 @@ impl NodeReport {
             open_to_strangers: report.open_to_strangers,
             listeners: report.listeners.into_iter().map(listener).collect(),
             damaged_ranges: report.damaged_ranges.into_iter().map(DamagedRange::parse).collect(),
+            kafka_produce_micros: report.kafka_produce_micros,
+            grpc_produce_micros: report.grpc_produce_micros,
         }
     }
 }

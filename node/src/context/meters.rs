@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metrics::{Counter, Histogram, LATENCY};
+use strandline_metrics::{Counter, Latency};
 use strandline_record::{BatchHeader, BatchIter};
 use strandline_wire::v1::ErrorCode;
 
@@ -84,24 +84,13 @@ impl Sent {
 }
 
 /// Counters of produce or fetch requests in one protocol.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Requests {
     /// Time from reading a request to its response. For a fetch this includes waiting for records.
-    pub took: Histogram,
+    pub took: Latency,
     pub volume: Volume,
     pub throttled: Counter,
     throttled_micros: Counter,
-}
-
-impl Default for Requests {
-    fn default() -> Self {
-        Requests {
-            took: Histogram::new(LATENCY),
-            volume: Volume::default(),
-            throttled: Counter::new(),
-            throttled_micros: Counter::new(),
-        }
-    }
 }
 
 impl Requests {

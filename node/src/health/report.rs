@@ -39,6 +39,8 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         figures: if with_figures { super::metrics::figures(broker) } else { BTreeMap::new() },
         listeners: context.config.client_listeners().iter().map(listener).collect(),
         damaged_ranges: damaged_ranges(broker),
+        kafka_produce_micros: context.meters.kafka.produce.took.counts().by_micros(),
+        grpc_produce_micros: context.meters.grpc.produce.took.counts().by_micros(),
     }
 }
 

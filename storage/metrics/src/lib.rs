@@ -12,10 +12,12 @@
 //! differ; each source limits the number of its label values; incrementing a counter costs one or two relaxed
 //! atomic additions and never decides anything.
 
+mod latency;
 mod meter;
 mod metric;
 mod page;
 
+pub use latency::{Counts, Latency};
 pub use meter::{Bounds, Counter, Histogram, LATENCY, Reading, SIZE};
 pub use metric::{Kind, Metric, markdown};
 pub use page::{Family, Format, Labels, Page, Source, Value};

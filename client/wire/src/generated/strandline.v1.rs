@@ -1467,6 +1467,11 @@ pub struct NodeReport {
     /// at most 1000
     #[prost(message, repeated, tag = "18")]
     pub damaged_ranges: ::prost::alloc::vec::Vec<DamagedRange>,
+    /// produce requests since the start, by their rounded duration
+    #[prost(btree_map = "uint64, uint64", tag = "19")]
+    pub kafka_produce_micros: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    #[prost(btree_map = "uint64, uint64", tag = "20")]
+    pub grpc_produce_micros: ::prost::alloc::collections::BTreeMap<u64, u64>,
 }
 /// Offsets that a replica cannot read.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

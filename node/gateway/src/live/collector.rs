@@ -4,6 +4,7 @@
 use super::Live;
 use super::cluster_view::{ClusterView, NodeError};
 use super::committed::{Offsets, PollSchedule};
+use crate::metrics::Counts;
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,6 +39,7 @@ pub(super) async fn collect(running: super::Running) {
         () = poll_nodes(&live) => {}
         () = poll_high_watermarks(&live) => {}
         () = poll_groups(&live) => {}
+        () = poll_writes(&live) => {}
         () = diagnose(&live) => {}
         () = tick(&live) => {}
     }
@@ -162,6 +164,28 @@ async fn poll_high_watermarks(live: &Live) {
             Vec::new()
         });
         live.mark_received(|received| received.ends = true);
+    }
+}
+
+async fn poll_writes(live: &Live) {
+    let admin = live.client.admin();
+    let mut times = every(TICK);
+    loop {
+        times.tick().await;
+        let nodes = tokio::time::timeout(DETAIL_TIMEOUT, admin.describe_nodes()).await;
+        let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
+        let reported = nodes.into_iter().filter_map(|node| {
+            let report = node.report?;
+            Some((
+                node.id,
+                [&report.kafka_produce_micros, &report.grpc_produce_micros].map(Counts::from_micros),
+            ))
+        });
+        let reported = reported.collect();
+        live.update(|cluster| {
+            cluster.writes.update(reported);
+            Vec::new()
+        });
     }
 }
 

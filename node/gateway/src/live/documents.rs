@@ -204,6 +204,18 @@ pub(super) struct Point {
     pub(super) refused: f64,
     pub(super) http_in: f64,
     pub(super) http_out: f64,
+    /// Latency of produce requests at all nodes, in any protocol: 50th, 95th and 99th percentile.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(super) writes: Option<[f64; 3]>,
+    /// The same for Kafka's protocol alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(super) kafka: Option<[f64; 3]>,
+    /// The same for gRPC, which the SDK and the gateways use.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(super) grpc: Option<[f64; 3]>,
     /// Latency of writes through this gateway: 50th, 95th and 99th percentile.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]

@@ -24,6 +24,7 @@ mod events;
 mod health;
 mod meters;
 mod ring;
+mod writes;
 
 pub(crate) use cluster_view::{ClusterView, PartitionFilter};
 pub(crate) use documents::{GroupSummary, Messages, PartitionRow, TopicSummary};

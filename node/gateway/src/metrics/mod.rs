@@ -5,10 +5,9 @@
 
 mod gather;
 mod http;
-mod latency;
 mod table;
 
 pub(crate) use http::{AnsweredRequest, HttpMeters};
-pub(crate) use latency::Counts;
-pub use latency::Latency;
+pub(crate) use strandline_metrics::Counts;
+pub use strandline_metrics::Latency;
 pub use table::METRICS;

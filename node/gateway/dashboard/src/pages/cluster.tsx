@@ -108,6 +108,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
               <dl>
                 <div><dt>leaders</dt><dd>{compact(node.leads)}</dd></div>
                 <div><dt>replicas</dt><dd>{compact(node.replicas)}</dd></div>
+                <div><dt>Kafka</dt><dd>{node.kafka || "–"}</dd></div>
                 <div><dt>gRPC</dt><dd>{node.grpc || "–"}</dd></div>
                 <div><dt>HTTP</dt><dd>{node.http || "–"}</dd></div>
                 {node.rack !== "" && <div><dt>rack</dt><dd>{node.rack}</dd></div>}

@@ -13,10 +13,15 @@ const RATES: Series[] = [
   { label: "in", color: "blue", value: (p) => p.in, fill: true },
   { label: "out", color: "green", value: (p) => p.out },
 ];
-const percentiles = (of: "produce" | "ingest"): Series[] => [
+const percentiles = (of: "writes" | "produce" | "ingest"): Series[] => [
   { label: "p50", color: "green", value: (p) => p[of]?.[0], sparse: true },
   { label: "p95", color: "blue", value: (p) => p[of]?.[1], sparse: true },
   { label: "p99", color: "orange", value: (p) => p[of]?.[2], sparse: true },
+];
+const WRITES = percentiles("writes");
+const PROTOCOLS: Series[] = [
+  { label: "Kafka", color: "orange", value: (p) => p.kafka?.[2], sparse: true },
+  { label: "gRPC and HTTP", color: "blue", value: (p) => p.grpc?.[2], sparse: true },
 ];
 const PRODUCE = percentiles("produce");
 const INGEST = percentiles("ingest");
@@ -44,13 +49,15 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
   const nodes = cluster?.nodes.length ?? 0;
   const { underReplicated = 0, leaderless = 0 } = cluster ?? {};
   const pending = tick?.groupsPending ? `${plural(tick.groupsPending, "group")} not counted yet` : undefined;
+  // Nodes of earlier releases report no latency.
+  const own = tick?.produce ?? tick?.ingest;
   return (
     <>
       <h1 className="sr">Overview</h1>
       <div className="stats">
         <Stat label="Events in" value={rate(tick?.in)} note="whole cluster" />
         <Stat label="Events out" value={rate(tick?.out)} note="read by groups" />
-        <Stat label="Write p99" value={millis(tick?.produce?.[2] ?? tick?.ingest?.[2])} note="this gateway, last second" />
+        <Stat label="Write p99" value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
         <Stat label="Queue depth" value={compact(tick?.depth)} note={pending ?? "records, slowest readers"} />
         <Stat
           label="Errors, refused"
@@ -74,12 +81,22 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         <Panel title="Backlog" aside={<span className="muted">{pending ?? "records"}</span>}>
           <Plot label="Records waiting" points={history} series={WAITING} format={records} theme={theme} />
         </Panel>
-        <Panel title="Enqueue latency: HTTP writes" aside={<span className="muted">this gateway</span>}>
-          <Plot label="Latency of HTTP writes" points={history} series={PRODUCE} format={millis} theme={theme} />
+        <Panel title="Enqueue latency" aside={<span className="muted">all protocols, whole cluster</span>}>
+          <Plot label="Latency of all writes" points={history} series={WRITES} format={millis} theme={theme} />
         </Panel>
-        <Panel title="Enqueue latency: ingested events" aside={<span className="muted">this gateway</span>}>
-          <Plot label="Latency of ingested events" points={history} series={INGEST} format={millis} theme={theme} />
+        <Panel title="Enqueue latency by protocol" aside={<span className="muted">p99, whole cluster</span>}>
+          <Plot label="Latency by protocol" points={history} series={PROTOCOLS} format={millis} theme={theme} />
         </Panel>
+        {history.some((p) => p.produce) && (
+          <Panel title="Enqueue latency: HTTP writes" aside={<span className="muted">this gateway</span>}>
+            <Plot label="Latency of HTTP writes" points={history} series={PRODUCE} format={millis} theme={theme} />
+          </Panel>
+        )}
+        {history.some((p) => p.ingest) && (
+          <Panel title="Enqueue latency: ingested events" aside={<span className="muted">this gateway</span>}>
+            <Plot label="Latency of ingested events" points={history} series={INGEST} format={millis} theme={theme} />
+          </Panel>
+        )}
         <Panel title="Errors and refusals" aside={<span className="muted">this gateway, {rate(tick?.requests)} requests</span>}>
           <Plot label="Errors and refusals per second" points={history} series={ANSWERS} format={perSecond} theme={theme} />
         </Panel>

@@ -14,6 +14,7 @@ use super::documents::{
 use super::events::{Event, EventKind, of_topics};
 use super::health;
 use super::meters::Reading;
+use super::writes::Writes;
 use crate::extension::NextOffsets;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -76,6 +77,7 @@ pub(crate) struct ClusterView {
     urgent: BTreeSet<String>,
     left_out: bool,
     meters: Option<Reading>,
+    pub(super) writes: Writes,
     tick: Option<Tick>,
     history: VecDeque<Point>,
     events: VecDeque<Event>,
@@ -326,6 +328,7 @@ impl ClusterView {
             depth: *depth,
             slowest: (*slowest).to_owned(),
         };
+        let [kafka, grpc] = self.writes.take();
         let point = Point {
             t: now_ms,
             events_in: rate(events_in.values().sum()),
@@ -335,6 +338,9 @@ impl ClusterView {
             refused: rate(reading.refused.saturating_sub(before.refused)),
             http_in: rate(reading.http_in.saturating_sub(before.http_in)),
             http_out: rate(reading.http_out.saturating_sub(before.http_out)),
+            writes: kafka.plus(&grpc).percentiles(),
+            kafka: kafka.percentiles(),
+            grpc: grpc.percentiles(),
             produce: reading.produce.since(&before.produce).percentiles(),
             ingest: reading.ingest.since(&before.ingest).percentiles(),
             depth: depths.values().map(|(depth, _)| depth).sum(),

@@ -3,9 +3,10 @@
 //! Buckets are log-linear: there are 16 in each power of two of microseconds, so a quantile is at most 6.25 %
 //! too large.
 
+use crate::{LATENCY, Reading};
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_metrics::{LATENCY, Reading};
 
 /// Number of buckets per power of two.
 const SLICES: usize = 16;
@@ -26,7 +27,7 @@ impl Default for Latency {
 
 /// Counts by bucket at one point in time.
 #[derive(Clone, Debug)]
-pub(crate) struct Counts(Box<[u64]>);
+pub struct Counts(Box<[u64]>);
 
 impl Default for Counts {
     fn default() -> Self {
@@ -83,21 +84,43 @@ impl Latency {
         Reading { count: counts.0.iter().sum(), buckets, sum }
     }
 
-    pub(crate) fn counts(&self) -> Counts {
+    /// The counts since the start.
+    pub fn counts(&self) -> Counts {
         Counts(self.0.iter().map(|count| count.load(Ordering::Relaxed)).collect())
     }
 }
 
 impl Counts {
+    /// The buckets that are not empty, by their longest duration in microseconds.
+    pub fn by_micros(&self) -> BTreeMap<u64, u64> {
+        let used = self.0.iter().enumerate().filter(|(_, count)| **count > 0);
+        used.map(|(at, count)| (upper(at) - u64::from(at >= SLICES), *count)).collect()
+    }
+
+    /// The reverse of [`Counts::by_micros`]. The durations may come from other buckets.
+    pub fn from_micros(durations: &BTreeMap<u64, u64>) -> Counts {
+        let mut counts = Counts::default();
+        for (micros, count) in durations {
+            let own = &mut counts.0[bucket(*micros)];
+            *own = own.saturating_add(*count);
+        }
+        counts
+    }
+
+    /// The counts of both.
+    pub fn plus(&self, other: &Counts) -> Counts {
+        Counts(self.0.iter().zip(&other.0).map(|(own, other)| own.saturating_add(*other)).collect())
+    }
+
     /// The counts since `before`.
-    pub(crate) fn since(&self, before: &Counts) -> Counts {
+    pub fn since(&self, before: &Counts) -> Counts {
         Counts(self.0.iter().zip(&before.0).map(|(now, then)| now.saturating_sub(*then)).collect())
     }
 
     /// The 50th, 95th and 99th percentile in milliseconds, rounded up to the limit of the bucket; `None`
     /// without data.
-    pub(crate) fn percentiles(&self) -> Option<[f64; 3]> {
-        let total: u64 = self.0.iter().sum();
+    pub fn percentiles(&self) -> Option<[f64; 3]> {
+        let total = self.0.iter().copied().fold(0, u64::saturating_add);
         (total > 0).then(|| [50, 95, 99].map(|percent| self.quantile(total, percent) as f64 / 1000.0))
     }
 
@@ -149,6 +172,8 @@ mod tests {
         #[test]
         fn a_duration_lies_within_the_limits_of_its_bucket(micros in 0_u64..(1 << 26)) {
             let found = bucket(micros);
+            let sent = Counts::from_micros(&[(micros, 2)].into()).by_micros();
+            prop_assert_eq!(Counts::from_micros(&sent).0[found], 2);
             prop_assert!(upper(found) >= micros);
             prop_assert!(upper(found) as f64 <= micros as f64 * 1.0625 + 1.0);
             prop_assert!(found == 0 || bucket(micros + 1) >= found);
