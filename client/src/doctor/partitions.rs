@@ -23,11 +23,26 @@ fn minimum(partition: &PartitionDescription, configured: usize) -> usize {
     configured.min(counted).max(1)
 }
 
+/// Says how a topic gets more replicas than its configured minimum.
+fn gain_spare(facts: &Facts, topic: &str, replicas: usize, configured: usize) -> String {
+    let alter = format!("strandline topic alter {topic}");
+    if replicas > 2 {
+        return format!("Lower the minimum: `{alter} --config {MIN_INSYNC_REPLICAS}={}`", replicas - 1);
+    }
+    let nodes = facts.status.brokers.iter().filter(|broker| !broker.draining).count();
+    let node = if nodes > 2 { "" } else { "a node, then " };
+    let mut cure = format!("Add {node}a replica: `{alter} --replication 3`");
+    if configured > 2 {
+        cure += &format!(", and lower the minimum: `{alter} --config {MIN_INSYNC_REPLICAS}=2`");
+    }
+    cure
+}
+
 pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
     let (mut leaderless, mut refusing, mut at_minimum, mut under) = (vec![], vec![], vec![], vec![]);
     let (mut could_lead, mut missing) = (BTreeSet::new(), BTreeSet::new());
     let (mut single, mut without_spare, mut too_few) = (Vec::new(), Vec::new(), Vec::new());
-    let mut most_intended = 0;
+    let (mut most_intended, mut spare_cure) = (0, None);
     for topic in &facts.topics {
         let own = topic.configs.get(MIN_INSYNC_REPLICAS).and_then(|min| min.parse().ok());
         let configured = own.or_else(|| facts.minimums.get(&*topic.name).copied()).unwrap_or(1);
@@ -69,6 +84,7 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
         }
         if !has_spare {
             without_spare.push(topic.name.to_string());
+            spare_cure.get_or_insert_with(|| gain_spare(facts, &topic.name, largest, configured));
         }
     }
     hidden(facts, leaderless.len(), under.len(), findings);
@@ -100,7 +116,7 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
             &REFUSES_WRITES,
             missing.clone(),
             format!(
-                "{} have fewer replicas in sync than min.insync.replicas and refuse writes with acks=all: {}",
+                "{} cannot take writes with acks=all, with fewer replicas in sync than min.insync.replicas: {}",
                 count(refusing.len(), "partition"),
                 some(&refusing)
             ),
@@ -124,33 +140,18 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
         );
     }
     if !under.is_empty() {
-        let what = format!(
-            "{} have fewer replicas in sync than they should have: {}",
-            count(under.len(), "partition"),
-            some(&under)
-        );
+        let what =
+            format!("replicas are out of sync in {}: {}", count(under.len(), "partition"), some(&under));
         add(findings, &UNDER_REPLICATED, missing.clone(), what, restore(facts, &missing, most_intended));
     }
-    if !without_spare.is_empty() {
-        let nodes = facts.status.brokers.iter().filter(|broker| !broker.draining).count();
-        add(
-            findings,
-            &NO_SPARE_REPLICA,
-            Vec::new(),
-            format!(
-                "{} refuse writes with acks=all as soon as one of their nodes stops, even for a restart, because \
-                 min.insync.replicas equals their number of replicas: {}",
-                count(without_spare.len(), "topic"),
-                some(&without_spare)
-            ),
-            match nodes > 2 {
-                true => "Add a replica: `strandline topic alter TOPIC --replication 3`".to_owned(),
-                false => format!(
-                    "Add a node, then a replica (`strandline topic alter TOPIC --replication {}`)",
-                    nodes + 1
-                ),
-            },
+    if let Some(cure) = spare_cure {
+        let what = format!(
+            "{} will refuse writes with acks=all as soon as a node stops, even for a restart, because \
+             min.insync.replicas needs all replicas: {}",
+            count(without_spare.len(), "topic"),
+            some(&without_spare)
         );
+        add(findings, &NO_SPARE_REPLICA, Vec::new(), what, cure);
     }
     if !single.is_empty() && facts.status.brokers.len() > 1 {
         add(

@@ -39,6 +39,8 @@ fn healthy() -> Facts {
         open_to_strangers: false,
         listeners: Vec::new(),
         damaged_ranges: Vec::new(),
+        kafka_produce_micros: BTreeMap::new(),
+        grpc_produce_micros: BTreeMap::new(),
     };
     let node = |id| NodeStatus {
         id,
@@ -419,7 +421,13 @@ fn a_topic_that_refuses_writes_at_each_restart_is_named_while_all_nodes_run() {
         facts.needed.insert("orders".to_owned(), vec![2]);
     });
     assert_eq!(names(&findings), ["topics-without-spare-replica"].into());
-    assert!(findings[0].what.ends_with("equals their number of replicas: orders"), "{findings:?}");
+    assert!(findings[0].what.ends_with("needs all replicas: orders"), "{findings:?}");
+    assert!(findings[0].cure.contains("--replication 3"), "{findings:?}");
+    let strict = found(|facts| {
+        facts.topics[0].configs.insert("min.insync.replicas".to_owned(), "5".to_owned());
+        facts.needed.insert("orders".to_owned(), vec![3]);
+    });
+    assert!(strict[0].cure.contains("alter orders --config min.insync.replicas=2`"), "{strict:?}");
     let single = found(|facts| {
         facts.intended.insert("orders".to_owned(), vec![1]);
         facts.needed.insert("orders".to_owned(), vec![1]);

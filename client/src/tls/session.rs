@@ -168,6 +168,11 @@ fn explain_certificate(why: &CertificateError) -> String {
             "the node's certificate has no names (subjectAltName; a common name does not count); issue one for {}",
             expected.to_str()
         ),
+        CertificateError::NotValidForNameContext { expected, presented }
+            if presented.iter().any(|name| plain_name(name) == expected.to_str()) => format!(
+            "the node's certificate has the address {0} as a DNS name; issue one with subjectAltName=IP:{0}",
+            expected.to_str()
+        ),
         CertificateError::NotValidForNameContext { expected, presented } => format!(
             "the node's certificate is for {}, not for {}; use one of these names, issue a certificate with this \
              one, or set the expected name (server_name, STRANDLINE_SERVER_NAME)",

@@ -118,6 +118,11 @@ async fn a_valid_certificate_is_accepted_and_every_other_one_named() {
     let nameless = authority.issue("node-1", |params| params.subject_alt_names.clear());
     let error = greet(server(&nameless), Some(trusting(&authority))).await.unwrap_err();
     assert!(error.contains("no names (subjectAltName"), "{error}");
+    let slip = authority.issue("node-1", |params| {
+        params.subject_alt_names = vec![rcgen::SanType::DnsName("127.0.0.1".try_into().unwrap())];
+    });
+    let error = greet(server(&slip), Some(trusting(&authority).server_name("127.0.0.1"))).await.unwrap_err();
+    assert!(error.contains("as a DNS name; issue one with subjectAltName=IP:127.0.0.1"), "{error}");
     let named = trusting(&authority).server_name("node-2");
     assert_eq!(greet(server(&other), Some(named)).await.unwrap(), "hello");
 }

@@ -397,6 +397,14 @@ fn explain_certificate(why: &CertificateError) -> String {
              issued it",
             days(*time, *not_before)
         ),
+        CertificateError::NotValidForNameContext { expected, presented }
+            if presented.iter().any(|name| name.as_str() == expected.to_str()) =>
+        {
+            format!(
+                "the server's certificate has the address {0} as a DNS name; issue one with subjectAltName=IP:{0}",
+                expected.to_str()
+            )
+        }
         CertificateError::NotValidForNameContext { expected, presented } => format!(
             "the server's certificate is for {}, not for {}; connect to one of its names, or issue a certificate with \
              this one",

@@ -151,7 +151,7 @@ impl Session {
     async fn show_first_pass(&self, link: &str, no_wait: bool) -> Result<(), Failure> {
         let status = wait::for_first_pass(self, link, no_wait).await?;
         status::show(self, &status, false)?;
-        status::check_running(&status.topics)?;
+        status::check_running(self, &status.topics)?;
         if no_wait || status.paused { Ok(()) } else { self.check_topics(link).await }
     }
 

@@ -1,6 +1,6 @@
 //! The flags that become the settings of a link.
 
-use crate::cli::{parse_size, parse_time};
+use crate::cli::parse_size;
 use crate::exit::Failure;
 use crate::position::Position;
 use std::io::{self, Read};
@@ -117,13 +117,8 @@ pub(super) fn parse_address(text: &str) -> Result<String, String> {
 
 /// Parses an age or a time, and returns milliseconds since 1970. A number without a unit is neither.
 pub fn parse_since(text: &str) -> Result<i64, String> {
-    let age = parse_time(text).ok().filter(|_| text.ends_with(char::is_alphabetic));
-    match (age, text.parse()) {
-        (Some(age), _) => {
-            let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
-            Ok(jiff::Timestamp::now().as_millisecond().saturating_sub(age).max(0))
-        }
-        (None, Ok(Position(OffsetSpec::Timestamp(time)))) => Ok(time),
+    match text.parse() {
+        Ok(Position(OffsetSpec::Timestamp(time))) => Ok(time),
         _ => Err(format!(
             "`{text}` is neither an age such as 7d or 12h nor a time such as 2026-01-31T12:00:00Z"
         )),

@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::io::IsTerminal;
 use std::time::Duration;
 use strandline_client::links::{LinkGroup, LinkKind, LinkPartition, LinkState, LinkStatus, LinkTopic};
+use strandline_client::shell;
+use strandline_metadata::links::TopicMark;
 
 /// Interval of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
@@ -50,7 +52,7 @@ impl StatusArgs {
             status = wait::until_copied(session, &status.settings.name, limit).await?;
         }
         show(session, &status, self.partitions)?;
-        check_running(&status.topics)?;
+        check_running(session, &status.topics)?;
         if self.wait.is_some() { session.check_topics(&status.settings.name).await } else { Ok(()) }
     }
 
@@ -84,14 +86,41 @@ pub(super) fn show_group(session: &Session, status: &LinkStatus, name: &str) -> 
 }
 
 /// Fails if one of the topics needs an operator.
-pub(super) fn check_running<'a>(topics: impl IntoIterator<Item = &'a LinkTopic>) -> Result<(), Failure> {
-    let mut all = topics.into_iter().flat_map(stops);
-    let Some(first) = all.next() else { return Ok(()) };
+pub(super) fn check_running<'a>(
+    session: &Session,
+    topics: impl IntoIterator<Item = &'a LinkTopic>,
+) -> Result<(), Failure> {
+    let mut all =
+        topics.into_iter().flat_map(|topic| stops(topic).into_iter().map(move |stop| (topic, stop)));
+    let Some((topic, first)) = all.next() else { return Ok(()) };
     let more = match all.count() {
         0 => String::new(),
         count => format!(" (and {count} more)"),
     };
-    Err(Failure::new(Exit::Warning, format_args!("the copy has stopped at {first}{more}")))
+    Err(Failure::new(Exit::Warning, format_args!("the copy has stopped at {first}{more}")).hint(remedy(
+        session.command(),
+        topic,
+        &first,
+    )))
+}
+
+/// Says how to go on after a stop. Nodes report the cause as text.
+fn remedy(command: &str, topic: &LinkTopic, stop: &str) -> String {
+    let is = |mark: TopicMark| topic.state == LinkState::Copying && stop.ends_with(&mark.to_string());
+    if is(TopicMark::Recreated) {
+        format!(
+            "`{command} start {}` deletes the copy and makes a new one",
+            shell::option("--again", &topic.name)
+        )
+    } else if is(TopicMark::Deleted) {
+        format!("keep the copy, or delete it with `strandline topic delete {}`", shell::operand(&topic.name))
+    } else {
+        "\"When something stops\" in the manual's migrating.md has the remedy for each cause".to_owned()
+    }
+}
+
+fn state_of(topic: &LinkTopic, is_stopped: bool) -> String {
+    if is_stopped { "stopped".to_owned() } else { topic.state.to_string() }
 }
 
 fn page(status: &LinkStatus, with_partitions: bool) -> String {
@@ -165,7 +194,11 @@ fn state(status: &LinkStatus) -> String {
         (LinkKind::Strandline, [LinkState::Copying]) => "mirror, ",
         _ => "",
     };
-    format!("{role}{}{}", parts.join(", "), if status.paused { ", paused" } else { "" })
+    let stopped = match status.topics.iter().filter(|topic| topic.is_stopped()).count() {
+        0 => String::new(),
+        count => format!(" ({count} stopped)"),
+    };
+    format!("{role}{}{stopped}{}", parts.join(", "), if status.paused { ", paused" } else { "" })
 }
 
 /// Describes the records that only the open side has.
@@ -179,10 +212,12 @@ pub(super) fn loss(status: &LinkStatus) -> String {
 
 fn topic_table(topics: &[LinkTopic]) -> String {
     let rows = topics.iter().map(|topic| {
-        let is_known = topic.partitions.iter().any(|partition| partition.records_behind.is_some());
+        // The figures of a stopped topic are those from before the stop.
+        let is_known = !topic.is_stopped()
+            && topic.partitions.iter().any(|partition| partition.records_behind.is_some());
         [
             topic.name.clone(),
-            topic.state.to_string(),
+            state_of(topic, topic.is_stopped()),
             topic.partitions.len().to_string(),
             or_dash(is_known.then(|| topic.records_behind())),
             or_dash(topic.behind().map(seconds)),
@@ -199,7 +234,7 @@ pub(super) fn partitions(status: &LinkStatus) -> String {
             [
                 topic.name.clone(),
                 partition.partition.to_string(),
-                topic.state.to_string(),
+                state_of(topic, topic.stopped.is_some() || partition.stopped.is_some()),
                 or_dash(partition.leader.map(|_| partition.high_watermark)),
                 or_dash(partition.end_there),
                 or_dash(partition.safe_offset),

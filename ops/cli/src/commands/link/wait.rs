@@ -70,7 +70,7 @@ pub(super) async fn show_change(
             )
             .hint("`strandline migrate status` shows the states"));
         }
-        status::check_running(pending.iter().copied())?;
+        status::check_running(session, pending.iter().copied())?;
         // Topics that were open already show no other sign of the fence.
         let is_fenced = !fence || status.fence && elapsed > FENCE_TESTED_WITHIN;
         Ok(pending.is_empty() && found.len() == topics.len() && is_fenced)
@@ -148,7 +148,7 @@ pub(super) async fn until_copying(session: &Session, link: &str, topics: &[Strin
         let has_begun = found.len() == topics.len() && found.iter().all(|topic| !topic.is_stopped());
         Ok(status.paused || (copied.has_all(found, elapsed) && (has_begun || elapsed > KNOWN_WITHIN)))
     });
-    status::check_running(among(&last.await?, topics))
+    status::check_running(session, among(&last.await?, topics))
 }
 
 /// Waits until the copies, on whichever side, have all records that were written before the call.
