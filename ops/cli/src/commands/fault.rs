@@ -78,7 +78,7 @@ Examples:
     strandline fault drop-response
     strandline fault drop-response the leader of orders-3 --protocol kafka")]
     DropResponse {
-        /// Node id or role [default: any node]
+        /// Node id or role; the leader of a partition means a write to that partition, at any node [default: any node]
         target: Vec<String>,
         /// Only a write by this protocol
         #[arg(long)]

@@ -47,9 +47,19 @@ Examples:
 pub struct ServeArgs {
     #[command(flatten)]
     pub config: NodeConfigArgs,
+    /// End at once when standard input is closed; for the nodes of `dev`
+    #[arg(long, hide = true)]
+    pub end_with_stdin: bool,
 }
 
 pub fn run(args: &ServeArgs, out: Output) -> Result<(), Failure> {
+    if args.end_with_stdin {
+        std::thread::spawn(|| {
+            // An input that cannot be read counts as closed.
+            let _ = std::io::copy(&mut std::io::stdin(), &mut std::io::sink());
+            std::process::exit(Exit::Interrupted as i32);
+        });
+    }
     keep_others_from_writing();
     let mut loaded = args.config.load()?;
     let budgets = Budgets::fit_node(&mut loaded)?;

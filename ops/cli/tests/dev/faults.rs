@@ -211,11 +211,16 @@ fn the_next_write_is_stored_and_its_response_dropped() {
     assert_eq!(produce(&mut kafka, "orders", "open", 60_000).unwrap(), 0);
     cluster.fault("drop-response the leader of orders-0");
     cluster.refuses("drop-response", 6, "already");
+    cluster.dev.cli().ok(&["topic", "create", "other", "--partitions", "1"]);
+    cluster.dev.cli().produce_ok(&["other"], "grpc\n");
+    assert_eq!(produce(&mut kafka, "other", "kafka", 60_000).unwrap(), 0);
+    http::post(&cluster.dev.http(1), "/v1/topics/other/records", r#"{"value":1}"#).expect(200);
+    assert_eq!(dropped(), 0, "writes to another topic of that node do not count");
     assert_ne!(produce(&mut kafka, "not valid", "refused", 60_000).unwrap(), 0, "a refusal is no write");
     assert_eq!(cluster.dev.cli().read("orders"), "before\nopen\n", "nor is a read");
     assert_eq!(produce(&mut kafka, "orders", "kafka", 60_000).unwrap_err().kind(), ErrorKind::UnexpectedEof);
 
-    cluster.fault("drop-response --protocol grpc");
+    cluster.fault("drop-response the leader of orders-0 --protocol grpc");
     let (gateway, records) = (cluster.dev.http(1), "/v1/topics/orders/records");
     http::post(&gateway, records, r#"{"value":"other"}"#).expect(200);
     assert_eq!(dropped(), 1, "the gateway's own gRPC is no client");
@@ -223,7 +228,7 @@ fn the_next_write_is_stored_and_its_response_dropped() {
     cluster.dev.cli().produce_ok(&["orders"], "grpc\n");
     assert_eq!(dropped(), 2);
 
-    cluster.fault("drop-response");
+    cluster.fault("drop-response the leader of orders-0");
     assert!(http::try_request(&gateway, "POST", records, &[], r#"{"value":"http"}"#).is_err());
     cluster.fault("drop-response");
     cluster.heal();

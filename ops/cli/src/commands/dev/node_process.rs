@@ -71,6 +71,8 @@ impl NodeProcess {
 /// Waits for the end of the process and passes signals on. Only a child that has not been reaped is
 /// signalled, so that a signal can never reach another process that got its pid.
 async fn wait_and_signal(mut child: Child, mut signals: mpsc::UnboundedReceiver<NodeSignal>) -> ExitStatus {
+    // `wait` would close it, which ends the node.
+    let _input = child.stdin.take();
     loop {
         let signal = tokio::select! {
             biased;
@@ -107,9 +109,12 @@ fn write_pid(node: &NodePlan, pid: u32) -> std::io::Result<()> {
     std::fs::rename(temporary, node.pid_file())
 }
 
-/// Makes the kernel kill the node when the supervisor dies, because a supervisor that was killed cannot do
-/// it. Works on Linux only.
+/// Ends the node when the supervisor dies, because a supervisor that was killed cannot do it. On Linux the kernel
+/// does so, even if the node is frozen. Elsewhere the node watches a pipe.
 fn die_with_supervisor(command: &mut Command) {
+    if !cfg!(target_os = "linux") {
+        command.arg("--end-with-stdin").stdin(Stdio::piped());
+    }
     #[cfg(target_os = "linux")]
     {
         let supervisor = std::process::id();
@@ -128,8 +133,6 @@ fn die_with_supervisor(command: &mut Command) {
             });
         }
     }
-    #[cfg(not(target_os = "linux"))]
-    let _ = command;
 }
 
 /// Path of the running program, even if a new build has replaced its file meanwhile, so that all nodes run

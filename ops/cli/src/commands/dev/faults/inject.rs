@@ -4,6 +4,7 @@ use super::api::{Fault, Outcome, Protocol, Request};
 use super::network::{Condition, Network, NextWrite, port_of};
 use super::origin;
 use super::target::Target;
+use super::writes::Partition;
 use crate::commands::dev::node_process::is_frozen;
 use crate::commands::dev::plan::{NodePlan, Plan};
 use crate::commands::dev::ready::{self, POLL_INTERVAL};
@@ -74,9 +75,18 @@ impl Injector {
                 format!("{healed} healed and {state}")
             }
             (Fault::DropResponse, _) => {
-                self.await_write(NextWrite { node, protocol: request.protocol })?;
-                let at = if node.is_some() { " at " } else { "" };
-                format!("the next write{at}{name} will be stored, and its response dropped")
+                let (place, partition) = match &target {
+                    Some(Target::Leader(topic, number)) => {
+                        let admin = self.admin(&self.taking_part())?;
+                        let topic_id = admin.describe_topic(topic).await?.id;
+                        let partition = Partition { topic: topic.clone(), topic_id, partition: *number };
+                        (format!(" to {topic}-{number}"), Some(partition))
+                    }
+                    Some(_) => (format!(" at {name}"), None),
+                    None => (String::new(), None),
+                };
+                self.await_write(NextWrite { node, protocol: request.protocol, partition })?;
+                format!("the next write{place} will be stored, and its response dropped")
             }
             (_, None) => {
                 return Err(
@@ -167,7 +177,7 @@ impl Injector {
 
     /// Ends the faults of one node or all, and returns whether they are in sync.
     async fn heal(&self, node: Option<u64>, deadline: Instant) -> Result<bool, Failure> {
-        let next_write = self.network.state().next_write;
+        let next_write = self.network.state().next_write.clone();
         self.network.await_write(next_write.filter(|next| node.is_some() && next.node != node));
         let healed: Vec<NodePlan> = self.members(|id, _| node.is_none_or(|node| node == id));
         for node in &healed {

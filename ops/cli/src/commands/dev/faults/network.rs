@@ -2,6 +2,7 @@
 
 use super::api::Protocol;
 use super::origin::Origin;
+use super::writes::Partition;
 use crate::commands::dev::addresses::Port;
 use crate::commands::dev::report::Events;
 use serde::Serialize;
@@ -38,10 +39,13 @@ impl Condition {
 }
 
 /// The write whose response is dropped: the next one that fits.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct NextWrite {
     pub node: Option<u64>,
     pub protocol: Option<Protocol>,
+    /// With it, the node does not matter: any gateway takes the write, and the leader may change.
+    #[serde(flatten)]
+    pub partition: Option<Partition>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -110,9 +114,9 @@ impl State {
 
     /// Whether a write on this connection may lose its response. Those of the nodes' own gateways do not count.
     pub fn awaits_write(&self, link: Link) -> bool {
-        self.next_write.is_some_and(|next| {
+        self.next_write.as_ref().is_some_and(|next| {
             !matches!(link.origin, Origin::Node(_))
-                && next.node.is_none_or(|node| node == link.node)
+                && (next.partition.is_some() || next.node.is_none_or(|node| node == link.node))
                 && next.protocol.is_none_or(|protocol| port_of(protocol) == link.port)
         })
     }

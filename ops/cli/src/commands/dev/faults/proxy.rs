@@ -181,7 +181,10 @@ impl Connection {
                 writes.requests(bytes, network.state().awaits_write(link));
                 false
             }
-            Direction::FromNode => writes.responses(bytes) && network.drops_response(link),
+            Direction::FromNode => {
+                let wanted = network.state().next_write.as_ref().and_then(|next| next.partition.clone());
+                writes.responses(bytes, wanted.as_ref()) && network.drops_response(link)
+            }
         }
     }
 

@@ -3,7 +3,7 @@
 //! Headers are compressed with state, so a stream's method is not known here. A write is a message that has a record
 //! batch where a `ProduceRequest` has one.
 
-use super::{AWAITED_MAX, Frames};
+use super::{AWAITED_MAX, Frames, Partition};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Length of the connection preface of a client.
@@ -21,6 +21,8 @@ const REQUEST_ID: u64 = 1;
 const REQUEST_PARTITIONS: u64 = 4;
 const PARTITION_BATCHES: u64 = 4;
 const RESPONSE_PARTITIONS: u64 = 2;
+const RESULT_TOPIC_ID: u64 = 1;
+const RESULT_PARTITION: u64 = 2;
 const RESULT_ERROR: u64 = 3;
 const ERROR_CODE: u64 = 1;
 
@@ -87,7 +89,7 @@ impl Writes {
         });
     }
 
-    pub fn responses(&mut self, bytes: &[u8]) -> bool {
+    pub fn responses(&mut self, bytes: &[u8], wanted: Option<&Partition>) -> bool {
         let mut acknowledged = false;
         self.responses.push(bytes, !self.awaited.is_empty(), |stream, message| {
             let id = (stream, number(message, REQUEST_ID));
@@ -95,7 +97,14 @@ impl Writes {
                 self.awaited.remove(at);
                 let is_stored =
                     |result: &[u8]| field(result, RESULT_ERROR).all(|error| number(error, ERROR_CODE) == 0);
-                acknowledged |= field(message, RESPONSE_PARTITIONS).any(is_stored);
+                let is_wanted = |result: &[u8]| {
+                    wanted.is_none_or(|wanted| {
+                        field(result, RESULT_TOPIC_ID).any(|id| id == wanted.topic_id.0.as_bytes().as_slice())
+                            && number(result, RESULT_PARTITION) == wanted.partition as u64
+                    })
+                };
+                acknowledged |=
+                    field(message, RESPONSE_PARTITIONS).any(|result| is_stored(result) && is_wanted(result));
             }
         });
         acknowledged

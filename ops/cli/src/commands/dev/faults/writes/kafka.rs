@@ -1,6 +1,6 @@
 //! Writes in the Kafka protocol: Produce requests.
 
-use super::{AWAITED_MAX, Frames};
+use super::{AWAITED_MAX, Frames, Partition};
 use bytes::Bytes;
 use kafka_protocol::messages::{ApiKey, ProduceResponse, ResponseHeader};
 use kafka_protocol::protocol::{Decodable, HeaderVersion};
@@ -31,23 +31,30 @@ impl Writes {
         });
     }
 
-    pub fn responses(&mut self, bytes: &[u8]) -> bool {
+    pub fn responses(&mut self, bytes: &[u8], wanted: Option<&Partition>) -> bool {
         let mut acknowledged = false;
         let keep = if self.awaited.is_empty() { 0 } else { RESPONSE_BYTES_MAX };
         self.responses.push(bytes, keep, |_, response| {
             let at = self.awaited.iter().position(|(id, _)| response.starts_with(id));
             if let Some((_, version)) = at.and_then(|at| self.awaited.remove(at)) {
-                acknowledged |= is_stored(Bytes::copy_from_slice(response), version);
+                acknowledged |= is_stored(Bytes::copy_from_slice(response), version, wanted);
             }
         });
         acknowledged
     }
 }
 
-fn is_stored(mut response: Bytes, version: i16) -> bool {
+fn is_stored(mut response: Bytes, version: i16, wanted: Option<&Partition>) -> bool {
     ResponseHeader::decode(&mut response, ProduceResponse::header_version(version)).is_ok()
         && ProduceResponse::decode(&mut response, version).is_ok_and(|response| {
-            let mut partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
-            partitions.any(|partition| partition.error_code == 0)
+            let topics = response.responses.iter().filter(|topic| {
+                wanted.is_none_or(|wanted| {
+                    topic.name.as_str() == wanted.topic || topic.topic_id == wanted.topic_id.0
+                })
+            });
+            let mut results = topics.flat_map(|topic| &topic.partition_responses);
+            results.any(|result| {
+                result.error_code == 0 && wanted.is_none_or(|wanted| wanted.partition == result.index)
+            })
         })
 }

@@ -8,9 +8,20 @@ mod http;
 mod kafka;
 
 use crate::commands::dev::addresses::Port;
+use serde::Serialize;
+use strandline_client::TopicId;
 
 /// Maximum writes of a connection whose responses are awaited. Those with `acks=0` never get one.
 const AWAITED_MAX: usize = 1024;
+
+/// A partition. Responses name its topic by name or by id.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Partition {
+    pub topic: String,
+    #[serde(skip)]
+    pub topic_id: TopicId,
+    pub partition: i32,
+}
 
 /// The state of one connection.
 pub enum Writes {
@@ -40,12 +51,13 @@ impl Writes {
         }
     }
 
-    /// Takes the next bytes of the node, and returns whether they complete the acknowledgement of an awaited write.
-    pub fn responses(&mut self, bytes: &[u8]) -> bool {
+    /// Takes the next bytes of the node, and returns whether they complete the acknowledgement of an awaited write,
+    /// to the `wanted` partition or to any.
+    pub fn responses(&mut self, bytes: &[u8], wanted: Option<&Partition>) -> bool {
         match self {
-            Writes::Kafka(writes) => writes.responses(bytes),
-            Writes::Grpc(writes) => writes.responses(bytes),
-            Writes::Http(writes) => writes.responses(bytes),
+            Writes::Kafka(writes) => writes.responses(bytes, wanted),
+            Writes::Grpc(writes) => writes.responses(bytes, wanted),
+            Writes::Http(writes) => writes.responses(bytes, wanted),
             Writes::None => false,
         }
     }
@@ -114,7 +126,7 @@ mod tests {
                 let mut writes = Writes::at(port);
                 for chunk in &chunks {
                     writes.requests(chunk, true);
-                    prop_assert!(!writes.responses(chunk));
+                    prop_assert!(!writes.responses(chunk, None));
                 }
             }
         }
