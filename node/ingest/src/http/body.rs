@@ -135,18 +135,14 @@ impl<'de> Visitor<'de> for FirstEvents {
 /// Converts the rows of a CSV table, up to one more than allowed.
 fn rows<'a>(text: &str, most: usize, rules: &Rules, choice: &ColumnChoice) -> Result<Body<'a>, String> {
     let open = |decimals| Columns::open(text.as_bytes(), rules, choice, decimals, Some(text.len()));
-    let mut table = open(match rules.has_decimal_comma() {
-        true => Decimals::Configured,
-        // Later rows may show how the amounts of the first ones are written.
-        false => {
-            let mut table = open(Decimals::Known(None))?;
-            let mut count = 0;
-            while count <= most && table.next_event()?.is_some() {
-                count += 1;
-            }
-            Decimals::Known(table.rows().found_sign())
-        }
-    })?;
+    let decimals =
+        |sign| if rules.has_decimal_comma() { Decimals::Configured } else { Decimals::Known(sign) };
+    // Later rows may show how the amounts and dates of the first ones are written.
+    let (mut first_pass, mut count) = (open(decimals(None))?, 0);
+    while count <= most && first_pass.next_event()?.is_some() {
+        count += 1;
+    }
+    let mut table = open(decimals(first_pass.rows().found_sign()))?.with_date_order(first_pass.date_order());
     let mut events = Vec::new();
     while events.len() <= most
         && let Some(event) = table.next_event()?

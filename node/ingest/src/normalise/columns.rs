@@ -3,6 +3,7 @@
 //! Each row becomes an event that the rules read by itself, also when it is resubmitted. So a column that the sender
 //! chooses is renamed, and a table is refused if the rules would read a row from other columns.
 
+use super::date_order::{DateOrder, Dates};
 use super::event_time::time_of_day;
 use super::fields::is_alike;
 use super::unread::{has_word, is_amount};
@@ -55,6 +56,7 @@ pub struct Columns<'r, R> {
     /// Columns whose numbers may be meant as the amount, and the first of them that has had one.
     other_amounts: Vec<usize>,
     other_amount: Option<usize>,
+    dates: Dates,
 }
 
 impl<'r, R: BufRead> Columns<'r, R> {
@@ -121,7 +123,20 @@ impl<'r, R: BufRead> Columns<'r, R> {
             lacks_time,
             other_amounts,
             other_amount: None,
+            dates: Dates::default(),
         })
+    }
+
+    /// Sets the order that an earlier pass has found. Without it, ambiguous dates above the first one that shows the
+    /// order are left to the rules.
+    pub fn with_date_order(mut self, order: Option<DateOrder>) -> Self {
+        self.dates.order = order;
+        self
+    }
+
+    /// The order of day and month, if a cell so far shows it.
+    pub fn date_order(&self) -> Option<DateOrder> {
+        self.dates.order
     }
 
     /// The next row as one line of JSON; `None` after the last one.
@@ -134,7 +149,20 @@ impl<'r, R: BufRead> Columns<'r, R> {
             self.other_amount = self.other_amounts.iter().copied().find(|at| is_amount(self.cell(*at)));
         }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
-        checked.map(|()| Some(event)).map_err(|why| format!("line {} {why}", self.rows.line()))
+        let event = checked.and_then(|()| self.with_year_first(event));
+        event.map(Some).map_err(|why| format!("line {} {why}", self.rows.line()))
+    }
+
+    /// Rewrites the date in the event of the current row, so that the event can be read without its table.
+    fn with_year_first(&mut self, event: String) -> Result<String, String> {
+        let Some(&at) = self.parts[TIME].columns.first() else { return Ok(event) };
+        let (name, cell) = (self.rows.names()[at].as_str(), self.rows.cell(at));
+        let Some(date) = self.dates.rewrite(trimmed(cell), &self.rules.times.formats)? else {
+            return Ok(event);
+        };
+        let member =
+            |text: &str| format!("{}:{}", serde_json::Value::from(name), serde_json::Value::from(text));
+        Ok(event.replace(&member(cell), &member(&date)))
     }
 
     fn cell(&self, column: usize) -> &str {

@@ -12,6 +12,7 @@
 
 mod batch;
 mod columns;
+mod date_order;
 mod event;
 mod event_time;
 mod fields;
@@ -27,6 +28,7 @@ mod unread;
 mod version;
 
 pub use columns::{ColumnChoice, Columns};
+pub use date_order::DateOrder;
 pub use event::{Event, EventId, Normalised};
 pub(crate) use name::composed;
 pub use owner::Sender;

@@ -68,6 +68,8 @@ pub struct ColumnChoice {
     pub no_totals: bool,
 }
 
+pub type DateOrder = std::convert::Infallible;
+
 pub struct Table<R>(Rows<R>);
 
 impl<R> Table<R> {
@@ -79,6 +81,14 @@ impl<R> Table<R> {
         _: Option<usize>,
     ) -> Result<Self, String> {
         match rules.0 {}
+    }
+
+    pub fn with_date_order(self, _: Option<DateOrder>) -> Self {
+        self
+    }
+
+    pub fn date_order(&self) -> Option<DateOrder> {
+        None
     }
 
     pub fn next_event(&mut self) -> Result<Option<String>, String> {

@@ -5,7 +5,7 @@ mod merged;
 mod upload;
 
 pub use merged::Merged;
-pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, Rules};
+pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, DateOrder, Rules};
 pub use strandline_ingest::record::EVENTS;
 pub use strandline_ingest::{IngestConfig, METRICS};
 pub use upload::Upload;
