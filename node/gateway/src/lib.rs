@@ -31,6 +31,7 @@ mod throttled_connection;
 
 pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
+pub use http::event::ExportedRecord;
 pub use http::preview;
 pub use server::serve;
 pub use strandline_input as input;

@@ -15,7 +15,7 @@ pub fn topic_markdown() -> String {
          $ strandline topic alter orders --config retention.ms=30d\n\
          $ strandline topic describe orders\n\
          ```\n\n\
-         `topic describe` shows the value in force and where it comes from: the topic or a default. A\n\
+         `topic describe --defaults` shows the value in force and where it comes from: the topic or a default. A\n\
          [default of the cluster](../operate/operating.md#change-the-defaults-of-topics) counts first, then the node's\n\
          [configuration](configuration.md), then the default below. Sizes take a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and\n\
          so do times (`ms`, `s`, `min`, `h`, `d`). Kafka's tools set the same keys with plain numbers.\n",

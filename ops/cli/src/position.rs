@@ -1,5 +1,6 @@
-//! Positions in a partition: `earliest`, `latest`, an offset, or a point in time.
+//! Positions in a partition: `earliest`, `latest`, an offset, an age, or a point in time.
 
+use crate::cli::parse_time;
 use std::str::FromStr;
 use strandline_client::OffsetSpec;
 
@@ -8,8 +9,8 @@ use strandline_client::OffsetSpec;
 pub struct Position(pub OffsetSpec);
 
 /// The allowed values, for help texts and errors.
-pub const HELP: &str = "`earliest`, `latest`, an offset, or a time: 2026-01-31T12:00:00Z or 2026-01-31 (in UTC without a \
-                        time zone), @1767182400000 (milliseconds since 1970)";
+pub const HELP: &str = "`earliest`, `latest`, an offset, an age such as 1h, or a time: 2026-01-31T12:00:00Z or \
+                        2026-01-31 (in UTC without a time zone), @1767182400000 (milliseconds since 1970)";
 
 impl FromStr for Position {
     type Err = String;
@@ -23,7 +24,9 @@ impl FromStr for Position {
             }
             _ => match natural(text) {
                 Some(offset) => OffsetSpec::Offset(offset),
-                None => OffsetSpec::Timestamp(milliseconds(text).ok_or_else(|| wrong(text))?),
+                None => OffsetSpec::Timestamp(
+                    milliseconds(text).or_else(|| ago(text)).ok_or_else(|| wrong(text))?,
+                ),
             },
         };
         Ok(Position(spec))
@@ -36,6 +39,13 @@ fn wrong(text: &str) -> String {
 
 fn natural(text: &str) -> Option<i64> {
     text.parse().ok().filter(|number| *number >= 0)
+}
+
+/// The time at which a record of this age was written. An age needs a unit.
+fn ago(text: &str) -> Option<i64> {
+    let age = parse_time(text).ok().filter(|_| text.ends_with(char::is_alphabetic))?;
+    let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
+    Some(jiff::Timestamp::now().as_millisecond().saturating_sub(age).max(0))
 }
 
 fn milliseconds(text: &str) -> Option<i64> {

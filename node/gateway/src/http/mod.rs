@@ -13,7 +13,7 @@ mod declared;
 pub(crate) mod decompression;
 mod docs;
 mod document;
-mod event;
+pub(crate) mod event;
 pub mod extract;
 mod groups;
 mod health;

@@ -94,6 +94,8 @@ struct Target {
     topic: Arc<str>,
     /// Whether events may not name another topic.
     is_fixed: bool,
+    /// Whether the request names the topic. Exported records then go there, and not back to their origin.
+    is_named: bool,
     content: Content,
     is_atomic: bool,
     in_query: InQuery,
@@ -169,6 +171,7 @@ pub(crate) async fn produce(
     QueryParams(params): QueryParams<ProduceParams>,
     Upload(request): Upload,
 ) -> Response {
+    let is_named = params.topic.is_some();
     let topic = match params.topic {
         Some(topic) => topic.into(),
         None => app.default_topic().clone(),
@@ -178,6 +181,7 @@ pub(crate) async fn produce(
         Target {
             topic,
             is_fixed: false,
+            is_named,
             content: params.body,
             is_atomic: params.atomic,
             in_query: InQuery::default(),
@@ -212,6 +216,7 @@ pub(crate) async fn produce_to(
     let target = Target {
         topic: topic.into(),
         is_fixed: true,
+        is_named: true,
         content: params.body,
         is_atomic: params.atomic,
         in_query,
@@ -239,6 +244,7 @@ pub(crate) async fn export_logs(
     let target = Target {
         topic: topic.into(),
         is_fixed: true,
+        is_named: true,
         content: Content::Logs,
         is_atomic: false,
         in_query: InQuery::default(),
@@ -412,6 +418,7 @@ fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, P
         target.in_query.check(&event)?;
         event.count_headers(&mut header_room)?;
         let topic = match &event.topic {
+            _ if target.is_named && event.is_exported() => topic.clone(),
             Some(named) if target.is_fixed && **named != **topic => {
                 return Err(format!("the event names topic {named}, but the request is for topic {topic}"));
             }
@@ -548,6 +555,7 @@ mod tests {
         let target = Target {
             topic: "no topic".into(),
             is_fixed: true,
+            is_named: true,
             content: Content::Logs,
             is_atomic: false,
             in_query: InQuery::default(),

@@ -11,6 +11,12 @@
 //!
 //! Keys are strings (numbers and booleans are stored as their text), or base64 with `"keyEncoding":"base64"`.
 //! With `keySchema` or `valueSchema`, the part is any JSON, which [`super::typed`] encodes.
+//! The output of `strandline consume --json` is read too ([`exported`]).
+
+mod exported;
+mod headers;
+
+pub use exported::ExportedRecord;
 
 use super::typed::{self, SchemaChoice, Unencoded};
 use crate::draft::Draft;
@@ -18,6 +24,8 @@ use crate::input::Rows;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use exported::Hex;
+use headers::Headers;
 use serde::de::{self, DeserializeSeed, IgnoredAny, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
@@ -63,7 +71,7 @@ pub(crate) struct Event<'a> {
     #[serde(default)]
     key_encoding: Encoding,
     /// Encodes the key with a schema of the registry.
-    #[serde(default)]
+    #[serde(default, alias = "key_schema")]
     #[schema(value_type = Option<SchemaChoice>)]
     key_schema: Option<Box<SchemaChoice>>,
     /// Any JSON. It may also be named `payload`.
@@ -71,9 +79,10 @@ pub(crate) struct Event<'a> {
     #[schema(value_type = serde_json::Value, required = true)]
     value: Option<&'a RawValue>,
     #[serde(default)]
-    value_encoding: Encoding,
+    #[schema(value_type = Encoding)]
+    value_encoding: Option<Encoding>,
     /// Encodes the value with a schema of the registry, such as `{"id":7}` or `{"version":"latest"}`.
-    #[serde(default)]
+    #[serde(default, alias = "value_schema")]
     #[schema(value_type = Option<SchemaChoice>)]
     value_schema: Option<Box<SchemaChoice>>,
     #[serde(default)]
@@ -89,13 +98,27 @@ pub(crate) struct Event<'a> {
     #[schema(ignore)]
     _offset: IgnoredAny,
     /// Likewise.
-    #[serde(default, rename = "keyError")]
+    #[serde(default, rename = "keyError", alias = "key_error")]
     #[schema(ignore)]
     _key_error: IgnoredAny,
     /// Likewise.
-    #[serde(default, rename = "valueError")]
+    #[serde(default, rename = "valueError", alias = "value_error")]
     #[schema(ignore)]
     _value_error: IgnoredAny,
+    /// Likewise.
+    #[serde(default, rename = "delivery_count")]
+    #[schema(ignore)]
+    _delivery_count: IgnoredAny,
+    /// This member and the next two belong to the form of the command line.
+    #[serde(default, rename = "timestamp_ms")]
+    #[schema(ignore)]
+    timestamp_ms: Option<i64>,
+    #[serde(default, rename = "key_hex")]
+    #[schema(ignore)]
+    key_hex: Option<Hex>,
+    #[serde(default, rename = "value_hex")]
+    #[schema(ignore)]
+    value_hex: Option<Hex>,
 }
 
 /// Members of an event, by which the columns of a table are known.
@@ -284,7 +307,9 @@ impl Event<'_> {
     ) -> Result<Option<Unencoded>, String> {
         let (choice, json, encoding) = match part {
             Part::Key => (self.key_schema.take(), &mut self.key, self.key_encoding),
-            Part::Value => (self.value_schema.take(), &mut self.value, self.value_encoding),
+            Part::Value => {
+                (self.value_schema.take(), &mut self.value, self.value_encoding.unwrap_or_default())
+            }
         };
         let Some(choice) = choice else { return Ok(None) };
         let name = typed::member(part);
@@ -315,19 +340,22 @@ impl Event<'_> {
             }
             record = record.partition(partition);
         }
-        if let Some(timestamp) = self.timestamp {
+        if self.timestamp.is_some() && self.timestamp_ms.is_some() {
+            return Err("both \"timestamp\" and \"timestamp_ms\" are given; leave out one".to_owned());
+        }
+        // A record without a timestamp is exported with -1.
+        if let Some(timestamp) = self.timestamp.or(self.timestamp_ms.filter(|ms| *ms != -1)) {
             if timestamp < 0 {
                 return Err(format!("\"timestamp\" is {timestamp}; it must be milliseconds since 1970"));
             }
             record = record.timestamp_ms(timestamp);
         }
-        if let Some(key) = self.key.map(|raw| key(raw, self.key_encoding)).transpose()?.flatten() {
-            record = record.key(key);
-        }
         let raw = self.value.ok_or("\"value\" is missing")?;
-        if let Some(value) = value(raw, self.value_encoding, body)? {
-            record = record.value(value);
-        }
+        let is_text = self.is_exported() && raw.get().starts_with('"');
+        let encoding = self.value_encoding.unwrap_or(if is_text { Encoding::Text } else { Encoding::Json });
+        let plain_key = self.key.map(|raw| key(raw, self.key_encoding)).transpose()?.flatten();
+        record.key = Hex::or(self.key_hex, plain_key, "key")?;
+        record.value = Hex::or(self.value_hex, value(raw, encoding, body)?, "value")?;
         Ok(self.headers.0.into_iter().fold(record, Draft::with_header))
     }
 }
@@ -365,48 +393,6 @@ fn string(raw: &RawValue) -> Result<String, String> {
 
 fn decode(text: &str) -> Result<Bytes, String> {
     BASE64.decode(text).map(Bytes::from).map_err(|error| format!("not base64: {error}"))
-}
-
-/// Headers of an event: `{"name":"text","other":{"base64":"AAE="},"twice":["a","b"],"none":null}`.
-#[derive(Debug, Default)]
-struct Headers(Vec<Header>);
-
-#[derive(Deserialize)]
-#[serde(untagged, expecting = "a header must be a string, null, {\"base64\":…}, or an array of these")]
-enum HeaderIn {
-    One(Option<HeaderValue>),
-    Many(Vec<Option<HeaderValue>>),
-}
-
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum HeaderValue {
-    Text(String),
-    Bytes { base64: String },
-}
-
-impl<'de> Deserialize<'de> for Headers {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let given: Option<BTreeMap<String, HeaderIn>> = Deserialize::deserialize(deserializer)?;
-        let mut headers = Vec::new();
-        for (name, values) in given.into_iter().flatten() {
-            // The values share the memory of their name.
-            let name = Bytes::from(name);
-            let values = match values {
-                HeaderIn::One(value) => vec![value],
-                HeaderIn::Many(values) => values,
-            };
-            for value in values {
-                let value = match value {
-                    None => None,
-                    Some(HeaderValue::Text(text)) => Some(Bytes::from(text)),
-                    Some(HeaderValue::Bytes { base64 }) => Some(decode(&base64).map_err(de::Error::custom)?),
-                };
-                headers.push(Header::new(name.clone(), value));
-            }
-        }
-        Ok(Headers(headers))
-    }
 }
 
 #[cfg(test)]

@@ -20,6 +20,10 @@ pub(crate) struct SchemaChoice {
     version: Option<Value>,
     /// Full name of a Protobuf message; by default the first of its file.
     pub(super) message: Option<String>,
+    /// Accepted and ignored: `strandline consume --decode --json` writes it.
+    #[serde(default, rename = "type")]
+    #[schema(ignore)]
+    _kind: serde::de::IgnoredAny,
 }
 
 /// A way to look up a schema.

@@ -40,6 +40,22 @@ impl Unencoded {
         let lookup = lookup.map_err(|why| format!("\"{name}Schema\": {why}"))?;
         Ok(Unencoded { part, json, lookup, message: choice.message })
     }
+
+    /// Completes an exported record, outside of a request and its limits.
+    pub(crate) async fn add_to(self, record: Draft, codec: &Codec) -> Result<Draft, String> {
+        let Unencoded { part, json, lookup, message } = self;
+        let wrong = |why: String| format!("cannot encode the {}: {why}", member(part));
+        let found = match &lookup {
+            Lookup::Id(id) => codec.by_id(*id).await,
+            Lookup::Guid(guid, _) => codec.by_guid(*guid).await,
+            Lookup::Subject(..) => return Err(wrong("name its schema by \"id\" or \"guid\"".to_owned())),
+        };
+        let schema = found.map_err(|error| wrong(error.to_string()))?;
+        let framed = schema
+            .encode(&String::from_utf8_lossy(&json), message.as_deref())
+            .map_err(|error| wrong(error.to_string()))?;
+        Ok(with_part(record, part, &lookup, &schema, framed, json))
+    }
 }
 
 /// Completes records with their encoded parts. `parts` has the index of each part's record, in ascending
@@ -98,7 +114,7 @@ impl Encoder<'_> {
             format!("{event}\"{}{suffix}\"", member(part))
         };
         let schema = self.schema(&lookup, || place("Schema")).await?;
-        let decoded = Some(json.clone());
+        let decoded = json.clone();
         let json = String::from_utf8_lossy(&json);
         let encoding = aside::run(async { schema.encode(&json, message.as_deref()) });
         let encoded = tokio::time::timeout_at(self.deadline, encoding).await.map_err(|_| self.timed_out())?;
@@ -116,17 +132,7 @@ impl Encoder<'_> {
             return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
                 .hint("nothing was written; split the batch"));
         }
-        let (record, bytes) = match lookup {
-            Lookup::Guid(guid, _) => {
-                let (header, bytes) = with_guid(guid, schema.schema.kind(), &framed);
-                (record.header(header_name(part), header), bytes)
-            }
-            _ => (record, framed),
-        };
-        Ok(match part {
-            Part::Key => record.key(bytes),
-            Part::Value => Draft { decoded, ..record.value(bytes) },
-        })
+        Ok(with_part(record, part, &lookup, &schema, framed, decoded))
     }
 
     fn timed_out(&self) -> Problem {
@@ -175,6 +181,28 @@ impl Encoder<'_> {
         }
         self.schemas.insert(lookup.clone(), schema.clone());
         Ok(schema)
+    }
+}
+
+/// Puts a part into its record. `framed` is the encoded form of `json`.
+fn with_part(
+    record: Draft,
+    part: Part,
+    lookup: &Lookup,
+    schema: &ResolvedSchema,
+    framed: Vec<u8>,
+    json: Bytes,
+) -> Draft {
+    let (record, bytes) = match lookup {
+        Lookup::Guid(guid, _) => {
+            let (header, bytes) = with_guid(*guid, schema.schema.kind(), &framed);
+            (record.header(header_name(part), header), bytes)
+        }
+        _ => (record, framed),
+    };
+    match part {
+        Part::Key => record.key(bytes),
+        Part::Value => Draft { decoded: Some(json), ..record.value(bytes) },
     }
 }
 

@@ -8,7 +8,7 @@ use strandline_client::{
 };
 
 /// End offsets at the start of the command, and the partitions whose end has not been reached.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Ends {
     snapshot: BTreeMap<TopicPartition, i64>,
     remaining: BTreeMap<TopicPartition, i64>,
@@ -35,6 +35,10 @@ impl Ends {
         let remaining =
             snapshot.iter().filter(|(_, end)| **end > 0).map(|(tp, end)| (tp.clone(), *end)).collect();
         Ok(Ends { snapshot, remaining, held, topic: Some((client.clone(), topic)) })
+    }
+
+    pub fn offsets(&self) -> &BTreeMap<TopicPartition, i64> {
+        &self.snapshot
     }
 
     /// Says where open transactions keep records from being read, if they do.

@@ -7,13 +7,14 @@
 mod decode;
 mod ends;
 mod select;
+mod tail;
 pub(super) mod writer;
 
 use super::connect;
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::position::{self, Position};
+use crate::position;
 use crate::record_format::{self, RecordFormat};
 use crate::signals::Signals;
 use decode::Decoder;
@@ -29,6 +30,7 @@ use strandline_client::{
     Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
 use strandline_gateway::filter::Filter;
+use tail::Start;
 use tokio::time::Instant;
 use writer::Writer;
 
@@ -57,6 +59,8 @@ Examples:
     strandline consume orders
     strandline consume orders --from earliest --exit-at-end --format '%p %o %k %v'
     strandline consume orders --from 2026-01-31T12:00:00Z --partition 3 --max-messages 10
+    strandline consume orders --from -10 --exit-at-end
+    strandline consume orders --from 1h
     strandline consume orders --group billing
     strandline consume orders --decode
     strandline consume orders --exit-at-end --filter 'acme value.total>=100'
@@ -71,12 +75,14 @@ pub struct ConsumeArgs {
         long,
         value_name = "WHERE",
         default_value = "earliest",
+        allow_hyphen_values = true,
         help = format!(
-            "Where to begin: {}. With --group, `earliest` or `latest`, and only for partitions without a committed offset",
+            "Where to begin: {}; or -N for the last N records of all partitions together. With --group, \
+             `earliest` or `latest`, and only for partitions without a committed offset",
             position::HELP
         )
     )]
-    pub from: Position,
+    pub from: Start,
     /// Read only this partition; may be repeated. With --group, uses the group's offsets without joining it,
     /// which is refused while the group has members
     #[arg(long = "partition", value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
@@ -188,9 +194,10 @@ async fn prepare(
     if let Some(group) = &args.group {
         check_group(args, group, &client, out).await?;
     }
-    let ends = if args.exit_at_end { Ends::fetch(&client, topic, &partitions).await? } else { Ends::none() };
+    let needs_ends = args.exit_at_end || matches!(args.from, Start::Last(_));
+    let ends = if needs_ends { Ends::fetch(&client, topic, &partitions).await? } else { Ends::none() };
     // Such a position counts as the end, so the command could end before a fetch reports the error.
-    if let OffsetSpec::Offset(from) = args.from.0
+    if let Start::At(OffsetSpec::Offset(from)) = args.from
         && args.group.is_none()
         && let Some((tp, end)) = ends.before(from)
     {
@@ -210,7 +217,8 @@ async fn prepare(
         selector: args.filter.clone().map(|filter| Selector::new(filter, &client, out)),
         decoder: args.decode.then(|| Decoder::new(&client, out)),
     };
-    Ok((start(args, &client, &partitions)?, ends, stages))
+    let consumer = Box::pin(start(args, &client, &partitions, &ends)).await?;
+    Ok((consumer, if args.exit_at_end { ends } else { Ends::none() }, stages))
 }
 
 /// Checks the group before anything is read: its coordinator must answer, and with `--partition` it must have
@@ -258,20 +266,32 @@ fn partitions(args: &ConsumeArgs, count: usize) -> Result<Vec<TopicPartition>, F
     Ok(numbers.into_iter().map(|p| TopicPartition::new(args.topic.as_str(), p)).collect())
 }
 
-fn start(args: &ConsumeArgs, client: &Client, partitions: &[TopicPartition]) -> Result<Consumer, Failure> {
+async fn start(
+    args: &ConsumeArgs,
+    client: &Client,
+    partitions: &[TopicPartition],
+    ends: &Ends,
+) -> Result<Consumer, Failure> {
     let builder = client.consumer();
     let Some(group) = &args.group else {
+        let starts: Vec<(TopicPartition, OffsetSpec)> = match args.from {
+            Start::At(spec) => partitions.iter().map(|tp| (tp.clone(), spec)).collect(),
+            Start::Last(count) => {
+                let offsets = tail::offsets(client, ends, count).await?;
+                offsets.into_iter().map(|(tp, offset)| (tp, OffsetSpec::Offset(offset))).collect()
+            }
+        };
         // If retention has removed the offset, the user must know instead of missing records.
         let consumer = builder.auto_offset_reset(AutoOffsetReset::Error).build()?;
         consumer.assign(partitions.to_vec())?;
-        for tp in partitions {
-            consumer.seek(tp, args.from.0)?;
+        for (tp, spec) in starts {
+            consumer.seek(&tp, spec)?;
         }
         return Ok(consumer);
     };
-    let reset = match args.from.0 {
-        OffsetSpec::Earliest => AutoOffsetReset::Earliest,
-        OffsetSpec::Latest => AutoOffsetReset::Latest,
+    let reset = match args.from {
+        Start::At(OffsetSpec::Earliest) => AutoOffsetReset::Earliest,
+        Start::At(OffsetSpec::Latest) => AutoOffsetReset::Latest,
         _ => {
             return Err(Failure::usage("with --group, --from must be `earliest` or `latest`").hint(
                 format_args!(
@@ -423,7 +443,7 @@ mod tests {
         let args = |partitions| ConsumeArgs {
             topic: "t".into(),
             group: None,
-            from: Position(OffsetSpec::Earliest),
+            from: Start::At(OffsetSpec::Earliest),
             partitions,
             max_messages: None,
             exit_at_end: false,

@@ -191,6 +191,8 @@ enum Content<'a> {
 #[derive(Serialize)]
 struct JsonHeader<'a> {
     key: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_hex: Option<String>,
     value: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_hex: Option<String>,
@@ -213,7 +215,8 @@ impl<'a> JsonRecord<'a> {
         let (value, value_hex, value_schema, value_error) = fields(&record.value, &decoded[1]);
         let header = |header: &'a strandline_client::Header| {
             let (value, value_hex) = text_or_hex(header.value.as_deref());
-            JsonHeader { key: String::from_utf8_lossy(&header.key), value, value_hex }
+            let (_, key_hex) = text_or_hex(Some(&header.key[..]));
+            JsonHeader { key: String::from_utf8_lossy(&header.key), key_hex, value, value_hex }
         };
         JsonRecord {
             topic: &record.topic,

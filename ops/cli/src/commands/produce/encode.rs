@@ -81,12 +81,16 @@ impl Encoder {
     }
 
     /// Returns the key and the value of the record for a line.
-    pub fn encode(&self, key: Option<Bytes>, value: Bytes) -> Result<(Option<Bytes>, Bytes), Failure> {
-        let encode = |encoder: &Option<PartEncoder>, text: Bytes| match encoder {
-            Some(encoder) => encoder.encode(&text),
-            None => Ok(text),
+    pub fn encode(
+        &self,
+        key: Option<Bytes>,
+        value: Option<Bytes>,
+    ) -> Result<(Option<Bytes>, Option<Bytes>), Failure> {
+        let encode = |encoder: &Option<PartEncoder>, text: Option<Bytes>| match (encoder, text) {
+            (Some(encoder), Some(text)) => encoder.encode(&text).map(Some),
+            (_, text) => Ok(text),
         };
-        Ok((key.map(|key| encode(&self.key, key)).transpose()?, encode(&self.value, value)?))
+        Ok((encode(&self.key, key)?, encode(&self.value, value)?))
     }
 }
 

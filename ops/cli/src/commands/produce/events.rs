@@ -1,13 +1,14 @@
 //! Converts files of events to lines of JSON: an array, objects over several lines, JSON Lines, CSV with a
 //! header, or a workbook, each also compressed with gzip. Only a workbook is in memory as a whole.
 //!
-//! A file is read twice: the first time to find errors before anything is written, and the decimal sign of its
-//! amounts. So is a pipe that ends soon. Other input can be read only once.
+//! A file is read twice: the first time to find errors before anything is written, the decimal sign of its
+//! amounts and the order of its dates. So is a pipe that ends soon. Other input can be read only once.
 
 use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
+use super::records::Destination;
 use crate::output::Output;
-use crate::pipeline::{ColumnChoice, Merged, Rules, Table, splits_exports};
+use crate::pipeline::{ColumnChoice, DateOrder, Merged, Rules, Table, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -33,6 +34,8 @@ const PIPE_TIME: Duration = Duration::from_secs(1);
 pub enum Columns {
     /// Any columns: a row becomes a record as it is.
     Any,
+    /// The members of an exported record.
+    Records(Destination),
     /// Those that the rules of the ingest pipeline know, and others as well.
     Of(Arc<Rules>, ColumnArgs),
 }
@@ -40,7 +43,7 @@ pub enum Columns {
 impl Columns {
     fn rules(&self) -> Option<&Rules> {
         match self {
-            Columns::Any => None,
+            Columns::Any | Columns::Records(_) => None,
             Columns::Of(rules, _) => Some(rules),
         }
     }
@@ -83,7 +86,9 @@ pub fn read_in_background(
                 Piped::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, out, send),
                 Piped::Open(pipe) => match open(pipe, sheet)? {
                     Opened::Table(table) => read_twice(Cursor::new(table), None, None, &columns, out, send),
-                    Opened::Stream(text) => read(text_of(text, encoding), &columns, Decimals::Unknown, send),
+                    Opened::Stream(text) => {
+                        read(text_of(text, encoding), &columns, Decimals::Unknown, None, send)
+                    }
                 },
             },
         };
@@ -113,13 +118,22 @@ fn read_twice(
         Opened::Stream(text) => text,
     };
     let mut merged = columns.rules().map(Merged::new);
-    let look = |block: Bytes| {
+    let mut number = 0_u64;
+    let look = |block: Bytes| -> io::Result<()> {
+        if let Columns::Records(destination) = columns {
+            for line in block.split(|byte| *byte == b'\n').filter(|line| !line.trim_ascii().is_empty()) {
+                number += 1;
+                let record = destination.read(&block.slice_ref(line));
+                record.map_err(|why| io::Error::other(format!("record {number}: {why}")))?;
+            }
+        }
         if let Some(merged) = &mut merged {
             merged.add(&block);
         }
         Ok(())
     };
-    let Findings { sign, remarks, .. } = read(text_of(text, encoding), columns, Decimals::Known(None), look)?;
+    let Findings { sign, dates, remarks, .. } =
+        read(text_of(text, encoding), columns, Decimals::Known(None), None, look)?;
     if let Some(warning) = merged.and_then(|merged| merged.warning(!remarks.is_empty())) {
         out.remark(&warning);
     }
@@ -127,7 +141,7 @@ fn read_twice(
     let Opened::Stream(text) = open(input, sheet)? else {
         return Err(io::Error::other("the file has changed while it was read"));
     };
-    read(text_of(text, encoding), columns, Decimals::Known(sign), send)
+    read(text_of(text, encoding), columns, Decimals::Known(sign), dates, send)
 }
 
 /// Unpacks the input if it is compressed or a workbook.
@@ -157,6 +171,8 @@ fn text_of(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRea
 struct Findings {
     /// The decimal sign of the amounts of a table, if a cell shows it.
     sign: Option<DecimalSign>,
+    /// Likewise, the order of day and month.
+    dates: Option<DateOrder>,
     /// Number of lines that were passed on although they are not JSON, and the first of them.
     damaged: Option<(u64, u64)>,
     /// For a table of the ingest pipeline: the columns that were read, and warnings.
@@ -168,6 +184,7 @@ fn read(
     mut input: impl BufRead,
     columns: &Columns,
     decimals: Decimals,
+    dates: Option<DateOrder>,
     mut send: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<Findings> {
     let splits_exports = columns.rules().is_some_and(splits_exports);
@@ -208,11 +225,14 @@ fn read(
                 [&named.client_column, &named.metric_column, &named.amount_column, &named.time_column]
                     .map(Clone::clone);
             let choice = ColumnChoice { names, no_totals: named.no_totals };
-            let mut table = Table::open(input, rules, &choice, decimals, None).map_err(other_rules)?;
+            let mut table = Table::open(input, rules, &choice, decimals, None)
+                .map_err(other_rules)?
+                .with_date_order(dates);
             while let Some(event) = table.next_event().map_err(invalid)? {
                 send(one_line(&event))?;
             }
             findings.sign = table.rows().found_sign();
+            findings.dates = table.date_order();
             let used = table
                 .used()
                 .into_iter()
@@ -381,7 +401,7 @@ mod tests {
             all.extend_from_slice(&block);
             Ok(())
         };
-        read(text.as_bytes(), columns, Decimals::Unknown, send).map_err(|error| error.to_string())?;
+        read(text.as_bytes(), columns, Decimals::Unknown, None, send).map_err(|error| error.to_string())?;
         Ok(String::from_utf8(all).unwrap().lines().map(str::to_owned).collect())
     }
 

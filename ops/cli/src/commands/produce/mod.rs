@@ -1,4 +1,4 @@
-//! `strandline produce`: writes the lines of standard input, or the events in it, as records.
+//! `strandline produce`: writes the lines of standard input, or the events or exported records in it, as records.
 //!
 //! ```text
 //! stdin ─▶ [lines] a thread: blocks of whole lines ───┬─▶ send, in order ─▶ [tally] results, in order
@@ -14,6 +14,7 @@ mod ahead;
 mod encode;
 mod events;
 mod lines;
+mod records;
 mod tally;
 
 use super::queue::DELIVERY_DELAY_MAX_MS;
@@ -29,10 +30,12 @@ use bytes::Bytes;
 use encode::{Encoder, EncodingArgs};
 use events::{ColumnArgs, Columns};
 use lines::{Block, Splitter};
+use records::{Destination, RecordMaker, parse_header};
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Producer, Record};
+use strandline_client::schemas::codec::Codec;
+use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Header, Producer, Record};
 use strandline_input::{DecodingReader, Encoding};
 use tally::{Counts, Tally};
 use tokio::sync::mpsc;
@@ -62,6 +65,9 @@ Examples:
     strandline produce orders --key-separator ':' --compression zstd < orders.txt
     strandline produce orders --partition 3 --acks leader < lines.txt
     strandline produce orders --key-separator '\t' < export.tsv
+    strandline produce orders --header source=shop < orders.txt
+    echo 'customer-7:' | strandline produce customers --key-separator ':' --tombstones
+    strandline consume orders --exit-at-end --json | strandline produce copy --input records
     strandline produce orders --value-schema latest < orders.jsonl
     strandline produce reminders --delay 2h < lines.txt
     strandline produce ingest.events < export.csv
@@ -75,6 +81,12 @@ pub struct ProduceArgs {
     /// Separator between key and value, with escapes such as \t; a line without it has no key
     #[arg(long, value_name = "TEXT", value_parser = separator)]
     pub key_separator: Option<Bytes>,
+    /// Write a line with nothing after its key separator as a tombstone, which deletes the key in a compacted topic
+    #[arg(long, requires = "key_separator")]
+    pub tombstones: bool,
+    /// Add this header to each record; may be repeated. With --input records, each line can have its own
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = parse_header)]
+    pub headers: Vec<Header>,
     /// Content of the input; without this flag, events for the topic ingest.events (unless there is a key
     /// separator), otherwise lines
     #[arg(long, value_name = "KIND")]
@@ -90,6 +102,9 @@ pub struct ProduceArgs {
     /// Write to this partition; by default the key decides, and lines without a key are spread
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     pub partition: Option<i32>,
+    /// With --input records, let the key choose the partition, and not the partition that a record names
+    #[arg(long, conflicts_with = "partition")]
+    pub repartition: bool,
     /// Time before queues deliver each record, such as 10m or 2d; the topic needs delivery.delay.max.ms
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub delay: Option<Duration>,
@@ -109,6 +124,8 @@ pub enum Input {
     Lines,
     /// Each event is a record in JSON; the input is JSON, an array, JSON Lines, CSV with a header, or a workbook, also compressed with gzip
     Events,
+    /// Each JSON object has the key, value, headers, partition and timestamp of a record, as from `consume --json` or a download of the dashboard
+    Records,
 }
 
 fn separator(text: &str) -> Result<Bytes, String> {
@@ -123,9 +140,9 @@ fn separator(text: &str) -> Result<Bytes, String> {
 pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let is_pipeline = args.topic == EVENTS;
     let kind = match (args.input, args.key_separator.is_some()) {
-        (Some(Input::Events), true) => {
+        (Some(Input::Events | Input::Records), true) => {
             return Err(Failure::usage(
-                "--key-separator is for lines and cannot be used with --input events",
+                "--key-separator is for lines and cannot be used with --input events or records",
             ));
         }
         (None, false) if is_pipeline || args.sheet.is_some() => Input::Events,
@@ -134,6 +151,9 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         }
         (kind, _) => kind.unwrap_or(Input::Lines),
     };
+    if args.repartition && kind != Input::Records {
+        return Err(Failure::usage("--repartition needs --input records"));
+    }
     let is_upload = is_pipeline && kind == Input::Events;
     if !is_upload && args.columns != ColumnArgs::default() {
         return Err(Failure::usage(format_args!(
@@ -154,6 +174,9 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     {
         return Err(super::no_partition(&args.topic, partition, topic.partitions.len()));
     }
+    let keeps_partitions = args.partition.is_none() && !args.repartition;
+    let partitions = keeps_partitions.then_some(topic.partitions.len());
+    let destination = Destination { topic: args.topic.as_str().into(), partitions };
     let (tally, counts, tallying) = Tally::start(args.keep_going);
     let begun = Instant::now();
     let progress = tally::show_progress(&counts, out, begun);
@@ -164,20 +187,22 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
             let input = DecodingReader::new(std::io::stdin()).declared(args.encoding);
             lines::read_in_background(input, sender);
         }
-        Input::Events => {
-            let columns = match is_pipeline {
-                true => {
+        Input::Events | Input::Records => {
+            let columns = match kind {
+                Input::Records if !args.keep_going => Columns::Records(destination.clone()),
+                Input::Events if is_pipeline => {
                     Columns::Of(Arc::new(pipeline_rules(&client, &topic, out).await?), args.columns.clone())
                 }
                 // Only for the pipeline's topic it is known which columns a table may have.
-                false => Columns::Any,
+                _ => Columns::Any,
             };
             events::read_in_background(args.encoding, args.sheet.clone(), columns, sender, out);
         }
     }
     let mut sent = Vec::new();
     let mut upload = is_upload.then(|| Upload::new(&client));
-    let sending = send_all(&producer, &args, (kind, &mut upload), &encoder, &mut blocks, &tally, &mut sent);
+    let maker = RecordMaker { args: &args, kind, destination, encoder, codec: Codec::new(client.schemas()) };
+    let sending = send_all(&producer, &maker, &mut upload, &mut blocks, &tally, &mut sent, out);
     let stopped = tokio::select! {
         biased;
         stop = signals.next() => Some(stop),
@@ -265,34 +290,43 @@ async fn close(
 /// point: records that were sent and not yet handed to the tally are in `sent`.
 async fn send_all(
     producer: &Producer,
-    args: &ProduceArgs,
-    (kind, upload): (Input, &mut Option<Upload>),
-    encoder: &Encoder,
+    maker: &RecordMaker<'_>,
+    upload: &mut Option<Upload>,
     blocks: &mut mpsc::Receiver<Block>,
     tally: &Tally,
     sent: &mut Vec<(DeliveryHandle, usize)>,
+    out: Output,
 ) -> Result<(), Failure> {
-    let topic: Arc<str> = args.topic.as_str().into();
+    let (args, kind) = (maker.args, maker.kind);
     let splitter = Splitter::new(args.key_separator.as_deref());
     let mut number = 0_u64;
     while let Some(block) = blocks.recv().await {
         let block = block.map_err(|error| {
             Failure::new(Exit::Failure, format_args!("cannot read standard input: {error}"))
         })?;
+        if number == 0
+            && let Some(warning) = maker.check_kind(&block)?
+        {
+            out.remark(warning);
+        }
         for (key, value) in splitter.split(&block) {
             if tally.must_stop() {
                 return Ok(());
             }
-            let is_json = kind == Input::Events || encoder.encodes_values();
+            let is_json = kind != Input::Lines || maker.encoder.encodes_values();
             let is_blank = is_json && key.is_none() && value.trim_ascii().is_empty();
             number += u64::from(kind == Input::Lines || !is_blank);
             if is_blank {
                 continue;
             }
-            let (key, value) = match encoder.encode(key, value) {
-                Ok(encoded) => encoded,
+            let draft = match maker.make(key, value).await {
+                Ok(draft) => draft,
                 Err(failure) => {
-                    let unit = if kind == Input::Lines { "line" } else { "event" };
+                    let unit = match kind {
+                        Input::Lines => "line",
+                        Input::Events => "event",
+                        Input::Records => "record",
+                    };
                     tally.unfit(failure.context(format_args!("{unit} {number}")));
                     match args.keep_going {
                         true => continue,
@@ -300,10 +334,13 @@ async fn send_all(
                     }
                 }
             };
-            let bytes = key.as_ref().map_or(0, Bytes::len) + value.len();
+            let bytes = draft.key.iter().chain(&draft.value).map(Bytes::len).sum::<usize>();
             let mut record = match upload {
-                Some(upload) => upload.mark(record(&topic, args.partition, key, value.clone()), &value),
-                None => record(&topic, args.partition, key, value),
+                Some(upload) => {
+                    let value = draft.value.clone().unwrap_or_default();
+                    upload.mark(draft.into(), &value)
+                }
+                None => Record::from(draft),
             };
             if let Some(delay) = args.delay {
                 let now_ms = jiff::Timestamp::now().as_millisecond();
@@ -324,17 +361,6 @@ async fn send_all(
         tally.sent(sent).await;
     }
     Ok(())
-}
-
-fn record(topic: &Arc<str>, partition: Option<i32>, key: Option<Bytes>, value: Bytes) -> Record {
-    let mut record = Record::to(topic.clone()).value(value);
-    if let Some(key) = key {
-        record = record.key(key);
-    }
-    if let Some(partition) = partition {
-        record = record.partition(partition);
-    }
-    record
 }
 
 fn summary(

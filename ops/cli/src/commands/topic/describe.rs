@@ -13,6 +13,9 @@ use strandline_client::{
 };
 use strandline_node::config::STORED_ONLY;
 
+/// Settings that are listed even with their default value, because they decide which records are kept.
+const ALWAYS_LISTED: [&str; 4] = ["cleanup.policy", "min.insync.replicas", "retention.bytes", "retention.ms"];
+
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let intended = Intended::ask(admin, &[]).await;
@@ -20,13 +23,25 @@ pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     out.show(&summaries, || listing(&topics, &intended))
 }
 
-pub async fn show(name: &str, no_offsets: bool, admin: &Admin, out: Output) -> Result<(), Failure> {
+pub async fn show(
+    name: &str,
+    no_offsets: bool,
+    defaults: bool,
+    admin: &Admin,
+    out: Output,
+) -> Result<(), Failure> {
     let topic = admin.describe_topic(name).await?;
     let configs = admin.topic_configs(name).await?;
     let intended = Intended::ask(admin, &[name]).await;
     let offsets = if no_offsets { Offsets::default() } else { Offsets::ask(admin, &topic).await };
     let mut document = document(&topic, &configs, &offsets, &intended);
-    let mut page = page(&topic, &configs, &offsets, &intended);
+    let (listed, others): (Vec<_>, Vec<_>) = configs
+        .into_iter()
+        .partition(|c| defaults || !c.is_default || ALWAYS_LISTED.contains(&c.name.as_str()));
+    let mut page = page(&topic, &listed, &offsets, &intended);
+    if !others.is_empty() {
+        page += &format!("\n--defaults lists {} more", others.len());
+    }
     if !no_offsets && let Some(tiers) = Tiers::ask(admin, &topic).await {
         tiers.add_to(&mut document);
         page += &format!("\n\n{}", tiers.page());

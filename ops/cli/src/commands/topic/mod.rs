@@ -64,6 +64,9 @@ Examples:
         /// Leave out the offsets, which need a request to each leader
         #[arg(long)]
         no_offsets: bool,
+        /// Also list all settings that have their default value; --json always has them
+        #[arg(long)]
+        defaults: bool,
     },
     /// Set configuration keys of a topic or reset them to their defaults; or change its number of replicas
     ///
@@ -212,7 +215,9 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             create(&admin, &name, topic, &named, if_not_exists, validate_only, out).await
         }
         TopicCommand::List => describe::show_all(&admin, out).await,
-        TopicCommand::Describe { name, no_offsets } => describe::show(&name, no_offsets, &admin, out).await,
+        TopicCommand::Describe { name, no_offsets, defaults } => {
+            describe::show(&name, no_offsets, defaults, &admin, out).await
+        }
         TopicCommand::Reassign(args) => reassign::run(&args, &admin, out, watch).await,
         TopicCommand::ElectLeader(args) => elect::run(&args, &admin, out).await,
         TopicCommand::AcceptLoss(args) => accept_loss::run(&args, &admin, out).await,

@@ -83,8 +83,7 @@ pub struct LoadArgs {
     /// Number of different keys, or 0 for records without a key; all records of a request have the same one
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u64).range(..100_000_000))]
     pub keys: u64,
-    /// Topic, created if it does not exist; by default the gateway's default topic over http, otherwise
-    /// `bench`
+    /// Topic, created if it does not exist; by default `bench`
     #[arg(long, value_name = "NAME")]
     pub topic: Option<String>,
     /// Number of partitions if the topic is created
@@ -201,7 +200,7 @@ async fn with_addresses(mut args: LoadArgs, global: &Global) -> Result<LoadArgs,
     Ok(args)
 }
 
-/// The topic of requests over gRPC or Kafka's protocol.
+/// The topic of the requests, except those to the ingest pipeline.
 fn topic_args(args: &LoadArgs) -> TopicArgs {
     TopicArgs {
         topic: args.topic.clone().unwrap_or_else(|| "bench".to_owned()),
@@ -213,7 +212,7 @@ fn topic_args(args: &LoadArgs) -> TopicArgs {
 
 fn parameters(args: &LoadArgs, global: &Global) -> Parameters {
     let (via, target, addresses) = match args.via {
-        Via::Http => ("http", format!("POST {}", args.path.of(args.topic.as_deref())), args.url.clone()),
+        Via::Http => ("http", format!("POST {}", args.path.of(&topic_args(args).topic)), args.url.clone()),
         Via::Grpc => {
             ("grpc", topic_args(args).topic, global.bootstrap.split(',').map(str::to_owned).collect())
         }
