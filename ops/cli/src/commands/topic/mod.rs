@@ -79,7 +79,7 @@ Examples:
 Examples:
     strandline topic alter orders --config retention.ms=1d --dry-run
     strandline topic alter orders --config retention.ms=86400000
-    strandline topic alter orders --unset retention.ms --config flush=ack
+    strandline topic alter orders --unset retention.ms --config retention.bytes=10GiB
     strandline topic alter orders --replication 3
     strandline topic alter orders --replication 3 --dry-run"
     )]
