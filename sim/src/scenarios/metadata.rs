@@ -8,11 +8,15 @@ use super::common::{
 use super::raft::{SNAPSHOT_WITHIN, frequent_snapshots, start_storm, stormy};
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
+use crate::history::EventKind;
 use crate::invariants::{Violation, i19_liveness};
 use crate::run_plan::RunPlan;
 use crate::workload::admin::AdminCommand;
-use crate::world::{Failure, NodeState};
+use crate::world::{ClientWorld, Failure, NodeState, software};
 use rand::RngExt;
+use std::cell::Cell;
+use std::rc::Rc;
+use strandline_client::{OffsetSpec, TopicPartition};
 use strandline_storage::disk::sim::UnsyncedData;
 
 /// Number of segment files in their usual place. (Recovery may truncate a file that was being written, so
@@ -374,6 +378,36 @@ pub const OLDER_METADATA: Scenario = Scenario {
     script: older_metadata,
 };
 
+/// Starts a client that refreshes its metadata and then asks for the end of the first partition, again and again.
+/// Returns the number of its finished rounds. The watcher cannot do this: it first asks for a group's offsets, and
+/// waits there for as long as it reaches no majority.
+fn start_end_reader(harness: &mut Harness<'_>, name: &str) -> Rc<Cell<u32>> {
+    let rounds = Rc::new(Cell::new(0_u32));
+    let (bootstrap, stop, finished) = (harness.world.bootstrap(), harness.stop.clone(), rounds.clone());
+    let code = async move |world: ClientWorld| {
+        let client =
+            world.sdk(&bootstrap).operation_timeout(seconds(1)).build().expect("the options are usable");
+        let (session, tp) = (world.recorder.new_session(), first_partition());
+        let wanted = TopicPartition::new(&*tp.topic, tp.partition);
+        while !stop.is_set() {
+            if let Err(error) = client.refresh().await {
+                world.recorder.note(&world.name, format_args!("refresh: {error}"));
+            }
+            let asked_us = world.recorder.now_us();
+            if let Ok(listed) = client.admin().list_offsets([(wanted.clone(), OffsetSpec::Latest)]).await {
+                let offset = listed[&wanted].offset.unwrap_or(0);
+                let kind = EventKind::EndRead { session, tp: tp.clone(), latest: true, offset, asked_us };
+                world.recorder.record(&world.name, kind);
+            }
+            finished.set(finished.get() + 1);
+            tokio::time::sleep(ms(200)).await;
+        }
+        world.recorder.record(&world.name, EventKind::Gone { session });
+    };
+    harness.world.add_client(name, software(code));
+    rounds
+}
+
 fn older_metadata(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let tp = first_partition();
     let (old, ..) = get_trio(harness, &tp)?;
@@ -394,12 +428,17 @@ fn older_metadata(harness: &mut Harness<'_>) -> Result<(), Failure> {
         harness.work.acknowledged > before + 20
     })?;
     // The clients must learn of the new leader, and later be able to ask only the old one for metadata.
-    let clients = ["watcher".to_owned(), "reader-0".to_owned()];
+    let rounds = start_end_reader(harness, "end-reader");
+    let clients = ["watcher", "reader-0", "end-reader"].map(str::to_owned);
     for reach in [others.clone(), hosts([old]), others.clone(), hosts([old])] {
         let rest: Vec<String> =
             hosts(harness.world.node_ids()).into_iter().filter(|node| !reach.contains(node)).collect();
         let cut = harness.cut(&clients, &rest);
+        // The first of these rounds has begun before the cut.
+        let enough = rounds.get() + 3;
         harness.run_for(seconds(14))?;
+        harness
+            .require(seconds(20), "a client asked for metadata and the end", |_| rounds.get() >= enough)?;
         harness.repair(cut);
     }
     let knows = harness.world.views().get(&old).map(|view| view.image.partitions[&tp].leader);
