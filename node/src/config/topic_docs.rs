@@ -43,7 +43,11 @@ fn facts(key: &ConfigKey) -> String {
         write!(facts, ", or [`{}`](configuration.md) of the node", key.broker_key)
             .expect("writing to a string");
     }
-    if key.since > MetadataVersion::V1 {
+    if key.name == "remote.storage.enable" {
+        // Earlier versions accept only `false`.
+        write!(facts, " · `true` needs metadata version {}", MetadataVersion::V11)
+            .expect("writing to a string");
+    } else if key.since > MetadataVersion::V1 {
         write!(facts, " · needs metadata version {}", key.since).expect("writing to a string");
     }
     facts
