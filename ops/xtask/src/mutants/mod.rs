@@ -131,7 +131,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
     table.retain(&patches);
     let wanted: Vec<&Patch> = patches.iter().filter(|patch| options.wants(patch)).collect();
     let due: Vec<&Patch> =
-        wanted.iter().copied().filter(|patch| options.again || !table.has_caught(patch)).collect();
+        wanted.iter().copied().filter(|patch| options.again || table.is_due(patch)).collect();
     eprintln!("{} mutants, {} of them to try", wanted.len(), due.len());
     if wanted.is_empty() {
         return Err(io::Error::other("no mutant's name begins with any of the given ones"));

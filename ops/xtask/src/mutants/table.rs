@@ -72,6 +72,11 @@ impl Table {
         self.0.get(&patch.name).is_some_and(|row| row.hash == patch.hash && row.caught_by.is_some())
     }
 
+    /// Whether this diff has to be tried: it was not caught, or the commit of that run is unknown.
+    pub fn is_due(&self, patch: &Patch) -> bool {
+        !self.has_caught(patch) || self.0.get(&patch.name).is_some_and(|row| row.commit == "-")
+    }
+
     /// The page. Its totals count all `patches`, also those without a row, and the rows of `commit`.
     pub fn render(&self, patches: &[Patch], commit: &str) -> String {
         let caught = self.0.values().filter(|row| row.caught_by.is_some()).count();
@@ -121,6 +126,14 @@ mod tests {
             condition: None,
             hash: "0123456789abcdef".to_owned(),
         }
+    }
+
+    #[test]
+    fn a_catch_without_a_commit_is_tried_again() {
+        let mut table = Table::default();
+        table.insert("37-a", row(Some("I1-durability")));
+        table.insert("37-b", Row { commit: "-".to_owned(), ..row(Some("I1-durability")) });
+        assert_eq!(["37-a", "37-b", "37-c"].map(|name| table.is_due(&patch(name))), [false, true, true]);
     }
 
     #[test]
