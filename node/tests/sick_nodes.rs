@@ -106,6 +106,17 @@ fn a_node_with_a_slow_disk_leaves_the_path_and_is_back_at_once_when_another_dies
 }
 
 #[test]
+fn writes_continue_within_six_seconds_when_the_disk_of_the_metadata_leader_hangs() {
+    let trio = Trio::start();
+    trio.first().pace().set(20 * SECOND, 20 * SECOND);
+    let began = elapsed();
+    while trio.write(-1) != 0 && elapsed() - began < 10 * SECOND {
+        run_for(QUICK);
+    }
+    assert!(elapsed() - began < 6 * SECOND, "{:?}", elapsed() - began);
+}
+
+#[test]
 fn a_node_that_pauses_leaves_the_path_and_returns_by_itself() {
     let trio = Trio::start();
     for _ in 0..8 {

@@ -38,6 +38,8 @@ pub struct Contact {
     last: Pong,
     heard_ms: u64,
     round_trip_ms: u64,
+    /// The round trip before that one.
+    earlier_round_trip_ms: u64,
     /// A metadata index of that node which this one has not reached, and when it was reported.
     ahead: Option<(u64, u64)>,
 }
@@ -49,6 +51,7 @@ impl Contact {
 
     pub fn responded(&mut self, pong: Pong, now_ms: u64) {
         if let Some(asked_ms) = self.asked_ms.take().filter(|_| !self.has_failed) {
+            self.earlier_round_trip_ms = self.round_trip_ms;
             self.round_trip_ms = now_ms.saturating_sub(asked_ms);
             self.network.record_ongoing(self.round_trip_ms, now_ms);
         }
@@ -119,8 +122,9 @@ pub struct Reach<'a> {
 
 impl Reach<'_> {
     fn is_silent(&self, contact: &Contact) -> bool {
-        // On a slow network, a new connection takes further round trips.
-        contact.silent_ms >= self.session_timeout_ms + 2 * contact.round_trip_ms.min(self.session_timeout_ms)
+        // On a slow network, a new connection takes further round trips. A single long one was a pause.
+        let round_trip_ms = contact.round_trip_ms.min(contact.earlier_round_trip_ms);
+        contact.silent_ms >= self.session_timeout_ms + 2 * round_trip_ms.min(self.session_timeout_ms)
     }
 
     fn silent_voters(&self) -> impl Iterator<Item = &Contact> {
@@ -146,5 +150,28 @@ impl Reach<'_> {
         let may_run = self.silent_voters().filter(|contact| !contact.is_gone).count();
         let together = heard().map(|(id, _)| *id).chain([self.me]).collect();
         Some(CutOff { together, is_replaceable: may_run * 2 > self.voters.len() })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_network_extends_the_wait_for_a_voter_but_one_pause_does_not() {
+        let is_cut_off_after = |round_trips_ms: [u64; 2]| {
+            let (mut contact, mut now_ms) = (Contact::default(), 0);
+            for took_ms in round_trips_ms {
+                contact.asked(now_ms);
+                now_ms += took_ms;
+                contact.responded(Pong::default(), now_ms);
+            }
+            contact.asked(now_ms);
+            contact.tick(3_100, 0, now_ms + 3_100);
+            let (me, other) = (BrokerId(1), BrokerId(2));
+            let (contacts, voters) = (&BTreeMap::from([(other, contact)]), &BTreeSet::from([me, other]));
+            Reach { me, contacts, voters, session_timeout_ms: 3_000 }.cut_off(false, now_ms + 3_100).is_some()
+        };
+        assert_eq!([[1, 1], [1, 7_000], [2_000, 2_000]].map(is_cut_off_after), [true, true, false]);
     }
 }

@@ -305,10 +305,13 @@ impl Sessions {
                 continue;
             };
             let timeout_ms = self.config.session_timeout_ms;
+            // A stalled disk has had its time already, and writes wait until the broker is fenced.
+            let is_stalled = self.disks.get(&id).is_some_and(|disk| disk.health == DiskHealth::Stalled);
+            let patience_ms = if is_stalled { timeout_ms / 10 } else { timeout_ms };
             // Only heartbeats tell: the metadata may have moved since the last one.
             let stands = session
                 .stands_since_ms
-                .is_some_and(|since| session.last_heard_ms >= since + timeout_ms + self.grace_ms);
+                .is_some_and(|since| session.last_heard_ms >= since + patience_ms + self.grace_ms);
             let timeout_ms = timeout_ms + if session.never_heard { self.grace_ms } else { 0 };
             if stands || now_ms.saturating_sub(session.last_heard_ms) >= timeout_ms {
                 if !is_deaf {
