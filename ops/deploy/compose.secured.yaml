@@ -33,6 +33,7 @@ services:
   # Makes an authority, a certificate for all nodes, and the password of the first user.
   security:
     image: strandline:latest
+    pull_policy: never
     user: "0:0"
     entrypoint: [sh, -ec]
     command:

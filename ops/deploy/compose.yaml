@@ -1,23 +1,24 @@
-# Three nodes and the demonstration on one machine. Build the image first (ops/package/image), then:
-#   docker compose -f ops/deploy/compose.yaml up
+# Three nodes and the demonstration on one machine. In the root of the repository:
+#   docker compose up
 #
 #                       Kafka            gRPC             HTTP and dashboard
 #   this machine        localhost:9092   localhost:7070   localhost:8080
 #   other containers    node-1:9092      node-1:7070      node-1:8080
 #
-# Command line: docker compose -f ops/deploy/compose.yaml exec node-1 strandline cluster status
+# Command line: docker compose exec node-1 strandline cluster status
 name: strandline
 
 x-node: &node
   image: strandline:latest
+  # It is built here, and is in no registry.
+  pull_policy: never
   restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
   # Above shutdown.timeout.ms, so that a stopping node can hand over its leadership.
   stop_grace_period: 20s
-  ulimits:
-    nofile: 524288
+  # No `ulimits`: an engine may refuse more open files than it has itself, and a node raises its limit as far as it can.
   healthcheck:
     test: [CMD, wget, -q, -Y, "off", -O, /dev/null, "http://127.0.0.1:8080/readyz"]
     interval: 5s
@@ -38,6 +39,8 @@ x-settings: &settings
 services:
   node-1:
     <<: *node
+    # One service builds the image for all.
+    build: { context: ../.., dockerfile: Dockerfile }
     hostname: node-1
     environment:
       <<: *settings
@@ -77,6 +80,7 @@ services:
     volumes: ["node-3:/var/lib/strandline"]
   demonstration:
     image: strandline:latest
+    pull_policy: never
     command: [demo, --rate, "30000"]
     environment:
       STRANDLINE_BOOTSTRAP: node-1:7070,node-2:7070,node-3:7070

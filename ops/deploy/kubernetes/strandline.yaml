@@ -73,7 +73,7 @@ spec:
                   matchLabels: { app: strandline }
       containers:
         - name: strandline
-          # From ops/package/image. With the default for `latest`, an image that was loaded into the nodes would not be used.
+          # From the Dockerfile. With the default for `latest`, an image that was loaded into the nodes would not be used.
           image: strandline:latest
           imagePullPolicy: IfNotPresent
           securityContext:

@@ -3,12 +3,13 @@
 /// The scripts that pass or fail. `.ci/run` or `.ci/full` calls each.
 pub const CHECKS: &[(&str, &str)] = &[
     (".ci/api", "the SDK's API against that of each release"),
+    (".ci/cross", "compiles for ARM or macOS, and runs programs for ARM"),
     (".ci/dashboard", "builds the dashboard, and compares it with the committed files"),
     (".ci/dashboard-types", "writes or compares the dashboard's types from the OpenAPI document"),
     (".ci/lint", "lints of shell, Python and JavaScript"),
     ("ops/deploy/check", "alerts and the Grafana dashboard, with a real Prometheus"),
     ("ops/docs/check", "the commands of the README and the manual"),
-    ("ops/package/check", "the Debian package and the container image"),
+    ("ops/package/check", "the archive, the Debian package, the wheel and the container image"),
     ("ops/tests/browser/run", "the dashboard in Chromium"),
     ("ops/tests/compare-with-kafka", "the same requests to Apache Kafka, and the responses compared"),
     ("ops/tests/containers", "the container image and the Compose files, in network namespaces"),
@@ -56,9 +57,12 @@ pub const TOOLS: &[(&str, &str)] = &[
     ("ops/bench/queues", "the speed of queues, compared with Kafka's share groups"),
     ("ops/bench/stalls", "the p99 of each second, with a broker and of the disk alone"),
     ("ops/bench/transactions", "the speed of transactions, compared with Kafka"),
+    ("ops/package/all", "builds the archive, the Debian package and the wheel, with checksums"),
+    ("ops/package/archive", "builds the archive"),
     ("ops/package/build", "builds the program for packages"),
     ("ops/package/deb", "builds the Debian package"),
-    ("ops/package/image", "builds the container image"),
+    ("ops/package/image", "builds the Dockerfile without a container engine"),
+    ("ops/package/wheel", "builds the Python wheel"),
     ("ops/tests/start-kafka", "runs a cluster of Apache Kafka, to try a migration"),
 ];
 

@@ -1,7 +1,7 @@
 # ops/docs/operate/kubernetes.md explains the tasks that these values are for.
 
 image:
-  # From ops/package/image, in a registry that the cluster can pull from.
+  # From the Dockerfile, in a registry that the cluster can pull from.
   repository: strandline
   tag: latest
   # With the default for `latest`, an image that was loaded into the machines would not be used.

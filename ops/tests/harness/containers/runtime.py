@@ -50,7 +50,11 @@ class Image:
     def build(program: Path, work: Path) -> "Image":
         """Builds the image with ops/package/image, and unpacks the archive."""
         built = subprocess.run([ROOT / "ops/package/image", program, work], stdout=subprocess.PIPE, text=True, check=True)
-        with tarfile.open(built.stdout.strip()) as archive:
+        return Image.unpack(Path(built.stdout.strip()), work)
+
+    @staticmethod
+    def unpack(path: Path, work: Path) -> "Image":
+        with tarfile.open(path) as archive:
             def read(name: str) -> bytes:
                 member = archive.extractfile(name)
                 assert member, name
@@ -111,6 +115,7 @@ class Options:
     # By path in the container: the directory, and whether it is read-only.
     mounts: Mapping[str, tuple[Path, bool]] = field(default_factory=dict)
     user: int | None = None
+    open_files: int | None = None
 
 
 def new_volume(directory: Path, image: Image, mount_point: str) -> Path:
@@ -149,10 +154,11 @@ class Container:
         else:
             command = [*options.entrypoint, *options.arguments]
 
+        limit = ["prlimit", f"--nofile={options.open_files}"] if options.open_files else []
         report, reporter = os.pipe()
         with open(self.log, "a") as log, open(report) as reported:
             self.process = subprocess.Popen(
-                host.command("setpriv", f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups", "bwrap", "--die-with-parent",
+                host.command(*limit, "setpriv", f"--reuid={self.user}", f"--regid={self.user}", "--clear-groups", "bwrap", "--die-with-parent",
                              "--unshare-pid", "--as-pid-1", "--unshare-uts", "--hostname", host.name, "--chdir", config["WorkingDir"],
                              "--info-fd", str(reporter), "--clearenv", *sandbox, "--", *command),
                 stdin=subprocess.DEVNULL, stdout=log, stderr=log, pass_fds=[reporter], cwd="/")
