@@ -7,6 +7,7 @@ use bytes::Bytes;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use strandline_effort::quick_or_whole;
 use strandline_record::{BatchBuilder, Compression, DecodeLimits, SharedBatchIter, decode_batch};
 use strandline_testbed::block_on;
 use strandline_wire::v1::strandline_client::StrandlineClient;
@@ -204,7 +205,7 @@ fn outages(rounds: u32, flush: &str, end: fn(&mut Node)) {
 
 #[test]
 fn nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once() {
-    outages(3, "ack", Node::power_loss);
+    outages(quick_or_whole(2, 3), "ack", Node::power_loss);
 }
 
 /// The operating system writes its page cache to disk even if the processes die.

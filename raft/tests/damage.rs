@@ -4,6 +4,7 @@ use crate::common::{Cluster, Place, TestNode, brokers, eager_snapshots};
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline_effort::sample;
 use strandline_raft::{LossStatus, RaftConfig};
 use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
@@ -109,20 +110,20 @@ fn stopped_with_a_lagging_voter() -> (Cluster, SimDisk) {
 
 #[test]
 fn a_voter_returns_after_any_damage_of_any_file() {
-    for (voters, id) in [(2, 1), (3, 2)] {
-        for damage in Damage::ALL {
-            for (suffix, is_newest) in
-                [(".raftlog", false), (".raftlog", true), (".snapshot", true), ("end", true)]
-            {
-                eprintln!("{voters} voters, {damage:?}, {suffix}, newest: {is_newest}");
-                let mut cluster = filled(voters, 110, eager_snapshots);
-                cluster.node(id).kill();
-                let (disk, paths) = (disk(&cluster, id), files(&disk(&cluster, id), suffix));
-                damage.apply(&disk, &paths[if is_newest { paths.len() - 1 } else { 0 }]);
-                cluster.node(id).start();
-                assert_complete(&cluster, 110);
-            }
+    let mut cases = Vec::new();
+    for voter in [(2, 1), (3, 2)] {
+        for file in [(".raftlog", false), (".raftlog", true), (".snapshot", true), ("end", true)] {
+            cases.extend(Damage::ALL.map(|damage| (voter, file, damage)));
         }
+    }
+    for ((voters, id), (suffix, is_newest), damage) in sample(cases) {
+        eprintln!("{voters} voters, {damage:?}, {suffix}, newest: {is_newest}");
+        let mut cluster = filled(voters, 110, eager_snapshots);
+        cluster.node(id).kill();
+        let (disk, paths) = (disk(&cluster, id), files(&disk(&cluster, id), suffix));
+        damage.apply(&disk, &paths[if is_newest { paths.len() - 1 } else { 0 }]);
+        cluster.node(id).start();
+        assert_complete(&cluster, 110);
     }
 }
 

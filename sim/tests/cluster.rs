@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_client::{NewTopic, Record};
+use strandline_effort::quick_or_whole;
 use strandline_sim::history::Tp;
 use strandline_sim::observe::Role;
 use strandline_sim::{App, Cluster, FaultKind, Target};
@@ -35,7 +36,7 @@ fn faults_hit_whom_they_name() {
     assert!(flips(&mut cluster, 3) > 0);
     assert_eq!(flips(&mut cluster, 1) + flips(&mut cluster, 2), 0);
 
-    for _ in 0..5 {
+    for _ in 0..quick_or_whole(2, 5) {
         // Immediately, on every call.
         cluster.inject(FaultKind::PowerLoss, "node-2", Duration::from_millis(100));
         assert!(!cluster.world().node(2).is_up());
@@ -79,7 +80,7 @@ fn a_fault_at_a_role_hits_its_holder_at_once() {
     cluster.inject_at(FaultKind::BitRot, Target::Leader, Duration::ZERO);
     assert!(cluster.world().node(leader).machine().disk.counters().flips > 0);
 
-    for _ in 0..5 {
+    for _ in 0..quick_or_whole(2, 5) {
         let leaders = leaders(&mut cluster);
         cluster.inject_at(FaultKind::PowerLoss, Target::Leader, Duration::from_millis(100));
         assert!(leaders.iter().any(|leader| !cluster.world().node(*leader).is_up()));
@@ -166,7 +167,7 @@ async fn write_keys(app: App, topic: &'static str, records: usize) {
 
 #[test]
 fn topics_that_drop_repeated_keys_pass_the_checks() {
-    strandline_sim::check(1..=2, |cluster| {
+    strandline_sim::check(1..=quick_or_whole(1, 2), |cluster| {
         cluster.create_topic_with("payments", 1, 3, &[("dedup.key", "key")]);
         let compact =
             [("cleanup.policy", "compact"), ("segment.bytes", "16384"), ("min.cleanable.dirty.ratio", "0.1")];
@@ -183,7 +184,7 @@ fn topics_that_drop_repeated_keys_pass_the_checks() {
 
 #[test]
 fn a_topic_that_does_not_wait_for_the_disk_may_lose_records_with_the_power() {
-    strandline_sim::check(1..=2, |cluster| {
+    strandline_sim::check(1..=quick_or_whole(1, 2), |cluster| {
         cluster.create_topic_with("t", 2, 3, &[("flush", "os")]);
         cluster.client("app", write);
         cluster.run_for(Duration::from_millis(500));
@@ -195,7 +196,7 @@ fn a_topic_that_does_not_wait_for_the_disk_may_lose_records_with_the_power() {
 
 #[test]
 fn a_topic_may_be_deleted_and_created_again() {
-    strandline_sim::check(1..=3, |cluster| {
+    strandline_sim::check(1..=quick_or_whole(1, 3), |cluster| {
         cluster.client("app", |app| async move {
             let admin = app.client().admin();
             for records in [5, 2] {

@@ -3,6 +3,7 @@
 use crate::common::{NOW, Node, tp};
 use crate::keyed::{Keyed, TOMBSTONES_MS, config, files, keyed, read_all, rounds};
 use std::sync::Arc;
+use strandline_effort::sample;
 use strandline_record::{BatchHeader, Compression, Offset};
 use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
@@ -203,7 +204,7 @@ fn a_crash_anywhere_in_compacting_leaves_the_old_or_the_new_state() {
     it.check();
     assert!(it.node.store.compaction_stats().segments_replaced > 5);
     let operations = plain.op_count();
-    for crash_at in 0..operations {
+    for crash_at in sample(0..operations) {
         let disk = SimDisk::new(crash_at * 7919);
         disk.set_crash_at_op(crash_at);
         let Some(mut it) = Keyed::open(&disk) else { continue };

@@ -3,6 +3,7 @@
 
 use crate::keyed::Keyed;
 use proptest::prelude::*;
+use strandline_effort::quick_or_whole;
 use strandline_record::{Compression, Offset};
 use strandline_storage::disk::SimDisk;
 
@@ -134,7 +135,11 @@ fn power_loss(it: Keyed) -> Keyed {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 600, max_shrink_iters: 4000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: quick_or_whole(60, 600),
+        max_shrink_iters: 4000,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn the_last_value_of_each_key_is_always_there(seed: u64, ops in proptest::collection::vec(op(), 1..120)) {

@@ -1,9 +1,10 @@
 //! Crashes with a power loss at every mutating disk operation of scripted sequences, and again at the
 //! operations of the recovery that follows. The recovered state must be that before or after an operation,
-//! never a third one, and nothing flushed may be missing.
+//! never a third one, and nothing flushed may be missing. The quick form tries a sample of the operations.
 
 use crate::common;
 use crate::common::{COMMIT_MODE, DiskCrashed, Modelled, NOW, Node, batch, check_consistent, log_config, tp};
+use strandline_effort::sample;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::CommitMode;
 use strandline_storage::disk::sim::UnsyncedData;
@@ -114,7 +115,7 @@ fn sweep_in_mode(script: Script) {
     it.check_exact();
     drop(it);
     assert!(operations > 40, "the script does something");
-    for crash_at in 0..operations {
+    for crash_at in sample(0..operations) {
         let disk = SimDisk::new(crash_at * 7919);
         disk.set_crash_at_op(crash_at);
         let logs = run_to_crash(&disk, script).unwrap_or_default();

@@ -5,6 +5,7 @@ use crate::common::*;
 use crate::mending::{find_damage, mend, ranges};
 use proptest::prelude::*;
 use std::path::Path;
+use strandline_effort::quick_or_whole;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
@@ -373,7 +374,7 @@ fn a_directory_of_a_newer_release_is_refused_with_both_versions() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(40, 150), ..ProptestConfig::default() })]
 
     #[test]
     fn bit_rot_never_makes_a_log_serve_bytes_that_were_not_written(

@@ -4,6 +4,7 @@ use crate::common::{NOW, Node};
 use crate::dedup::{EPOCH, WINDOW, batch, open, records, repeats};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use strandline_effort::quick_or_whole;
 use strandline_record::{Compression, LeaderEpoch, Offset};
 use strandline_storage::disk::SimDisk;
 
@@ -18,7 +19,7 @@ enum Step {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(ProptestConfig::with_cases(quick_or_whole(40, 150)))]
     /// Of each key the log accepts one record per window, and every reported duplicate refers to an existing
     /// record.
     #[test]
@@ -114,7 +115,7 @@ enum Turn {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(150))]
+    #![proptest_config(ProptestConfig::with_cases(quick_or_whole(40, 150)))]
     /// Two replicas lead in turns. The leader knows every key of its log, although it looked up none as a
     /// follower.
     #[test]

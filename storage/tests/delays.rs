@@ -5,6 +5,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 use std::ops::Range;
 use std::sync::Arc;
+use strandline_effort::quick_or_whole;
 use strandline_record::{
     BatchBuilder, Compression, DELIVER_AT, DecodeLimits, LeaderEpoch, Offset, ProducerEpoch, ProducerId,
     ProducerStamp, RecordHeader, SharedBatchIter, TimestampType, decode_batch, deliver_at,
@@ -236,6 +237,8 @@ fn event() -> impl Strategy<Value = Event> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_whole(40, 256)))]
+
     #[test]
     fn a_search_agrees_with_the_records_after_crashes_truncations_and_bit_rot(
         seed: u64,

@@ -4,6 +4,7 @@
 use crate::common::{DiskCrashed, History, Modelled, Node};
 use proptest::prelude::*;
 use std::collections::BTreeMap;
+use strandline_effort::quick_or_whole;
 use strandline_storage::disk::SimDisk;
 
 #[derive(Clone, Debug)]
@@ -140,7 +141,11 @@ fn apply(mut it: Modelled, op: &Op) -> Result<Modelled, DiskCrashed> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 700, max_shrink_iters: 4000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: quick_or_whole(70, 700),
+        max_shrink_iters: 4000,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn logs_match_the_model(seed: u64, ops in proptest::collection::vec(op(false), 1..90)) {

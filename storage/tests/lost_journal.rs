@@ -5,6 +5,7 @@ use proptest::prelude::*;
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline_effort::quick_or_whole;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
@@ -250,7 +251,7 @@ fn the_scrub_replaces_a_journal_file_that_is_damaged_while_it_is_open() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(40, 300), ..ProptestConfig::default() })]
 
     #[test]
     fn after_a_kill_no_damage_of_the_journal_costs_a_record(

@@ -5,6 +5,7 @@ use crate::mending::*;
 use crate::transactional::{Content, Transactional, read_committed};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
+use strandline_effort::quick_or_whole;
 use strandline_record::Offset;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_storage::disk::{Disk, OpenMode};
@@ -147,7 +148,12 @@ fn despite_crash(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { max_shrink_iters: 500, rng_seed: RngSeed::Fixed(76), ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: quick_or_whole(40, 256),
+        max_shrink_iters: 500,
+        rng_seed: RngSeed::Fixed(76),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn a_repair_restores_every_record_and_revives_none(

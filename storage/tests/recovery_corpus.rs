@@ -2,6 +2,7 @@
 //! batch.
 
 use proptest::prelude::*;
+use strandline_effort::quick_or_whole;
 use strandline_record::{BatchBuilder, Compression};
 use strandline_storage::fuzzing::{batch_path, compaction, recovery};
 
@@ -76,7 +77,7 @@ fn command() -> impl Strategy<Value = Vec<u8>> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(40, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn recovery_handles_generated_directories(commands in proptest::collection::vec(command(), 0..8)) {

@@ -6,6 +6,7 @@ use crate::transactional::Transactional;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use std::time::Duration;
+use strandline_effort::quick_or_whole;
 use strandline_record::Offset;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_storage::{CompactionConfig, FlushMode, LogConfig};
@@ -160,7 +161,7 @@ fn apply(mut it: Transactional, op: &Op) -> Transactional {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 400,
+        cases: quick_or_whole(40, 400),
         max_shrink_iters: 2000,
         rng_seed: RngSeed::Fixed(38),
         ..ProptestConfig::default()

@@ -6,6 +6,7 @@ use crate::mending::{ALL, find_damage, mend, ranges};
 use proptest::prelude::*;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+use strandline_effort::quick_or_whole;
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 use strandline_storage::disk::{Disk, OpenMode, SimDisk};
@@ -441,7 +442,7 @@ fn unreadable_bytes_that_the_journal_refers_to_are_damage_of_their_log() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(40, 150), ..ProptestConfig::default() })]
 
     #[test]
     fn a_store_with_unreadable_pages_opens_and_serves_nothing_wrong(

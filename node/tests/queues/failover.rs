@@ -3,6 +3,7 @@
 use super::*;
 use futures::future::join_all;
 use std::cell::RefCell;
+use strandline_effort::quick_or_whole;
 
 #[test]
 fn a_new_leader_knows_outcomes_counts_keys_and_times_and_takes_old_receipts() {
@@ -93,7 +94,7 @@ fn a_waiting_worker_has_a_job_within_a_second_of_the_death_of_the_leader() {
 #[test]
 fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_election() {
     use strandline_wire::v1::MetadataRequest;
-    for seed in 0..4 {
+    for seed in 0..quick_or_whole(2, 4) {
         let bed = Bed::on(cluster(3, seed), 1, &[], &[]);
         block_on(async {
             bed.send(["held", "accepted"].map(record)).await;

@@ -64,6 +64,7 @@ pub const TOOLS: &[(&str, &str)] = &[
     ("ops/package/image", "builds the Dockerfile without a container engine"),
     ("ops/package/wheel", "builds the Python wheel"),
     ("ops/tests/start-kafka", "runs a cluster of Apache Kafka, to try a migration"),
+    ("ops/tests/times", "the processor time of each Rust test"),
 ];
 
 /// Returns both lists as a help text.

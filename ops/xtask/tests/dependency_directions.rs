@@ -13,7 +13,7 @@ use std::process::Command;
 use strandline_xtask::root;
 
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
-/// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK.
+/// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK. All tests may use `effort`.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("record", &[]),
@@ -57,6 +57,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ),
     ("sim-runner", &["sim"]),
     ("testbed", &["bucket", "storage"]),
+    ("effort", &[]),
     ("model", &[]),
     ("xtask", &[]),
 ];
@@ -227,6 +228,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
         for (dependency, only_tests) in &package.dependencies {
             match ours(dependency) {
                 Some("testbed") if *only_tests && ["bucket", "node", "raft"].contains(&name) => {}
+                Some("effort") if *only_tests => {}
                 Some("client") if *only_tests && name == "node" => {}
                 Some(inner) if !may.contains(&inner) => {
                     found.push(format!("{name} must not depend on {inner}"))

@@ -6,6 +6,7 @@ use crate::common::{CLUSTER, TOPIC, id, registration};
 use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use strandline_effort::quick_or_whole;
 use strandline_metadata::{
     Command, CommitMember, CommittedOffset, ConsumerGroupChange, ConsumerMember, Delta, Election, Group,
     GroupEpoch, GroupMember, Image, MetadataVersion, Response, command::tp, machine, snapshot,
@@ -401,7 +402,7 @@ fn formed_at(metadata_version: MetadataVersion) -> Image {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(40, 400), ..ProptestConfig::default() })]
 
     #[test]
     fn any_sequence_keeps_the_invariants_and_replays_to_the_same(

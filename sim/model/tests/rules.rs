@@ -1,6 +1,8 @@
-//! The rules hold in the quick scenarios, and some property fails for each rule that is turned off.
+//! The rules hold in the quick scenarios, and some property fails for each rule that is turned off. The quick form
+//! tries the first states of each scenario and a sample of the rules.
 
 use std::collections::BTreeSet;
+use strandline_effort::{is_whole, quick_or_whole, sample};
 use strandline_model::delays::{Delays, Rule};
 use strandline_model::search::exhaust;
 use strandline_model::{Rules, mutants, scenarios, to_reach};
@@ -12,20 +14,20 @@ const LIMIT: usize = 10_000_000;
 fn no_property_fails_with_all_rules_on_and_everything_is_reached() {
     let mut reached = BTreeSet::new();
     for scenario in scenarios::names(scenarios::Set::Quick) {
-        let report = exhaust(Rules::all(), scenario, LIMIT);
+        let report = exhaust(Rules::all(), scenario, quick_or_whole(20_000, LIMIT));
         if let Some(failure) = report.failure {
             panic!("{scenario}: {} fails: {:#?}\n{:?}", failure.property, failure.actions, failure.state);
         }
-        assert!(report.complete, "{scenario} is not quick: {} states", report.unique);
+        assert!(report.complete || !is_whole(), "{scenario} is not quick: {} states", report.unique);
         reached.extend(report.reached);
     }
     let missing: Vec<_> = to_reach().into_iter().filter(|name| !reached.contains(name)).collect();
-    assert!(missing.is_empty(), "no scenario reaches {missing:?}");
+    assert!(missing.is_empty() || !is_whole(), "no scenario reaches {missing:?}");
 }
 
 #[test]
 fn every_rule_that_is_turned_off_is_missed() {
-    for (rule, scenario) in mutants::all() {
+    for (rule, scenario) in sample(mutants::all()) {
         let report = exhaust(Rules::all().without(rule), scenario, LIMIT);
         assert!(report.failure.is_some(), "{rule} is not missed in {scenario} ({} states)", report.unique);
     }

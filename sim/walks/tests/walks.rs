@@ -1,14 +1,14 @@
-//! Takes a thousand walks of every profile and checks that they reach the events they are meant for.
+//! Takes walks of every profile and checks that they reach the events they are meant for.
 //! `STRANDLINE_WALKS=100000 cargo test --release -p strandline-walks` takes more.
 
+use strandline_effort::quick_or_whole;
 use strandline_walks::{PROFILES, Stats, explore};
-
-const WALKS: u64 = 1_000;
 
 fn walk(name: &str) -> Stats {
     let profile = PROFILES.iter().find(|profile| profile.name == name).expect("a profile of that name");
     let more = std::env::var("STRANDLINE_WALKS").ok().and_then(|walks| walks.parse().ok());
-    let stats = explore(profile, 0..more.unwrap_or(WALKS)).unwrap_or_else(|broken| panic!("{broken}"));
+    let stats = explore(profile, 0..more.unwrap_or(quick_or_whole(300, 1_000)))
+        .unwrap_or_else(|broken| panic!("{broken}"));
     if more.is_some() {
         println!("{name}: {stats:?}");
     }

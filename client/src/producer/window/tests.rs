@@ -4,6 +4,7 @@
 use super::*;
 use proptest::prelude::*;
 use std::collections::{BTreeMap, VecDeque};
+use strandline_effort::quick_or_whole;
 
 const FIRST: Identity = Identity { id: 9, epoch: 0 };
 
@@ -250,7 +251,7 @@ impl World {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_whole(200, 2000), ..ProptestConfig::default() })]
     #[test]
     fn the_log_holds_each_batch_at_most_once_in_order_and_verdicts_are_true(actions in actions()) {
         let mut world = World::new();

@@ -413,7 +413,7 @@ mod tests {
         let answers = IdempotencyCache::new(WINDOW, 1_000_000);
         for number in 0..100 {
             let ticket = first(&answers, &number.to_string());
-            let results = vec!["a result of one event"; 50_000];
+            let results = vec!["a result of one event"; MAX_PROBLEM / 20];
             let problem = Problem::new(StatusCode::SERVICE_UNAVAILABLE, "x", "y").with("results", results);
             answers.finish(ticket, Err(problem.may_have_happened(true)));
         }

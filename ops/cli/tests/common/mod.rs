@@ -10,27 +10,46 @@ pub use time::{GUARD, wait_for, wait_within};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 pub const BIN: &str = env!("CARGO_BIN_EXE_strandline");
 
-/// Returns the first of `count` consecutive free ports. Ranges differ between test processes and within one,
-/// and are below the range from which the system takes the local ports of outgoing connections.
+/// Returns the first of `count` consecutive free ports. No other test gets them, in this process or another. They are
+/// below the range from which the system takes the local ports of outgoing connections.
 pub fn free_ports(count: u16) -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = 10_000 + (std::process::id() % 190) as u16 * 100;
+    static UNUSED: Mutex<Range<u16>> = Mutex::new(0..0);
+    let mut unused = UNUSED.lock().unwrap();
     loop {
-        let base = start.wrapping_add(NEXT.fetch_add(count, Ordering::Relaxed)).max(10_000);
-        let free =
-            (base..base.saturating_add(count)).all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok());
-        if free && base < u16::MAX - count {
-            return base;
+        let ports = unused.start..unused.start + count;
+        if ports.end > unused.end {
+            *unused = claim_ports();
+            continue;
+        }
+        unused.start = ports.end;
+        if ports.clone().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
+            return ports.start;
         }
     }
+}
+
+/// Claims a block of TCP ports until this process ends. The claim is a UDP socket with the block's first number.
+fn claim_ports() -> Range<u16> {
+    const BLOCKS: u16 = 220;
+    const PORTS: u16 = 100;
+    let own = (std::process::id() % u32::from(BLOCKS)) as u16;
+    for block in (own..BLOCKS).chain(0..own) {
+        let first = 10_000 + block * PORTS;
+        if let Ok(claim) = UdpSocket::bind(("127.0.0.1", first)) {
+            std::mem::forget(claim);
+            return first..first + PORTS;
+        }
+    }
+    panic!("all blocks of ports are claimed; run fewer tests at once");
 }
 
 /// The command line, connected to one cluster.

@@ -4,6 +4,7 @@ use super::words;
 use crate::common::http::{get, post, request};
 use crate::common::{Dev, run_with_input, wait_for};
 use serde_json::Value;
+use strandline_effort::is_whole;
 
 /// A command or a route that ends in one of these words must have a dry run.
 const DESTRUCTIVE: [&str; 11] = [
@@ -131,13 +132,19 @@ fn walk_commands(dev: &Dev) -> Vec<String> {
             arguments().filter(|it| it["required"] == false && !is_dry_run(it)).map(|it| sample(dev, it));
         let is_excused = WITHOUT_OBJECT.iter().any(|prefix| name.starts_with(prefix));
         let (mut has_run, mut refusal) = (is_excused, String::new());
-        for option in options.chain([String::new()]) {
+        for (number, option) in std::iter::once(String::new()).chain(options).enumerate() {
+            // Without its object a command fails, often only at the timeout.
+            if is_excused && number > 0 && !is_whole() {
+                break;
+            }
             let limit = if is_excused { "--timeout 1s" } else { "" };
             let mut process = dev.command(&words(&format!("{name} {base} {option} --dry-run {limit}")));
             process.current_dir(dev.dir.path());
             let output = run_with_input(process, "[rules]\ndecimal_comma = true\n");
             has_run |= output.status.success();
-            refusal = String::from_utf8_lossy(&output.stderr).into_owned();
+            if number == 0 {
+                refusal = String::from_utf8_lossy(&output.stderr).into_owned();
+            }
         }
         assert_eq!(state(dev), before, "after the dry runs of {name}");
         faults.extend((!has_run).then(|| format!("{name} never succeeded; add it to ARGUMENTS: {refusal}")));

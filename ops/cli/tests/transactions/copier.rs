@@ -9,10 +9,10 @@ use crate::common::{Dev, Process, wait_for};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 use strandline_client::Client;
+use strandline_effort::quick_or_whole;
 
 /// The variable that makes [`copier`] run, with the name of its instance.
 const NAME: &str = "STRANDLINE_TEST_COPIER";
-const ROUNDS: usize = 4;
 const RECORDS_PER_ROUND: usize = 5000;
 
 #[tokio::test]
@@ -45,8 +45,9 @@ fn a_topic_is_copied_exactly_once_while_copiers_and_nodes_are_killed() {
     for topic in ["from", "to"] {
         cli.ok(&["topic", "create", topic, "--partitions", "4", "--replication", "3"]);
     }
+    let rounds: usize = quick_or_whole(2, 4);
     let mut copiers = vec![start_copier(&dev, "copier-0")];
-    for round in 0..ROUNDS {
+    for round in 0..rounds {
         let numbers = round * RECORDS_PER_ROUND..(round + 1) * RECORDS_PER_ROUND;
         let lines: Vec<String> = numbers.map(|n| format!("key-{}:{n}\n", n % 97)).collect();
         std::thread::scope(|scope| {
@@ -74,7 +75,7 @@ fn a_topic_is_copied_exactly_once_while_copiers_and_nodes_are_killed() {
         dev.wait_in_sync();
     }
 
-    wait_for("the whole topic to be copied", || copied(&dev) >= ROUNDS * RECORDS_PER_ROUND);
+    wait_for("the whole topic to be copied", || copied(&dev) >= rounds * RECORDS_PER_ROUND);
     wait_for("the last markers", || {
         let unfinished =
             ["txn", "list", "--state", "Ongoing", "--state", "PrepareCommit", "--state", "PrepareAbort"];
