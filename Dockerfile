@@ -10,7 +10,7 @@ RUN command -v busybox || { apt-get update && apt-get install --yes --no-install
 FROM tools AS files
 # A file of the context to take instead of compiling.
 ARG PROGRAM=""
-ARG PROFILE=dist
+ARG PROFILE=packaged
 ARG CARGO_BUILD_JOBS=default
 ARG GIT_COMMIT=""
 WORKDIR /sources
