@@ -10,7 +10,8 @@ from .jobs import CLIENTS, Queue
 
 # The clients that ask one node at a time.
 TAKING_TURNS = (("confluent-kafka",), ("java", "record_limit"), ("franz-go", "record_limit"))
-BACKLOG, WARM_UP = 400, 50
+EMPTY_JOBS, WARM_UP = 300, 50
+SHORT_JOBS, SHORT_JOB_MS = 100, 10
 LONG_JOB_MS = 180_000
 
 
@@ -20,26 +21,28 @@ def has_noted(queue: Queue, event: str, count: int = 1) -> bool:
     return sum(worker.log.read_text().count(f"{event} ") for worker in queue.workers) >= count
 
 
-def rate(queue: Queue, client: str, *mode: str) -> float:
-    """Jobs a second of one worker that takes one at a time from a backlog in one partition."""
-    queue.send([queue.job(key="hot") for _ in range(BACKLOG)])
+def rates(queue: Queue, client: str, *mode: str) -> list[float]:
+    """Jobs a second of one worker that takes one at a time from a backlog in one partition: empty jobs, and then short ones."""
+    queue.send([queue.job(work_ms=work_ms, key="hot") for work_ms in [0] * EMPTY_JOBS + [SHORT_JOB_MS] * SHORT_JOBS])
     queue.start(client, 1, *mode)
-    wait(f"the backlog of {queue.name}", partial(has_noted, queue, "confirmed", BACKLOG), PATIENCE, every=0.5)
-    times = sorted(job.began for job in queue.finish().values())[WARM_UP:]
-    return (len(times) - 1) * 1e6 / (times[-1] - times[0])
+    wait(f"the backlog of {queue.name}", partial(has_noted, queue, "confirmed", EMPTY_JOBS + SHORT_JOBS), PATIENCE, every=0.5)
+    times = sorted(job.began for job in queue.finish().values())
+    return [(len(part) - 1) * 1e6 / (part[-1] - part[0]) for part in (times[WARM_UP:EMPTY_JOBS], times[EMPTY_JOBS:])]
 
 
 def pace(bed: Bed) -> str:
-    """A cluster of one node also saves its progress without replication, so that comparison is only reported."""
+    """Three nodes must do half as many short jobs as one node. An empty job takes only the time of its acknowledgement, which one node
+    does not replicate. So empty jobs must reach half the pace of a single partition on three nodes."""
     single = bed.stack.enter_context(Cluster(bed.cluster.binary, bed.directory / "single", bed.port(0), size=1))
     slow = []
     for client, *mode in TAKING_TURNS:
-        three = rate(Queue(bed, f"{client}-three"), client, *mode)
-        one_leader = rate(Queue(bed, f"{client}-leader", partitions=1), client, *mode)
-        one_node = rate(Queue(bed, f"{client}-one", cluster=single), client, *mode)
-        bed.say(f"  {client}: {three:.0f} jobs a second with three leaders, {one_leader:.0f} with one of three, {one_node:.0f} with one node")
-        slow += [client] * (three < one_leader / 2)
-    require(not slow, f"empty nodes more than halve the pace of {slow}")
+        three = rates(Queue(bed, f"{client}-three"), client, *mode)
+        one_leader = rates(Queue(bed, f"{client}-leader", partitions=1), client, *mode)
+        one_node = rates(Queue(bed, f"{client}-one", cluster=single), client, *mode)
+        for row in zip((0, SHORT_JOB_MS), three, one_leader, one_node, strict=True):
+            bed.say("  {}, jobs of {} ms: {:.0f} a second with three leaders, {:.0f} with one of three, {:.0f} with one node".format(client, *row))
+        slow += [client] * (three[0] < one_leader[0] / 2 or three[1] < one_node[1] / 2)
+    require(not slow, f"three nodes more than halve the pace of {slow}")
     return "empty nodes hold no worker up"
 
 
