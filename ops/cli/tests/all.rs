@@ -15,6 +15,7 @@ mod disks;
 mod doctor;
 mod dry_runs;
 mod errors;
+mod exports;
 mod files;
 mod gateway;
 mod gateway_data;

@@ -107,6 +107,7 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
     assert_eq!(here.json(&["migrate", "resume", "--rate", "1MB"])["bytes_per_second"], 1_000_000);
     wait_for("the topic to stop", || outcome(&here, &["migrate", "status"]).0 == Some(8));
     assert_eq!(here.read("orders"), lines(0..100));
+    here.refuses(&["migrate", "status"], "", 8, &["strandline migrate start --again orders"]);
     here.ok(&["migrate", "start", "--again", "orders"]);
     assert_eq!(here.read("orders"), "anew\n");
 

@@ -115,6 +115,7 @@ test("rates, latency and lag are shown while there is traffic", async () => {
     const number = (name) => Number((stats.find((text) => text.startsWith(name)) ?? "").match(/\n([\d.,]+)/)?.[1]?.replaceAll(",", "") ?? 0);
     return number("Events in") > 0 && number("Events out") > 0 && number("Write p99") > 0 && number("Queue depth") > 0;
   });
+  await until(() => [...document.querySelectorAll(".stat")].some((stat) => /^Write p99\s+\d[^]*all protocols/.test(stat.innerText)));
   await page.getByRole("link", { name: "analytics" }).waitFor();
 });
 
