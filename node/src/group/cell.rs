@@ -36,6 +36,34 @@ pub(super) struct CellState {
     pub last_commit_ms: Option<u64>,
     /// Number of states that the cell has held. Failures of one state's proposals do not concern the next.
     incarnation: u64,
+    proposing: Proposing,
+}
+
+/// The commands that wait for Raft, each with its incarnation and its latest id. A group repeats a command whose effect
+/// is late. On a slow cluster the copy would take a commit of its own, for which the group's next command waits.
+#[derive(Default)]
+struct Proposing(Vec<(u64, Command, ProposalId)>);
+
+impl Proposing {
+    fn position(&self, incarnation: u64, command: &Command) -> Option<usize> {
+        self.0.iter().position(|(of, known, _)| *of == incarnation && known == command)
+    }
+
+    /// Returns whether the command must be proposed. Otherwise it takes the outcome of its running copy.
+    fn begin(&mut self, incarnation: u64, command: &Command, id: ProposalId) -> bool {
+        let running = self.position(incarnation, command);
+        match running {
+            Some(at) => self.0[at].2 = id,
+            None => self.0.push((incarnation, command.clone(), id)),
+        }
+        running.is_none()
+    }
+
+    /// Returns the id under which the group expects the outcome.
+    fn end(&mut self, incarnation: u64, command: &Command) -> Option<ProposalId> {
+        let at = self.position(incarnation, command)?;
+        Some(self.0.swap_remove(at).2)
+    }
 }
 
 /// State of a group. A group has the protocol of its members; an empty one takes that of the next member.
@@ -63,7 +91,13 @@ pub(super) struct Limits {
 impl Cell {
     pub fn adopt(name: &Arc<str>, image: &Image, limits: &Limits, now: Now) -> Arc<Cell> {
         let group = Some(Coordinated::adopt(name, image, limits, now));
-        let state = CellState { group, waiting: BTreeMap::new(), last_commit_ms: None, incarnation: 0 };
+        let state = CellState {
+            group,
+            waiting: BTreeMap::new(),
+            last_commit_ms: None,
+            incarnation: 0,
+            proposing: Proposing::default(),
+        };
         Arc::new(Cell { name: name.clone(), state: Mutex::new(state) })
     }
 }
@@ -210,15 +244,20 @@ impl Groups {
     }
 
     /// Proposes a command. Success shows in the image; a failure is reported to the group.
-    fn propose(self: &Arc<Self>, cell: &Arc<Cell>, state: &CellState, id: ProposalId, command: Command) {
+    fn propose(self: &Arc<Self>, cell: &Arc<Cell>, state: &mut CellState, id: ProposalId, command: Command) {
+        if !state.proposing.begin(state.incarnation, &command, id) {
+            return;
+        }
         let (groups, cell, incarnation) = (self.clone(), cell.clone(), state.incarnation);
         crate::env::spawn(async move {
-            let failure = match groups.context.metadata.propose(command, PROPOSE_DEADLINE).await {
+            let outcome = groups.context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
+            let mut state = cell.state.lock();
+            let id = state.proposing.end(incarnation, &command).unwrap_or(id);
+            let failure = match outcome {
                 Ok(_) => return,
                 Err(ServeError::Rejected(rejection)) => ProposalFailure::Rejected(rejection),
                 Err(_) => ProposalFailure::Unknown,
             };
-            let mut state = cell.state.lock();
             if state.incarnation != incarnation {
                 return;
             }
@@ -268,6 +307,18 @@ pub(super) fn members_here(image: &Image, own: BrokerId) -> impl Iterator<Item =
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_repeated_command_takes_the_outcome_of_its_running_copy() {
+        let [one, other] = [1, 2].map(|count| Command::AllocateProducerIds { count });
+        let mut proposing = Proposing::default();
+        assert!(proposing.begin(0, &one, ProposalId(1)));
+        assert!(!proposing.begin(0, &one, ProposalId(2)));
+        assert!(proposing.begin(0, &other, ProposalId(3)));
+        assert!(proposing.begin(1, &one, ProposalId(4)));
+        assert_eq!(proposing.end(0, &one), Some(ProposalId(2)));
+        assert!(proposing.begin(0, &one, ProposalId(5)));
+    }
 
     #[test]
     fn after_a_panic_the_group_continues_from_its_committed_state() {
