@@ -50,6 +50,19 @@ fn sender<'a>(call: &Call, id: &'a str, identity: ProducerIdentity) -> Transacti
     TransactionSender { id, identity, flow, seen: call.connection.seen(id).max(taken_over) }
 }
 
+/// Checks the right to use `id`, and sends its producer away if this node is marked as slow. Any node serves any id, so
+/// the client would otherwise never look for its coordinator again.
+fn check_served_here(call: &Call, id: &str) -> Result<(), ServeError> {
+    call.may_transact(id)?;
+    let (image, own) = (call.context().image(), call.context().id);
+    if image.is_slow(own)
+        && let Some(other) = call.service.groups.coordinator_in(&image, id).filter(|node| *node != own)
+    {
+        return Err(ServeError::NotCoordinator(Some(other)));
+    }
+    Ok(())
+}
+
 /// Notes on the connection how its request about `id` ended, and returns the producer's identity or the error code.
 /// A request that may be a late copy ends the connection instead.
 async fn conclude(
@@ -129,7 +142,7 @@ pub async fn add_partitions(
     let (id, topics): (&str, _) = (&request.v3_and_below_transactional_id, request.v3_and_below_topics);
     let mut found = Vec::new();
     let added = async {
-        call.may_transact(id)?;
+        check_served_here(call, id)?;
         found = find_partitions(call, &call.context().image(), &topics);
         // This node may not know a new topic yet, and librdkafka gives its transaction up after the error.
         if found.contains(&Err(UnknownTopicOrPartition.code())) {
@@ -166,7 +179,7 @@ pub async fn add_offsets(
 ) -> Result<AddOffsetsToTxnResponse, Refusal> {
     let answer = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
     let (id, group): (&str, &str) = (&request.transactional_id, &request.group_id);
-    if let Err(error) = call.may_transact(id).and_then(|()| call.may(Read, Resource::Group(group))) {
+    if let Err(error) = check_served_here(call, id).and_then(|()| call.may(Read, Resource::Group(group))) {
         return answer(code(&error));
     }
     if check_group_id(group).is_err() {
@@ -255,7 +268,10 @@ pub async fn end(call: &Call, request: &EndTxnRequest) -> Result<EndTxnResponse,
     let id: &str = &request.transactional_id;
     let outcome = if request.committed { TransactionOutcome::Committed } else { TransactionOutcome::Aborted };
     let sender = sender(call, id, identity(request.producer_id, request.producer_epoch));
-    let ended = call.end_transaction(sender, outcome).await;
+    let ended = match check_served_here(call, id) {
+        Ok(()) => call.end_transaction(sender, outcome).await,
+        Err(error) => Err(error),
+    };
     let response = EndTxnResponse::default();
     Ok(match conclude(call, ApiKey::EndTxn, id, ended).await? {
         Ok(next) if sender.flow == TransactionFlow::Implicit => {
