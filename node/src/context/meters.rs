@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metrics::{Counter, Latency};
+use strandline_metrics::{Counter, Counts, Histogram, LATENCY, Latency, Reading};
 use strandline_record::{BatchHeader, BatchIter};
 use strandline_wire::v1::ErrorCode;
 
@@ -83,11 +83,41 @@ impl Sent {
     }
 }
 
+/// Durations in two histograms, because the bounds of the exported metric fall inside the finer buckets.
+#[derive(Debug)]
+pub struct Durations {
+    exported: Histogram,
+    fine: Latency,
+}
+
+impl Default for Durations {
+    fn default() -> Self {
+        Durations { exported: Histogram::new(LATENCY), fine: Latency::default() }
+    }
+}
+
+impl Durations {
+    pub fn record(&self, took: Duration) {
+        self.exported.record(took);
+        self.fine.record(took);
+    }
+
+    /// The exact counts for the bounds of the metric.
+    pub fn reading(&self) -> Reading {
+        self.exported.reading()
+    }
+
+    /// The counts for the dashboard's percentiles.
+    pub fn counts(&self) -> Counts {
+        self.fine.counts()
+    }
+}
+
 /// Counters of produce or fetch requests in one protocol.
 #[derive(Debug, Default)]
 pub struct Requests {
     /// Time from reading a request to its response. For a fetch this includes waiting for records.
-    pub took: Latency,
+    pub took: Durations,
     pub volume: Volume,
     pub throttled: Counter,
     throttled_micros: Counter,
@@ -274,6 +304,16 @@ mod tests {
         assert_eq!(grpc.errors().collect::<Vec<_>>(), [("not_leader".to_owned(), 1)]);
         let expected = [("unknown".to_owned(), 2), ("not_leader_or_follower".to_owned(), 2)];
         assert_eq!(kafka.errors().collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn a_duration_at_a_bound_counts_in_the_bucket_of_that_bound() {
+        let took = Durations::default();
+        for micros in LATENCY.upper {
+            took.record(Duration::from_micros(*micros));
+        }
+        assert!(took.reading().buckets.iter().all(|(bound, count)| *count == u64::from(bound.is_finite())));
+        assert_eq!(took.counts().by_micros().len(), LATENCY.upper.len());
     }
 
     #[test]
