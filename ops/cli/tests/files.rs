@@ -49,6 +49,9 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
     written(&["ingest.events"], b"client,amount,date\nd,1,02.01.2024\nd,2,15.01.2024\n");
     post(&gateway.address, "/api/events", "client,amount,date\nd,4,1/3/2024\nd,8,1/16/2024\n").expect(200);
     wait_for_totals(&gateway, "d&endDate=2024-01-31", (4, 15.0));
+    // With both orders, only the ambiguous row is rejected.
+    written(&["ingest.events"], b"client,amount,date\nm,1,15/1/2024\nm,2,2/1/2024\nm,4,1/16/2024\n");
+    wait_for_totals(&gateway, "m", (2, 5.0));
     // Events over several lines, after one that has its own line.
     let json = "{\"client\":\"j\",\"amount\":1,\"ts\":1}\n{\n  \"client\": \"j\",\n  \"amount\": 2,\n  \"ts\": 2\n}\n";
     written(&["ingest.events"], json.as_bytes());

@@ -149,20 +149,20 @@ impl<'r, R: BufRead> Columns<'r, R> {
             self.other_amount = self.other_amounts.iter().copied().find(|at| is_amount(self.cell(*at)));
         }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
-        let event = checked.and_then(|()| self.with_year_first(event));
+        let event = checked.map(|()| self.with_year_first(event));
         event.map(Some).map_err(|why| format!("line {} {why}", self.rows.line()))
     }
 
     /// Rewrites the date in the event of the current row, so that the event can be read without its table.
-    fn with_year_first(&mut self, event: String) -> Result<String, String> {
-        let Some(&at) = self.parts[TIME].columns.first() else { return Ok(event) };
+    fn with_year_first(&mut self, event: String) -> String {
+        let Some(&at) = self.parts[TIME].columns.first() else { return event };
         let (name, cell) = (self.rows.names()[at].as_str(), self.rows.cell(at));
-        let Some(date) = self.dates.rewrite(trimmed(cell), &self.rules.times.formats)? else {
-            return Ok(event);
+        let Some(date) = self.dates.rewrite(trimmed(cell), &self.rules.times.formats) else {
+            return event;
         };
         let member =
             |text: &str| format!("{}:{}", serde_json::Value::from(name), serde_json::Value::from(text));
-        Ok(event.replace(&member(cell), &member(&date)))
+        event.replace(&member(cell), &member(&date))
     }
 
     fn cell(&self, column: usize) -> &str {
