@@ -230,18 +230,18 @@ figures_http() {
     local all="http://127.0.0.1:$http,http://127.0.0.1:$((http + 1)),http://127.0.0.1:$((http + 2))"
     local one="http://127.0.0.1:$http" limit
     start_dev "$work/http"
-    load "records over HTTP, closed loop" "$work/http" --url "$all" --concurrency 500 --rate max
-    load "records over HTTP, the highest rate that holds" "$work/http" --url "$all" --concurrency 2000 --rate 10000 \
+    load "/produce, closed loop" "$work/http" --url "$all" --concurrency 500 --rate max
+    load "/produce, the highest rate that holds" "$work/http" --url "$all" --concurrency 2000 --rate 10000 \
         --find-limit --json-file "$work/limit.json"
     limit=$(grep -o '"limit":{"requests_per_second":[0-9]*' "$work/limit.json" | grep -o '[0-9]*$')
-    load "records over HTTP at half of it" "$work/http" --url "$all" --concurrency 2000 --rate "$((limit / 2))" --duration 30s
-    load "records over HTTP, 8 000 clients that never wait, one gateway (it lets 4 096 in)" "$work/http" --url "$one" \
+    load "/produce at half of it" "$work/http" --url "$all" --concurrency 2000 --rate "$((limit / 2))" --duration 30s
+    load "/produce, 8 000 clients that never wait, one gateway (it lets 4 096 in)" "$work/http" --url "$one" \
         --concurrency 8000 --rate max --duration 30s
     load "/register_event, closed loop" "$work/http" --url "$all" --path register --concurrency 500 --rate max
     stop_dev "$work/http"
     start_dev "$work/http" -- --http-client-rate 5000 --http-client-burst 500
-    load "records over HTTP just below a limit of 5 000/s" "$work/http" --url "$one" --concurrency 1000 --rate 4900 --duration 20s
-    load "records over HTTP at four times that limit" "$work/http" --url "$one" --concurrency 1000 --rate 20000 --duration 20s
+    load "/produce just below a limit of 5 000/s" "$work/http" --url "$one" --concurrency 1000 --rate 4900 --duration 20s
+    load "/produce at four times that limit" "$work/http" --url "$one" --concurrency 1000 --rate 20000 --duration 20s
     stop_dev "$work/http"
     start_dev "$work/http"
     load "/api/events, closed loop" "$work/http" --url "$all" --path ingest --concurrency 300 --rate max

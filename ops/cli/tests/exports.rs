@@ -33,7 +33,6 @@ fn records_are_written_whole_and_read_from_the_end() {
     let import = words("produce one --input records");
     cli.refuses(&import, EXPORT, 1, &["record 3", "--repartition"]);
     cli.refuses(&import, r#"{"value":null,"value_hex":"f"}"#, 1, &["hexadecimal"]);
-    cli.refuses(&["produce", "one"], "PK\x03\x04\n", 2, &["workbook", "--input events"]);
     assert_eq!(read("one --from -1"), "", "nothing was written");
 
     let download = r#"{"partition":5,"offset":9,"timestamp":7,"key":"d","value":"x","headers":{"h":"1"}}"#;
@@ -42,7 +41,10 @@ fn records_are_written_whole_and_read_from_the_end() {
     assert_eq!(read("one --format %k,%V,%h"), "d,3,h=1\nk,1,h=a=b\nk,-1,h=a=b\n");
     assert_eq!(read("one --from 1h --format %o"), "1\n2\n");
     assert_says(&String::from_utf8_lossy(&cli.produce(&["one"], download).stderr), &["--input records"]);
+    let packed = cli.produce(&["one"], "PK\x03\x04\n");
+    assert_says(&String::from_utf8_lossy(&packed.stderr), &["warning", "workbook", "--input events"]);
+    assert_eq!(read("one --from -1 --format %V"), "4\n");
 
-    assert!(!cli.ok(&words("topic describe t")).contains("segment.bytes"));
+    assert_says(&cli.ok(&words("topic describe t")), &["segment.bytes"]);
     assert_says(&cli.ok(&words("topic describe t --defaults")), &["segment.bytes"]);
 }

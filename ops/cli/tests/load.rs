@@ -97,7 +97,7 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
     assert_eq!(report["refused_service_ms"]["samples"], refused);
     assert_eq!(report["retry_after_seconds"]["1"], refused);
     // Refused requests have written nothing.
-    let read = http::get(&dev.http(1), "/v1/topics/bench/offsets").expect(200);
+    let read = http::get(&dev.http(1), "/v1/topics/events/offsets").expect(200);
     let ends = read["partitions"].as_array().unwrap().iter().map(|p| p["highWatermark"].as_u64().unwrap());
     assert_eq!(ends.sum::<u64>(), acknowledged);
 

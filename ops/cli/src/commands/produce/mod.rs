@@ -305,9 +305,9 @@ async fn send_all(
             Failure::new(Exit::Failure, format_args!("cannot read standard input: {error}"))
         })?;
         if number == 0
-            && let Some(warning) = maker.check_kind(&block)?
+            && let Some(warning) = maker.warning(&block)
         {
-            out.remark(warning);
+            out.remark(&warning);
         }
         for (key, value) in splitter.split(&block) {
             if tally.must_stop() {

@@ -79,22 +79,25 @@ impl RecordMaker<'_> {
         Ok(record)
     }
 
-    /// Looks at the first block: refuses a packed file as lines, and returns a warning for an export.
-    pub fn check_kind(&self, block: &[u8]) -> Result<Option<&'static str>, Failure> {
+    /// Returns a warning if the first block looks like a packed file or an export. Neither is refused, because a
+    /// value may have any bytes.
+    pub fn warning(&self, block: &[u8]) -> Option<String> {
         if matches!(self.args.input, Some(Input::Lines | Input::Records)) {
-            return Ok(None);
+            return None;
         }
         if let Some((_, what, remedy)) = PACKED.iter().find(|(magic, ..)| block.starts_with(magic)) {
-            return Err(Failure::usage(format_args!("the input is {what}, and has no lines"))
-                .hint(format_args!("{remedy}; --input lines writes its bytes as they are")));
+            return Some(format!(
+                "warning: the input seems to be {what}, and its bytes are cut into records at each line feed; {remedy}"
+            ));
         }
         let line = block.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let members: BTreeMap<String, IgnoredAny> = serde_json::from_slice(line).unwrap_or_default();
         let is_export =
             ["partition", "offset", "key", "value"].iter().all(|name| members.contains_key(*name));
-        Ok(is_export.then_some(
-            "warning: each line becomes a value, but looks like an exported record; --input records restores those",
-        ))
+        is_export.then(|| {
+            "warning: each line becomes a value, but looks like an exported record; --input records restores those"
+                .to_owned()
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use crate::table::{facts, list, or_dash, table};
 use futures::future::join_all;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::io::IsTerminal;
 use strandline_client::{
     Admin, Isolation, ListedOffset, OffsetSpec, PartitionDescription, TopicConfig, TopicDescription,
     TopicPartition,
@@ -35,9 +36,11 @@ pub async fn show(
     let intended = Intended::ask(admin, &[name]).await;
     let offsets = if no_offsets { Offsets::default() } else { Offsets::ask(admin, &topic).await };
     let mut document = document(&topic, &configs, &offsets, &intended);
+    // Scripts search the output for any setting.
+    let lists_all = defaults || !std::io::stdout().is_terminal();
     let (listed, others): (Vec<_>, Vec<_>) = configs
         .into_iter()
-        .partition(|c| defaults || !c.is_default || ALWAYS_LISTED.contains(&c.name.as_str()));
+        .partition(|c| lists_all || !c.is_default || ALWAYS_LISTED.contains(&c.name.as_str()));
     let mut page = page(&topic, &listed, &offsets, &intended);
     if !others.is_empty() {
         page += &format!("\n--defaults lists {} more", others.len());

@@ -64,7 +64,7 @@ Examples:
         /// Leave out the offsets, which need a request to each leader
         #[arg(long)]
         no_offsets: bool,
-        /// Also list all settings that have their default value; --json always has them
+        /// On a terminal, also list all settings that have their default value; other output always has them
         #[arg(long)]
         defaults: bool,
     },

@@ -52,9 +52,9 @@ const RATE_MAX: f64 = 2_000_000.0;
 #[command(after_help = "\
 Examples:
     strandline dev                                                     in another terminal
-    strandline bench load --rate 5000 --duration 30s
-    strandline bench load --rate 20k --concurrency 500 --url http://127.0.0.1:8080
-    strandline bench load --find-limit --concurrency 500 --html report.html
+    strandline bench load --topic bench --rate 5000 --duration 30s
+    strandline bench load --topic bench --rate 20k --concurrency 500 --url http://127.0.0.1:8080
+    strandline bench load --topic bench --find-limit --concurrency 500 --html report.html
     strandline bench load --path register --rate 10k --concurrency 200 --data-dir strandline-data
     strandline bench load --via kafka --rate max --json-file result.json")]
 pub struct LoadArgs {
@@ -83,7 +83,8 @@ pub struct LoadArgs {
     /// Number of different keys, or 0 for records without a key; all records of a request have the same one
     #[arg(long, default_value_t = 0, value_name = "N", value_parser = clap::value_parser!(u64).range(..100_000_000))]
     pub keys: u64,
-    /// Topic, created if it does not exist; by default `bench`
+    /// Topic, created if it does not exist; by default the gateway's default topic over http, otherwise
+    /// `bench`
     #[arg(long, value_name = "NAME")]
     pub topic: Option<String>,
     /// Number of partitions if the topic is created
@@ -165,6 +166,11 @@ pub async fn run(args: &LoadArgs, global: &Global, out: Output) -> Result<(), Fa
     match args.via {
         Via::Http => {
             let slots = http::prepare(args, events, global.timeout).await?;
+            if args.path == http::Path::Produce && args.topic.is_none() {
+                out.remark(
+                    "warning: the load goes to the gateway's default topic; --topic bench keeps it apart from your records",
+                );
+            }
             measure(args, global, out, slots).await
         }
         Via::Grpc => {
@@ -200,7 +206,7 @@ async fn with_addresses(mut args: LoadArgs, global: &Global) -> Result<LoadArgs,
     Ok(args)
 }
 
-/// The topic of the requests, except those to the ingest pipeline.
+/// The topic of requests over gRPC or Kafka's protocol.
 fn topic_args(args: &LoadArgs) -> TopicArgs {
     TopicArgs {
         topic: args.topic.clone().unwrap_or_else(|| "bench".to_owned()),
@@ -212,7 +218,7 @@ fn topic_args(args: &LoadArgs) -> TopicArgs {
 
 fn parameters(args: &LoadArgs, global: &Global) -> Parameters {
     let (via, target, addresses) = match args.via {
-        Via::Http => ("http", format!("POST {}", args.path.of(&topic_args(args).topic)), args.url.clone()),
+        Via::Http => ("http", format!("POST {}", args.path.of(args.topic.as_deref())), args.url.clone()),
         Via::Grpc => {
             ("grpc", topic_args(args).topic, global.bootstrap.split(',').map(str::to_owned).collect())
         }

@@ -24,7 +24,7 @@ const OPENED_AT_ONCE: usize = 64;
 /// Endpoint of the gateway.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Path {
-    /// POST /v1/topics/TOPIC/records
+    /// POST /produce, or /v1/topics/TOPIC/records with --topic
     Produce,
     /// POST /api/events: responds when the event is processed
     Ingest,
@@ -34,11 +34,12 @@ pub enum Path {
 
 impl Path {
     /// The path of the URL.
-    pub fn of(self, topic: &str) -> String {
-        match self {
-            Path::Produce => format!("/v1/topics/{topic}/records"),
-            Path::Ingest => "/api/events".to_owned(),
-            Path::Register => "/register_event".to_owned(),
+    pub fn of(self, topic: Option<&str>) -> String {
+        match (self, topic) {
+            (Path::Produce, None) => "/produce".to_owned(),
+            (Path::Produce, Some(topic)) => format!("/v1/topics/{topic}/records"),
+            (Path::Ingest, _) => "/api/events".to_owned(),
+            (Path::Register, _) => "/register_event".to_owned(),
         }
     }
 }
@@ -86,11 +87,10 @@ pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Resu
     for address in &args.url {
         ready(address, timeout).await?;
     }
-    let topic = super::topic_args(args).topic;
-    if args.path == Path::Produce {
-        create_topic(&args.url[0], &topic, args, timeout).await?;
+    if let (Path::Produce, Some(topic)) = (args.path, &args.topic) {
+        create_topic(&args.url[0], topic, args, timeout).await?;
     }
-    let path = args.path.of(&topic);
+    let path = args.path.of(args.topic.as_deref());
     let length = events.body_bytes(args.batch);
     let head = |address: &String| {
         format!(
@@ -148,13 +148,7 @@ async fn create_topic(address: &str, topic: &str, args: &LoadArgs, timeout: Dura
     let failed = |why: String| {
         Failure::new(Exit::Refused, format_args!("cannot create topic {topic} at http://{address}: {why}"))
     };
-    let mut response = ask(address, request.as_bytes(), timeout).await;
-    // An earlier run may have used up the client's rate.
-    if matches!(response, Ok(Response { status: 429, .. })) {
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        response = ask(address, request.as_bytes(), timeout).await;
-    }
-    match response {
+    match ask(address, request.as_bytes(), timeout).await {
         Ok(Response { status: 201 | 409, .. }) => Ok(()),
         Ok(answer) => Err(failed(kind_of(&answer))),
         Err(error) => Err(failed(error.to_string())),
