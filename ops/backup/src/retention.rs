@@ -3,9 +3,10 @@
 
 use crate::directory::Directory;
 use crate::failure::Failure;
-use crate::format::{BatchReader, TopicBackup};
+use crate::format::{BatchReader, PartitionBackup, TopicBackup};
 use crate::plan::Plan;
 use crate::{RETENTION, count, tiered};
+use std::ops::Range;
 use std::time::Duration;
 use strandline_client::{Admin, Client, OffsetSpec, TopicDescription, TopicPartition, shell};
 use strandline_record::HEADER_BYTES;
@@ -134,15 +135,14 @@ async fn needs_of_backup(
 ) -> Result<Needs, Failure> {
     let mut needs = Needs::default();
     for (number, partition) in topic.partitions.iter().enumerate() {
-        // Each range of offsets without records takes an empty batch.
-        let empty = partition.end.unsigned_abs().saturating_sub(partition.records).min(partition.records);
-        let mut bytes = partition.bytes.saturating_add(empty.saturating_mul(HEADER_BYTES as u64));
+        let parts = plan.parts.get(&TopicPartition::new(topic.name.as_str(), number as i32));
+        let in_bucket = parts.into_iter().flatten().map(|part| length(&part.offsets));
+        let mut bytes = restored_bytes(partition, in_bucket.fold(0, u64::saturating_add));
         let mut first_ms = None;
         if partition.bytes > 0 {
             let first = BatchReader::open(directory, &topic.name, number, partition)?.next_batch()?;
             first_ms = first.map(|(header, _)| header.max_timestamp());
         }
-        let parts = plan.parts.get(&TopicPartition::new(topic.name.as_str(), number as i32));
         for part in parts.into_iter().flatten() {
             bytes = part.survey.pieces.iter().fold(bytes, |sum, piece| sum.saturating_add(piece.bytes));
             if let Some((source, piece)) = plan.source.zip(part.survey.pieces.first()) {
@@ -156,6 +156,18 @@ async fn needs_of_backup(
         needs.add(first_ms, now_ms, bytes);
     }
     Ok(needs)
+}
+
+fn length(offsets: &Range<i64>) -> u64 {
+    offsets.end.max(offsets.start).abs_diff(offsets.start)
+}
+
+/// Returns the most bytes that a partition's file takes in a log, which gets `in_bucket` offsets from the bucket.
+fn restored_bytes(partition: &PartitionBackup, in_bucket: u64) -> u64 {
+    let in_file = length(&(partition.start..partition.end)).saturating_sub(in_bucket);
+    // Each range of offsets without records takes an empty batch.
+    let empty = in_file.saturating_sub(partition.records).min(partition.records);
+    partition.bytes.saturating_add(empty.saturating_mul(HEADER_BYTES as u64))
 }
 
 /// Drops the backup's limits that may delete the records which `known` has got from the bucket. If it `is_newer` than
@@ -198,6 +210,14 @@ pub(crate) async fn withhold(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn offsets_below_the_log_start_or_in_the_bucket_need_no_empty_batches() {
+        let from =
+            |start| PartitionBackup { start, end: 1_000, records: 100, bytes: 900, ..Default::default() };
+        assert_eq!((restored_bytes(&from(900), 0), restored_bytes(&from(0), 900)), (900, 900));
+        assert_eq!(restored_bytes(&from(898), 0), 900 + 2 * HEADER_BYTES as u64);
+    }
 
     #[test]
     fn a_negative_limit_keeps_everything() {
