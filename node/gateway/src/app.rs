@@ -138,10 +138,12 @@ impl App {
             client.producer().linger(LINGER).buffer_bytes(buffer).delivery_timeout(config.request_timeout);
         let producer = builder.clone().build().map_err(|error| ServeError::Config(error.to_string()))?;
         let meters = Arc::new(Meters::default());
+        let admission = Admission::new(&config);
+        let decompression = Decompression::new(&config, admission.responses.clone());
         Ok(Arc::new(App {
             private_producers: PrivateProducers::new(builder.clone(), config.request_timeout),
             transactional_producers: PrivateProducers::new(builder, config.request_timeout),
-            admission: Admission::new(&config),
+            admission,
             access: Access::new(config.access),
             policies: OnceLock::new(),
             idempotency: Arc::new(
@@ -150,7 +152,7 @@ impl App {
             ),
             instances: Instances::new(config.max_consumers, config.consumer_idle),
             readiness: Readiness::default(),
-            decompression: Decompression::new(&config),
+            decompression,
             live: Live::new(client.clone(), meters.clone(), host.extensions.clone()),
             meters,
             host,

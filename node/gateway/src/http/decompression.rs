@@ -8,12 +8,14 @@ use crate::config::GatewayConfig;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{Client, ConsumerRecord, Error, ErrorCode, ErrorKind, ReadLimits};
-use strandline_limits::aside;
+use strandline_limits::{Budget, aside};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
 /// Interval between the repeated reads of all requests together.
 const PAUSE: Duration = Duration::from_millis(40);
+/// A read that waits so long disconnects the clients that have stopped reading.
+const LONG_WAIT: Duration = Duration::from_secs(2);
 /// A record with more memory is neither copied nor encoded on a worker.
 pub(super) const LARGE_RECORD_BYTES: u64 = 2 << 20;
 /// Memory of a record besides its bytes.
@@ -28,12 +30,19 @@ pub(crate) struct Decompression {
     /// The queue of the reads that are repeated.
     turn: Arc<Semaphore>,
     patience: Duration,
+    /// A response keeps its large records until its client has read them.
+    responses: Budget,
 }
 
 impl Decompression {
-    pub(crate) fn new(config: &GatewayConfig) -> Self {
+    pub(crate) fn new(config: &GatewayConfig, responses: Budget) -> Self {
         let limits = ReadLimits::new(config.max_decompressed_bytes, aside::block);
-        Decompression { limits, turn: Arc::new(Semaphore::new(1)), patience: config.request_timeout }
+        Decompression {
+            limits,
+            turn: Arc::new(Semaphore::new(1)),
+            patience: config.request_timeout,
+            responses,
+        }
     }
 
     /// Begins the reads of one request.
@@ -60,8 +69,8 @@ impl Reader {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let Decompression { limits, turn, patience } = &self.shared;
-        let mut deadline = None;
+        let Decompression { limits, turn, patience, responses } = &self.shared;
+        let mut waits_since: Option<Instant> = None;
         loop {
             let error = match read(self.client.with_read_limits(limits.clone())).await {
                 Err(error) if is_busy(&error) => error,
@@ -71,8 +80,11 @@ impl Reader {
                 let _turn = turn.acquire().await;
                 sleep(PAUSE).await;
             };
-            let until = *deadline.get_or_insert_with(|| Instant::now() + *patience);
-            timeout_at(until, pause).await.map_err(|_| error)?;
+            let since = *waits_since.get_or_insert_with(Instant::now);
+            if since.elapsed() >= LONG_WAIT {
+                responses.reclaim();
+            }
+            timeout_at(since + *patience, pause).await.map_err(|_| error)?;
         }
     }
 }

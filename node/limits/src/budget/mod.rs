@@ -113,7 +113,7 @@ impl Budget {
     /// Disconnects recipients that have stopped reading: after `idle`, or after 5 s while others wait for memory.
     pub async fn watch(&self, idle: Duration) -> ! {
         loop {
-            if self.disconnect_stalled(idle) {
+            if self.disconnect_stalled(idle, false) {
                 tokio::time::sleep(STALL_CHECK).await;
             } else {
                 let _ = tokio::time::timeout(idle / 4, self.0.wanted.notified()).await;
@@ -121,10 +121,15 @@ impl Budget {
         }
     }
 
+    /// Disconnects recipients that have read nothing for 5 s, because a read waits for other memory that responses hold.
+    pub fn reclaim(&self) {
+        self.disconnect_stalled(Duration::MAX, true);
+    }
+
     /// Returns whether a read waits.
-    fn disconnect_stalled(&self, idle: Duration) -> bool {
+    fn disconnect_stalled(&self, idle: Duration, is_wanted: bool) -> bool {
         let state = self.0.state.lock();
-        let (now, is_wanted) = (Instant::now(), state.pools.waiting() > 0);
+        let (now, is_wanted) = (Instant::now(), is_wanted || state.pools.waiting() > 0);
         for (recipient, sent) in state.in_flight.values() {
             let stalled = now.saturating_duration_since(recipient.last_progress().max(*sent));
             if stalled >= idle {

@@ -128,6 +128,10 @@ async fn read_round(
         if reads.len() < CONCURRENCY && (is_next || !scan.is_parked) {
             reads.push(scan.advance(query, Step { is_next, ..step }));
         }
+        // It may keep a large record until the round ends, and the others could wait for that memory.
+        if is_next {
+            break;
+        }
     }
     try_join_all(reads).await.map(drop)
 }

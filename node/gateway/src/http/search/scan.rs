@@ -158,7 +158,8 @@ impl Scan {
         let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.reader, step)).await;
         let (window, mut records) = match read.unwrap_or_else(|_| {
             Err(format!(
-                "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket"
+                "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket, or other \
+                 reads hold the memory for large records"
             ))
         }) {
             Ok(read) => read,
@@ -264,11 +265,12 @@ impl Scan {
         }
     }
 
-    /// Reads a window from its start until `max_bytes`.
+    /// Reads a window from its start until `max_bytes`, or until a large record: the next read could wait for its memory.
     async fn read(&mut self, reader: &Reader, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
         let (mut position, mut records, mut bytes) = (window.start, Vec::new(), 0);
         let mut max_wait = Duration::ZERO;
-        while position < window.end && bytes <= max_bytes {
+        let mut has_large = false;
+        while position < window.end && bytes <= max_bytes && !has_large {
             let offsets = window.end.abs_diff(position);
             let expected = offsets.saturating_mul(self.bytes_per_offset);
             let options = ReadOptions {
@@ -294,6 +296,7 @@ impl Scan {
             position = page.next_offset.clamp(position, window.end);
             for record in page.records.into_iter().take_while(|record| record.offset < window.end) {
                 bytes += weight(&record);
+                has_large |= weight(&record) > LARGE_RECORD_BYTES;
                 self.bytes_read += weight(&record) - RECORD_OVERHEAD;
                 // A small record must not keep its batch in memory while further ones are read.
                 records.push(if position < window.end { detach(&record) } else { record });

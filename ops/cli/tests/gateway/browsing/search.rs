@@ -3,6 +3,7 @@
 use super::{Site, times};
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
+use std::io::{Read, Write};
 use strandline_client::{Client, TopicPartition};
 
 #[test]
@@ -177,4 +178,37 @@ fn a_partition_without_a_leader_is_named_and_searched_when_it_is_back() {
         let last = search(&rest).json();
         last["complete"] == true && last["records"][0]["partition"] == answer["unavailable"][0]["partition"]
     });
+}
+
+/// A node with 8 MiB for large records, and a topic `t` with two partitions that compresses them.
+fn site_with_little_memory() -> Site {
+    let site = Site::start(&["--", "--http-max-decompressed-bytes", "8MiB"]);
+    let configs = json!({ "max.message.bytes": "9000000", "compression.type": "lz4" });
+    site.send("POST", "/v1/topics", &json!({ "name": "t", "partitions": 2, "configs": configs })).expect(201);
+    site
+}
+
+#[test]
+fn a_search_does_not_wait_for_the_memory_of_its_own_records() {
+    let site = site_with_little_memory();
+    let lines = format!("{}\n", "x".repeat(2_200_000)).repeat(2);
+    for partition in ["0", "1"] {
+        assert!(site.dev.produce(&["t", "--partition", partition], &lines).status.success());
+    }
+    for order in ["newest", "oldest"] {
+        assert_eq!(site.times("t", json!({ "filter": "xxx", "order": order })).len(), 4);
+    }
+}
+
+#[test]
+fn a_client_that_stops_reading_gives_up_the_memory_of_its_large_record() {
+    const PATH: &str = "/consume?topic=t&partition=0";
+    let site = site_with_little_memory();
+    // Its JSON exceeds the buffers of a socket.
+    let line = format!("{}\n", "\"".repeat(5_000_000));
+    assert!(site.dev.produce(&["t", "--partition", "0"], &line).status.success());
+    let mut stalled = std::net::TcpStream::connect(site.dev.http(1)).unwrap();
+    write!(stalled, "GET {PATH} HTTP/1.1\r\nhost: localhost\r\n\r\n").unwrap();
+    stalled.read_exact(&mut [0]).unwrap();
+    assert_eq!(site.get(PATH).expect(200)["nextOffset"], 1);
 }
