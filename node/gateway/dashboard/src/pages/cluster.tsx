@@ -20,10 +20,15 @@ const SWATCHES = [["leader", "leader"], ["elected", "just elected"], ["insync", 
 const CELL = 11;
 const FLASH_MS = 4_000;
 
+/// Whether a node seems to be down. A slow one may miss the gateway's short timeout, but is fenced if it really stops.
+export function isSilent(node: ClusterNode): boolean {
+  return !node.answers && !node.slow;
+}
+
 /// The state of a node in words, the worst first.
 function nodeStatus(node: ClusterNode, now: number): [Tone, string] {
   if (node.state === "fenced") return ["bad", node.answers ? "Fenced: catching up" : "Down: fenced by the controller"];
-  if (!node.answers) return ["bad", `Not responding for ${elapsed(node.silentSince ?? now, now)}`];
+  if (isSilent(node)) return ["bad", `Not responding for ${elapsed(node.silentSince ?? now, now)}`];
   const states: string[] = [];
   const disk = node.disk?.health ?? "healthy";
   if (node.slow) states.push("Slow");
@@ -100,11 +105,11 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
               </header>
               <p className={`verdict ${tone}`}>{words}</p>
               {node.error !== undefined && <p className="why" title={node.error}>{node.error}</p>}
-              {node.slow && <p className="disk-trouble">Writes do not wait for this node: {node.slow}.</p>}
+              {node.slow && <p className="disk-trouble">Writes may be acknowledged without this node: {node.slow}.</p>}
               {node.disk !== undefined && node.disk.health !== "healthy" && (
                 <p className="disk-trouble">{node.disk.reason || `${node.disk.path} has ${space(node.disk)}`}</p>
               )}
-              <Replicas node={node.id} rows={data?.partitions ?? []} moved={moved} lost={!node.answers || node.state === "fenced"} />
+              <Replicas node={node.id} rows={data?.partitions ?? []} moved={moved} lost={isSilent(node) || node.state === "fenced"} />
               <dl>
                 <div><dt>leaders</dt><dd>{compact(node.leads)}</dd></div>
                 <div><dt>replicas</dt><dd>{compact(node.replicas)}</dd></div>

@@ -8,6 +8,7 @@ import type { Live } from "../live";
 import { Plot, type Series } from "../plot";
 import { link } from "../route";
 import { Badge, Empty, Meter, Panel, Stat, groupTone } from "../ui";
+import { isSilent } from "./cluster";
 
 const RATES: Series[] = [
   { label: "in", color: "blue", value: (p) => p.in, fill: true },
@@ -45,7 +46,7 @@ function partitionHealth(leaderless: number, underReplicated: number): string {
 
 export function Overview({ live, theme }: { live: Live; theme: string }) {
   const { tick, cluster, history } = live;
-  const unavailable = cluster?.nodes.filter((node) => !node.answers || node.state !== "serving").length ?? 0;
+  const unavailable = cluster?.nodes.filter((node) => isSilent(node) || node.state !== "serving").length ?? 0;
   const nodes = cluster?.nodes.length ?? 0;
   const { underReplicated = 0, leaderless = 0 } = cluster ?? {};
   const pending = tick?.groupsPending ? `${plural(tick.groupsPending, "group")} not counted yet` : undefined;
