@@ -187,6 +187,50 @@ fn further_connections_do_not_raise_a_quota() {
 }
 
 #[test]
+fn producers_without_acknowledgements_share_the_rate() {
+    on_a_secured_node(
+        |_| {},
+        async |node| {
+            let mut admin = admin(node).await;
+            assert_eq!(admin.create_topic("t", 1, &[]).await, 0);
+            let write = produce("t", 0, -1, batch(&["x"]));
+            admin.produce_until_taken(9, &write).await;
+            let topic_id =
+                Bytes::copy_from_slice(admin.ask(12, &metadata_of("t")).await.topics[0].topic_id.as_bytes());
+            set_password(&mut admin, "alice", "x").await;
+            add_rules(&mut admin, vec![rule("alice", TOPIC, LITERAL, "t", WRITE, ALLOW)]).await;
+            // One record takes 120 seconds to pay, so the fourth stream meets more than five minutes of debt.
+            limit_to(&mut admin, "alice", 100.0).await;
+            let batches = batch(&[&"x".repeat(12_000)]);
+            let partitions = vec![ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }];
+            let request = ProduceRequest {
+                partitions,
+                acks: Acks::NoAcks as i32,
+                timeout_ms: 500,
+                ..Default::default()
+            };
+            let mut client = StrandlineClient::new(log_in_by_grpc(node, "alice", "x"));
+            let mut streams = Vec::new();
+            for number in 0..4 {
+                let (requests, stream) = tokio::sync::mpsc::channel(1);
+                requests.send(request.clone()).await.unwrap();
+                let mut answers = client.produce(ReceiverStream::new(stream)).await.unwrap().into_inner();
+                let written = answers.message().await.unwrap().unwrap().partitions.remove(0);
+                assert_eq!(written.error.is_none(), number < 3);
+                streams.push((requests, answers));
+            }
+
+            let (requests, answers) = &mut streams[1];
+            requests.send(request).await.unwrap();
+            tokio::time::sleep(Duration::from_secs(2)).await;
+            assert_eq!(admin.produce_until_taken(9, &write).await.base_offset, 4, "the stream is not read");
+            limit_to(&mut admin, "alice", 1e9).await;
+            assert_eq!(answers.message().await.unwrap().unwrap().partitions[0].base_offset, 5);
+        },
+    );
+}
+
+#[test]
 fn quotas_hold_for_clients_without_a_login() {
     let mut nodes = cluster(1, 78);
     nodes[0].start();

@@ -73,6 +73,7 @@ class Connection:
 
     def __init__(self, host: str, port: int, login: dict[str, str] | None = None, timeout: float = 10) -> None:
         self.socket = socket.create_connection((host, port), timeout)
+        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.correlation = 0
         if login:
             context = ssl.create_default_context(cafile=login["ca"])
@@ -82,10 +83,12 @@ class Connection:
             if error := self.call(36, 0, struct.pack(">i", len(message)) + message).take("h"):
                 raise Refused(f"SaslAuthenticate: error {error}")
 
-    def call(self, key: int, version: int, body: bytes) -> Reader:
+    def call(self, key: int, version: int, body: bytes, *more: bytes) -> Reader:
         self.correlation += 1
         request = struct.pack(">hhi", key, version, self.correlation) + text("strandline-compat") + body
-        self.socket.sendall(struct.pack(">i", len(request)) + request)
+        self.socket.sendall(struct.pack(">i", len(request) + sum(map(len, more))) + request)
+        for piece in more:
+            self.socket.sendall(piece)
         answer = Reader(self._exactly(struct.unpack(">i", self._exactly(4))[0]))
         assert answer.take("i") == self.correlation, "the answer belongs to another request"
         return answer

@@ -1,7 +1,6 @@
 """The methods of the .proto files, and as much of HTTP/2 (RFC 9113) as one call needs."""
 import re
 import socket
-import ssl
 import struct
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -9,7 +8,7 @@ from functools import partial
 from ..batches import batch
 from ..script import ROOT
 from .node import PATIENCE, Node
-from .shapes import NAME, TOPIC_ID, Case, Encoding, Field, varint
+from .shapes import NAME, TOPIC_ID, Case, Encoding, Field, Pieces, size_of, varint, with_topic_id
 
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 FRAME_BYTES, FIRST_WINDOW, WINDOW = 16_384, 65_535, 1 << 30
@@ -32,10 +31,10 @@ class Protobuf(Encoding):
     def number(self, of: Field, value: int) -> bytes:
         return bytes([value & 127 | 128, value >> 7 & 127 | 128, value >> 14])
 
-    def wrap(self, of: Field, content: bytes, count: int) -> bytes:
+    def wrap(self, of: Field, content: Pieces, count: int) -> Pieces:
         if not of.wire:
             return content
-        return varint(int(of.wire) << 3) + content if of.kind == "number" else varint(int(of.wire) << 3 | 2) + varint(len(content)) + content
+        return [varint(int(of.wire) << 3) if of.kind == "number" else varint(int(of.wire) << 3 | 2) + varint(size_of(content)), *content]
 
 
 def fields(node: Node, messages: dict[str, str], message: str) -> Iterator[Field]:
@@ -63,11 +62,9 @@ def fields(node: Node, messages: dict[str, str], message: str) -> Iterator[Field
             yield one
 
 
-def call(node: Node, path: str, is_stream: bool, user: str, message: bytes) -> str:
+def call(node: Node, path: str, is_stream: bool, user: str, message: Pieces) -> str:
     """Returns after the first message of the response."""
-    context = ssl.create_default_context(cafile=node.ca)
-    context.set_alpn_protocols(["h2"])
-    with context.wrap_socket(socket.create_connection(("127.0.0.1", node.cluster.grpc_port), PATIENCE), server_hostname="127.0.0.1") as link, \
+    with node.trust_h2.wrap_socket(socket.create_connection(("127.0.0.1", node.cluster.grpc_port), PATIENCE), server_hostname="127.0.0.1") as link, \
             link.makefile("rb") as incoming:
         def write(kind: int, flags: int, stream: int, payload: bytes) -> None:
             link.sendall(len(payload).to_bytes(3) + struct.pack(">BBI", kind, flags, stream) + payload)
@@ -80,9 +77,13 @@ def call(node: Node, path: str, is_stream: bool, user: str, message: bytes) -> s
                    "te": "trailers", "authorization": node.authorization(user)}
         write(HEADERS, 4, 1, "".join(f"\0{len(name):c}{name}{len(value):c}{value}" for name, value in headers.items()).encode())
         sent, windows, response = 0, [FIRST_WINDOW, FIRST_WINDOW], bytearray()
+        unsent = [memoryview(piece) for piece in reversed(message)]
         while len(response) < 5 + int.from_bytes(response[1:5]):
-            while (size := min(FRAME_BYTES, min(windows) - sent, len(message) - sent)) > 0:
-                write(DATA, int(sent + size == len(message) and not is_stream), 1, message[sent:sent + size])
+            while unsent and (size := min(FRAME_BYTES, min(windows) - sent, len(unsent[-1]))) > 0:
+                piece = unsent.pop()
+                if size < len(piece):
+                    unsent.append(piece[size:])
+                write(DATA, int(not unsent and not is_stream), 1, bytes(piece[:size]))
                 sent += size
             if len(head := incoming.read(9)) < 9:
                 return "closed"
@@ -101,8 +102,8 @@ def call(node: Node, path: str, is_stream: bool, user: str, message: bytes) -> s
     return f"{len(response)} bytes " + b" ".join(re.findall(rb"[ -~]{12,}", response[:100])).decode()
 
 
-def sender(node: Node, path: str, is_stream: bool, user: str, body: bytes) -> Callable[[], str]:
-    return partial(call, node, path, is_stream, user, len(body).to_bytes(5) + body.replace(TOPIC_ID, node.topic_id))
+def sender(node: Node, path: str, is_stream: bool, user: str, body: Pieces) -> Callable[[], str]:
+    return partial(call, node, path, is_stream, user, with_topic_id([size_of(body).to_bytes(5), *body], node.topic_id))
 
 
 def requests(node: Node) -> Iterator[tuple[str, Iterator[Case]]]:

@@ -7,7 +7,7 @@ from functools import partial
 from ..batches import batch
 from ..script import ROOT
 from .node import Node
-from .shapes import ELEMENTS, NAME, TOPIC_ID, Case, Encoding, Field, varint
+from .shapes import ELEMENTS, NAME, TOPIC_ID, Case, Encoding, Field, Pieces, size_of, varint, with_topic_id
 
 WIDTHS = {"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "float64": 8}
 # The table has no names of fields. These values, by position, get a request past its first checks; other numbers are 0.
@@ -73,24 +73,24 @@ class Kafka(Encoding):
     def number(self, of: Field, value: int) -> bytes:
         return value.to_bytes(len(of.usual))
 
-    def wrap(self, of: Field, content: bytes, count: int) -> bytes:
+    def wrap(self, of: Field, content: Pieces, count: int) -> Pieces:
         if of.kind == "struct":
-            return b"\1" + content if of.wire == "(" else content + b"\0" * self.is_flexible
+            return [b"\1", *content] if of.wire == "(" else [*content, b"\0" * self.is_flexible]
         if of.kind not in ("list", "text"):
             return content
         width = 2 if of.wire in ("string", "null") else 4
         if width == 2 and not self.is_flexible:
-            content = content[:self.longest_text]
-        length = (count or self.empty) if of.kind == "list" else -1 if of.wire == "null" and not content else len(content)
-        return (varint(length + 1) if self.is_flexible else length.to_bytes(width, signed=True)) + content
+            content = [b"".join(content[:2])[:self.longest_text]]
+        length = (count or self.empty) if of.kind == "list" else -1 if of.wire == "null" and not any(content) else size_of(content)
+        return [varint(length + 1) if self.is_flexible else length.to_bytes(width, signed=True), *content]
 
 
-def sender(node: Node, key: int, version: int, is_flexible: bool, user: str, body: bytes) -> Callable[[], str]:
-    body = b"\0" * is_flexible + body.replace(TOPIC_ID, node.topic_id)
+def sender(node: Node, key: int, version: int, is_flexible: bool, user: str, body: Pieces) -> Callable[[], str]:
+    body = with_topic_id([b"\0" * is_flexible, *body], node.topic_id) or [b""]
 
     def send() -> str:
         with contextlib.closing(node.kafka(user)) as connection:
-            return f"{len(connection.call(key, version, body).data)} bytes"
+            return f"{len(connection.call(key, version, *body).data)} bytes"
     return send
 
 

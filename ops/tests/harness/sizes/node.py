@@ -32,8 +32,8 @@ class Measurement(NamedTuple):
 
 
 class Node:
-    def __init__(self, binary: Path, port: int | None) -> None:
-        self.binary, self.port, self.running = binary, port, contextlib.ExitStack()
+    def __init__(self, binary: Path, port: int | None, at_once: int) -> None:
+        self.binary, self.port, self.at_once, self.running = binary, port, at_once, contextlib.ExitStack()
 
     def start(self) -> None:
         """Replaces the node by an empty one."""
@@ -42,6 +42,8 @@ class Node:
         self.cluster = self.running.enter_context(Cluster(self.binary, port=self.port, flags=flags, secure=True, size=1, spacing=5))
         admin = self.cluster.login() or {}
         self.ca, self.password, self.process = admin["ca"], admin["password"], Path(f"/proc/{self.cluster.pid(1)}")
+        self.trust, self.trust_h2 = ssl.create_default_context(cafile=self.ca), ssl.create_default_context(cafile=self.ca)
+        self.trust_h2.set_alpn_protocols(["h2"])
         for user in ("nobody", "other"):
             self.change("/v1/users", {"name": user, "password": self.password})
         self.change("/v1/topics", {"name": "other", "partitions": 1})
@@ -72,7 +74,7 @@ class Node:
         return "Basic " + base64.b64encode(f"{user}:{self.password}".encode()).decode()
 
     def https(self) -> http.client.HTTPSConnection:
-        return http.client.HTTPSConnection("127.0.0.1", self.cluster.http_port, timeout=PATIENCE, context=ssl.create_default_context(cafile=self.ca))
+        return http.client.HTTPSConnection("127.0.0.1", self.cluster.http_port, timeout=PATIENCE, context=self.trust)
 
     def http(self, user: str, method: str, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> tuple[int, bytes]:
         with contextlib.closing(self.https()) as connection:
@@ -101,7 +103,7 @@ class Node:
     def processor_seconds(self) -> float:
         return sum(map(int, (self.process / "stat").read_text().rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
 
-    def measure(self, send: Callable[[], str], at_once: int, most_processor_seconds: float) -> Measurement:
+    def measure(self, send: Callable[[], str], most_processor_seconds: float) -> Measurement:
         """Kills the node if it passes its memory, as a container would, or computes for longer than given."""
         def timed() -> tuple[str, float]:
             try:
@@ -117,7 +119,7 @@ class Node:
             return longest
 
         (self.process / "clear_refs").write_text("5")  # resets the peak
-        began, used = time.monotonic(), self.processor_seconds()
+        began, used, at_once = time.monotonic(), self.processor_seconds(), self.at_once
         with ThreadPoolExecutor(at_once + 1) as pool:
             sent = [pool.submit(timed) for _ in range(at_once)]
             other = pool.submit(other_user)

@@ -11,6 +11,29 @@ TOPIC_ID = b"<the topic's id>"
 USUAL_COUNT = 3
 # Nearly all the elements that a request may have.
 ELEMENTS = 249_980
+BLOCK_BYTES = 1 << 18
+
+# A request. A large one names the same block many times, because copies of 100 MB would take longer than the node does.
+Pieces = list[bytes]
+# The values from 0 on, by a sample of their encoding.
+DISTINCT: dict[bytes, list[bytes]] = {}
+
+
+def size_of(pieces: Pieces) -> int:
+    return sum(map(len, pieces))
+
+
+def repeated(unit: bytes, count: int) -> Pieces:
+    in_block = BLOCK_BYTES // max(len(unit), 1) + 1
+    blocks, rest = divmod(max(count, 0), in_block)
+    return ([unit * in_block] * blocks if blocks else []) + [unit * rest]
+
+
+def with_topic_id(pieces: Pieces, topic_id: bytes) -> Pieces:
+    if size_of(pieces) < BLOCK_BYTES:
+        pieces = [b"".join(pieces)]
+    replaced = {piece: piece.replace(TOPIC_ID, topic_id) for piece in set(pieces)}
+    return [replaced[piece] for piece in pieces if piece]
 
 
 @dataclass(eq=False)
@@ -42,7 +65,7 @@ class Encoding:
     longest_list: int
     longest_text: int
 
-    def wrap(self, of: Field, content: bytes, count: int) -> bytes:
+    def wrap(self, of: Field, content: Pieces, count: int) -> Pieces:
         raise NotImplementedError
 
     def number(self, of: Field, value: int) -> bytes:
@@ -53,41 +76,48 @@ class Encoding:
         """The elements that the guard counts for each one of this list."""
         return sum(one.kind == "list" for _, one in of.walk())
 
-    def encode(self, of: Field, sizes: dict[Field, int], varied: Field | None = None, given: dict[Field, bytes] | None = None) -> bytes:
+    def encode(self, of: Field, given: dict[Field, bytes] | None = None) -> bytes:
+        return b"".join(self.pieces(of, {}, given=given))
+
+    def pieces(self, of: Field, sizes: dict[Field, int], varied: Field | None = None, given: dict[Field, bytes] | None = None) -> Pieces:
         """The elements of the list `varied` differ in their first text or number."""
         count = sizes.get(of, 1)
         if given and of in given:
-            content = given[of]
+            content = [given[of]]
         elif of is varied:
-            content = self._distinct(of.parts[0], count)
+            content = [self._distinct(of.parts[0], count)]
         elif of.parts:
-            content = b"".join(self.encode(part, sizes, varied, given) for part in of.parts) * count
+            content = [piece for part in of.parts for piece in self.pieces(part, sizes, varied, given)]
+            if count != 1:
+                content = repeated(b"".join(content), count)
         else:
-            content = of.usual.ljust(sizes.get(of, 0), b"x")
+            content = [of.usual, *repeated(b"x", sizes.get(of, 0) - len(of.usual))]
         return self.wrap(of, content, count)
 
     def _distinct(self, element: Field, count: int) -> bytes:
         first = next((part for _, part in element.walk() if part.kind in ("text", "number")), None)
         if first is None:
-            return self.encode(element, {}) * count
+            return self.encode(element) * count
         value = partial(self.number, first) if first.kind == "number" else b"n%06d".__mod__
-        before, _, after = self.encode(element, {}, given={first: value(987_654)}).partition(value(987_654))
-        return before + (after + before).join(map(value, range(count))) + after
+        before, _, after = self.encode(element, {first: value(987_654)}).partition(value(987_654))
+        known = DISTINCT.setdefault(value(987_654), [])
+        known.extend(map(value, range(len(known), count)))
+        return before + (after + before).join(known[:count]) + after
 
-    def cases(self, request: Field, sender: Callable[[str, bytes], Callable[[], str]]) -> Iterator[Case]:
+    def cases(self, request: Field, sender: Callable[[str, Pieces], Callable[[], str]]) -> Iterator[Case]:
         """`sender` gets the user and the bytes."""
         def case(label: str, sizes: dict[Field, int], varied: Field | None = None, user: str = "admin") -> Case:
-            return Case(label, lambda: sender(user, self.encode(request, sizes, varied)))
+            return Case(label, lambda: sender(user, self.pieces(request, sizes, varied)))
 
         yield case("usual", {})
-        room = self.frame - len(self.encode(request, {})) - 1000
+        room = self.frame - len(self.encode(request)) - 1000
         for path, part in request.walk():
             if part.kind == "text":
                 for size in sorted({10 * len(part.usual), min(self.longest_text, room), room}):
                     yield case(f"{path}: {size} bytes", {part: size})
             if part.kind != "list":
                 continue
-            fitting = room // len(self.encode(part.parts[0], {}))
+            fitting = room // len(self.encode(part.parts[0]))
             longest = min(self.longest_list, ELEMENTS // self.elements(part))
             for count in sorted({USUAL_COUNT, 10 * USUAL_COUNT, min(longest, fitting), fitting}):
                 yield case(f"{path}: {count} equal", {part: count})

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any
 
 from .node import Node
-from .shapes import NAME, Case, Encoding, Field
+from .shapes import NAME, Case, Encoding, Field, Pieces
 
 BODY_BYTES = 4 << 20
 # Values that get a request past its first checks.
@@ -21,12 +21,15 @@ class Json(Encoding):
     frame, longest_list, longest_text = BODY_BYTES, 100_000, 60_000
 
     def elements(self, of: Field) -> int:
-        return len(re.findall(rb"[\[{,]", self.encode(of.parts[0], {})))
+        return len(re.findall(rb"[\[{,]", self.encode(of.parts[0])))
 
     def number(self, of: Field, value: int) -> bytes:
         return b"%6d" % value
 
-    def wrap(self, of: Field, content: bytes, count: int) -> bytes:
+    def wrap(self, of: Field, content: Pieces, count: int) -> Pieces:
+        return [self._wrap(of, b"".join(content))]
+
+    def _wrap(self, of: Field, content: bytes) -> bytes:
         if of.wire == "key":
             return b'"%b":' % content
         if of.wire == "pair":
@@ -96,7 +99,7 @@ def bodies(api: Any, path: str, media: str, schema: Any) -> Iterator[Field]:
         # Optional members may exclude each other, so each is sent with only the required ones.
         parts = {name: shape(api, value, name) for name, value in schema["properties"].items()}
         required = [*schema.get("required", []), "schema", "base"]
-        needed = {name: fixed(json.loads(Json().encode(part, {})[:-1])) for name, part in parts.items() if name in required}
+        needed = {name: fixed(json.loads(Json().encode(part)[:-1])) for name, part in parts.items() if name in required}
         yield from (members(needed | {name: part}) for name, part in parts.items())
     else:
         yield members({"client": text(), "metric": text(), "amount": text(b"1"), "timestamp": text(b"2026-01-01"), "more": shape(api, schema)})
@@ -120,9 +123,9 @@ def files(media: str) -> dict[str, Callable[[], bytes]]:
     return {}
 
 
-def sender(node: Node, method: str, target: str, headers: dict[str, str], user: str = "admin", body: bytes = b"") -> Callable[[], str]:
+def sender(node: Node, method: str, target: str, headers: dict[str, str], user: str = "admin", body: Pieces | None = None) -> Callable[[], str]:
     def send() -> str:
-        status, response = node.http(user, method, target, body.removesuffix(b",") or None, headers)
+        status, response = node.http(user, method, target, b"".join(body or []).removesuffix(b",") or None, headers)
         detail = re.search(rb'"(?:detail|message)":"(.{0,70})', response[:1000]) if status >= 400 else None
         return f"{status}, {len(response)} bytes {detail[1].decode(errors='replace') if detail else ''}"
     return send
@@ -142,7 +145,7 @@ def cases(node: Node, api: Any, method: str, path: str, operation: Any) -> Itera
     for media, content in operation.get("requestBody", {}).get("content", {}).items():
         send = partial(sender, node, method, target(path), {"content-type": media})
         for label, build in files(media).items():
-            yield Case(f"{media} {label}", partial(lambda send, build: send("admin", build()), send, build))
+            yield Case(f"{media} {label}", partial(lambda send, build: send("admin", [build()]), send, build))
         if media == "application/json" or "cloudevents" in media:
             for body in bodies(api, path, media, content.get("schema", {})):
                 yield from Json().cases(body, send)
