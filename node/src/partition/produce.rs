@@ -22,6 +22,8 @@ const QUICK_BATCH_BYTES: usize = 4 << 20;
 const QUICK_REQUEST_BYTES: usize = 16 << 20;
 /// Decompressed bytes of a request after which its further compressed batches must be sent again.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
+/// The same as a time since [`QUICK_REQUEST_BYTES`], because tiny records and headers take far longer than their bytes.
+const REQUEST_MS_MAX: u64 = 750;
 
 /// An acknowledged batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +50,7 @@ pub struct ProduceScope {
     is_dead_letter: bool,
     was_accepted: bool,
     decompressed_bytes: usize,
+    costly_since_ms: Option<u64>,
 }
 
 impl ProduceScope {
@@ -83,7 +86,7 @@ impl Partition {
         completion: Completion,
     ) {
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let (checked, doubt) = self.check_new_batch(&batch, leader_epoch, scope).await;
+        let (checked, doubt) = self.check_new_batch(&batch, acks, leader_epoch, scope).await;
         let checked = match checked {
             // Boxed, so that the usual request does not carry this future.
             Ok(checked) if self.has_intake_rules.load(Ordering::Relaxed) => {
@@ -125,6 +128,7 @@ impl Partition {
     async fn check_new_batch(
         &self,
         batch: &Bytes,
+        acks: Acks,
         leader_epoch: Option<LeaderEpoch>,
         scope: &mut ProduceScope,
     ) -> (Result<CheckedBatches, AppendError>, Option<ServeError>) {
@@ -135,6 +139,17 @@ impl Partition {
                 "the request decompresses to more than {REQUEST_BYTES_MAX} bytes; send this batch again"
             );
             return (Err(AppendError::InvalidRecords(Vec::new())), Some(ServeError::ClusterNotReady(why)));
+        }
+        // A busy node must not drop records that their producer would not send again.
+        if is_compressed && scope.decompressed_bytes > QUICK_REQUEST_BYTES && !matches!(acks, Acks::None) {
+            let now_ms = self.context.now_ms();
+            if now_ms > *scope.costly_since_ms.get_or_insert(now_ms) + REQUEST_MS_MAX {
+                let why = "the request takes too long to decompress; send this batch again".to_owned();
+                return (
+                    Err(AppendError::InvalidRecords(Vec::new())),
+                    Some(ServeError::ClusterNotReady(why)),
+                );
+            }
         }
         let mut effort = Some(QUICK_BATCH_BYTES);
         loop {

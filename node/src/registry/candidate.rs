@@ -149,7 +149,7 @@ impl<'a> Candidate<'a> {
         references: Vec<SchemaReference>,
     ) -> Result<Self, RegistryError> {
         let registry = &job.image.registry;
-        let sent = Contract::parse(content.metadata.as_deref(), content.rule_set.as_deref())?;
+        let sent = Contract::parse_new(content.metadata.as_deref(), content.rule_set.as_deref())?;
         let kind = match &*content.schema_type {
             "" => SchemaType::Avro,
             name => excerpt(name).parse().map_err(invalid_schema)?,

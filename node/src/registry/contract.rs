@@ -13,6 +13,8 @@ use std::sync::Arc;
 const VERSION_PROPERTY: &str = "confluent:version";
 /// Longest name of a rule, in characters.
 const MAX_RULE_NAME: usize = 64;
+/// Most opening brackets in new metadata or a new rule set. An object takes kilobytes while it is merged and compared.
+const MAX_BRACKETS: usize = 20_000;
 
 type Members = BTreeMap<String, Value>;
 
@@ -116,6 +118,20 @@ fn texts<'de, D: Deserializer<'de>>(from: D) -> Result<BTreeMap<String, String>,
 }
 
 impl Contract {
+    /// Like [`parse`](Self::parse), with a limit that stored contracts may exceed.
+    pub fn parse_new(metadata: Option<&str>, rule_set: Option<&str>) -> Result<Self, RegistryError> {
+        if [metadata, rule_set]
+            .into_iter()
+            .flatten()
+            .any(|json| json.matches(['{', '[']).count() > MAX_BRACKETS)
+        {
+            return Err(invalid_schema(format!(
+                "metadata and rule sets may have {MAX_BRACKETS} objects and arrays each"
+            )));
+        }
+        Self::parse(metadata, rule_set)
+    }
+
     /// Reads and checks the two JSON objects.
     pub fn parse(metadata: Option<&str>, rule_set: Option<&str>) -> Result<Self, RegistryError> {
         let metadata = metadata.map(serde_json::from_str).transpose();

@@ -106,10 +106,10 @@ pub fn checked(scope: &Subject, name: &str, value: &str) -> Result<Arc<str>, Reg
             Ok(value.into())
         }
         key::DEFAULT_METADATA | key::OVERRIDE_METADATA => {
-            Ok(Contract::parse(Some(value), None)?.metadata_text().unwrap_or_default())
+            Ok(Contract::parse_new(Some(value), None)?.metadata_text().unwrap_or_default())
         }
         key::DEFAULT_RULE_SET | key::OVERRIDE_RULE_SET => {
-            Ok(Contract::parse(None, Some(value))?.rule_set_text().unwrap_or_default())
+            Ok(Contract::parse_new(None, Some(value))?.rule_set_text().unwrap_or_default())
         }
         _ => Ok(value.into()),
     }

@@ -7,7 +7,7 @@
 
 use super::event::Encoding;
 use super::nesting::is_readable;
-use super::records_body::{Base64, Field, Form};
+use super::records_body::{Base64, Field, Form, has_controls};
 use super::typed::{self, DecodedPart, DecodedRecord};
 use bytes::Bytes;
 use serde::ser::SerializeMap;
@@ -29,7 +29,7 @@ pub(crate) fn as_text(bytes: &[u8]) -> Option<&str> {
     let mut escaped = bytes.iter().filter(|byte| **byte < b' ' && !byte.is_ascii_whitespace());
     std::str::from_utf8(bytes)
         .ok()
-        .filter(|_| bytes.len() <= MAX_ESCAPES || escaped.nth(MAX_ESCAPES).is_none())
+        .filter(|_| bytes.len() <= MAX_ESCAPES || !has_controls(bytes) || escaped.nth(MAX_ESCAPES).is_none())
 }
 
 /// Returns the bytes as JSON, if a response can have them unchanged.

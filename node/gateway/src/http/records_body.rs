@@ -124,12 +124,23 @@ impl Iterator for Section {
                     end += 1;
                 }
                 let piece = self.bytes.split_to(end);
+                if !has_controls(&piece) && memchr::memchr2(b'"', b'\\', &piece).is_none() {
+                    return Some(piece);
+                }
                 let text = std::str::from_utf8(&piece).expect("the piece ends between two characters");
                 let quoted = Bytes::from(serde_json::to_vec(text).expect("every text has JSON"));
                 Some(quoted.slice(1..quoted.len() - 1))
             }
         }
     }
+}
+
+/// Whether a byte is below the space. Looks at 16 at once: only for those does the subtraction set the highest bit.
+pub(super) fn has_controls(bytes: &[u8]) -> bool {
+    const ONES: u128 = u128::MAX / 0xff;
+    let (words, rest) = bytes.as_chunks::<16>();
+    let has_one = |word: u128| word.wrapping_sub(ONES * 0x20) & !word & (ONES * 0x80) != 0;
+    words.iter().any(|word| has_one(u128::from_le_bytes(*word))) || rest.iter().any(|byte| *byte < b' ')
 }
 
 /// The body of a response.
@@ -220,6 +231,15 @@ impl http_body::Body for Sending {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_control_character_is_found_in_any_place() {
+        for (at, byte) in (0..20).flat_map(|at| (0..=u8::MAX).map(move |byte| (at, byte))) {
+            let mut bytes = [b' '; 20];
+            bytes[at] = byte;
+            assert_eq!(has_controls(&bytes), byte < b' ');
+        }
+    }
 
     #[test]
     fn deferred_fields_give_the_same_json_as_copied_ones() {

@@ -73,7 +73,15 @@ impl<'a> Fields<'a> {
 /// Compares names without letter case, spaces and punctuation: `Created At`, `created_at` and `createdAt` are
 /// the same.
 pub(super) fn is_alike(one: &str, other: &str) -> bool {
-    letters(one).eq(letters(other))
+    match (one.as_bytes(), other.as_bytes()) {
+        // Most names differ in their first letter.
+        ([a, ..], [b, ..])
+            if a.is_ascii_alphanumeric() && b.is_ascii_alphanumeric() && !a.eq_ignore_ascii_case(b) =>
+        {
+            false
+        }
+        _ => letters(one).eq(letters(other)),
+    }
 }
 
 /// The letters and digits of a name, in lower case.

@@ -16,9 +16,12 @@ const CURRENCIES: &[&str] = &[
 
 /// Whether a name such as `Amount (EUR)`, `net_amount` or `netAmount` has one of these words.
 pub(super) fn has_word(name: &str, words: &[impl AsRef<str>]) -> bool {
-    let (mut spaced, mut after_lower) = (String::new(), false);
+    let (mut spaced, mut after_lower) = (String::with_capacity(name.len()), false);
     for c in name.chars() {
-        spaced.extend((after_lower && c.is_uppercase()).then_some(' ').into_iter().chain([c]));
+        if after_lower && c.is_uppercase() {
+            spaced.push(' ');
+        }
+        spaced.push(c);
         after_lower = c.is_lowercase();
     }
     spaced
@@ -48,10 +51,16 @@ impl Rules {
         if text.len() > 80 || !text.contains(|c: char| c.is_ascii_digit()) {
             return false;
         }
+        if has_word(name, &["date", "timestamp", "datum", "fecha"]) {
+            return true;
+        }
+        // A table may have millions of small numbers.
+        if text.len() < 4 && self.times.formats.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+            return false;
+        }
         let is_year = |digits: &str| digits.len() == 4 && digits.starts_with("20");
         let has_year = text.split(|c: char| !c.is_ascii_digit()).any(is_year);
         match time::parse(text, &self.times.formats) {
-            _ if has_word(name, &["date", "timestamp", "datum", "fecha"]) => true,
             Err(_) if has_year && has_word(name, &["day", "week", "month", "period"]) => true,
             Err(_) if text.split_once(' ').is_some_and(|(day, _)| day.parse::<Date>().is_ok()) => true,
             Ok(moment) => text.parse::<f64>().is_err() || RECENT_MS.contains(&moment.ms),

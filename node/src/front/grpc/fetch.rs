@@ -15,7 +15,7 @@ use crate::remote::{Load, Miss};
 use crate::service::{Caller, FetchWait, Service};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{Disconnect, Recipient, Reservation, aside};
+use strandline_limits::{Disconnect, Recipient, Repeats, Reservation, aside};
 use strandline_metadata::AclOperation;
 use strandline_record::{Isolation, LeaderEpoch, Offset};
 use strandline_wire::v1;
@@ -116,12 +116,18 @@ pub fn serve(
     rx
 }
 
-/// Takes the partitions of unknown topics and of those that the client may not read out of the request, and
-/// returns their results.
+/// Takes the partitions of unknown topics and of those that the client may not read out of the request, also
+/// often repeated ones, and returns their results.
 fn take_denied(rights: &mut StreamRights, request: &mut v1::FetchRequest) -> Vec<v1::FetchPartitionResult> {
     let mut denied = Vec::new();
+    let is_counted = (FetchWait::UNCOUNTED_PARTITIONS + 1..=MAX_LISTED).contains(&request.partitions.len());
+    let mut mentions = Repeats::default();
     request.partitions.retain(|wanted| {
-        let Err(error) = rights.partition(&wanted.topic_id, wanted.partition) else { return true };
+        let count =
+            |tp| if is_counted { mentions.count(tp).map_err(ServeError::InvalidRequest) } else { Ok(()) };
+        let Err(error) = rights.partition(&wanted.topic_id, wanted.partition).and_then(count) else {
+            return true;
+        };
         let error = Some(convert::error(rights.login.caller.context(), &error));
         denied.push(v1::FetchPartitionResult { error, ..blank(wanted) });
         false

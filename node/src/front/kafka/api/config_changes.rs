@@ -2,6 +2,7 @@
 
 use super::cluster::refused;
 use super::configs::{BROKER, GROUP, TOPIC};
+use super::repeats::Tried;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::controller::settings::{self, SettingsChange};
@@ -18,7 +19,6 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_limits::Repeats;
 use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
 use strandline_metadata::{AclOperation, Rejection, Topic};
 use strandline_record::BrokerId;
@@ -112,7 +112,7 @@ fn invalid(key: &str, reason: &str) -> ServeError {
 /// Replaces a resource's whole configuration. Keys that are not named return to their defaults.
 pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut response = AlterConfigsResponse::default();
-    let mut named = Repeats::default();
+    let mut named = Tried::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name);
@@ -149,8 +149,10 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
             }
         };
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let change = named.count((kind, name.clone())).map_err(ServeError::InvalidRequest).and(change);
-        let (code, message) = apply(call, kind, name, change, request.validate_only).await;
+        let (code, message) = match named.count((kind, name.clone())) {
+            Ok(()) => apply(call, kind, name, change, request.validate_only).await,
+            Err(error) => refused(&error),
+        };
         response.responses.push(
             Altered::default()
                 .with_error_code(code)
@@ -168,7 +170,7 @@ pub async fn incremental_alter(
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
     let mut response = IncrementalAlterConfigsResponse::default();
-    let mut named = Repeats::default();
+    let mut named = Tried::default();
     for resource in request.resources {
         let image = call.context().image();
         let topic = image.topic_by_name(&resource.resource_name).map(|topic| &**topic);
@@ -183,8 +185,10 @@ pub async fn incremental_alter(
             Some(topic) => changes(topic, &operations),
         };
         let (kind, name) = (resource.resource_type, &resource.resource_name);
-        let change = named.count((kind, name.clone())).map_err(ServeError::InvalidRequest).and(change);
-        let (code, message) = apply(call, kind, name, change, request.validate_only).await;
+        let (code, message) = match named.count((kind, name.clone())) {
+            Ok(()) => apply(call, kind, name, change, request.validate_only).await,
+            Err(error) => refused(&error),
+        };
         response.responses.push(
             IncrementallyAltered::default()
                 .with_error_code(code)

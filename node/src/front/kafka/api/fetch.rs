@@ -24,7 +24,7 @@ use kafka_protocol::messages::{FetchRequest, TopicName};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::Reservation;
+use strandline_limits::{Repeats, Reservation};
 use strandline_metadata::Image;
 use strandline_record::{
     BatchBuilder, BatchHeader, BatchIter, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId,
@@ -172,7 +172,7 @@ fn topic_key(call: &Call, name: &TopicName, id: Uuid) -> TopicKey {
 }
 
 fn wanted(call: &Call, request: &FetchRequest) -> Vec<(Key, FetchPosition)> {
-    let mut wanted = Vec::new();
+    let mut wanted: Vec<(Key, FetchPosition)> = Vec::new();
     for topic in &request.topics {
         let key = topic_key(call, &topic.topic, topic.topic_id);
         wanted.extend(topic.partitions.iter().map(|partition| {
@@ -184,6 +184,10 @@ fn wanted(call: &Call, request: &FetchRequest) -> Vec<(Key, FetchPosition)> {
             };
             (Key { topic: key.clone(), partition: partition.partition }, wanted)
         }));
+    }
+    if wanted.len() > FetchWait::UNCOUNTED_PARTITIONS {
+        let mut mentions = Repeats::default();
+        wanted.retain(|(key, _)| mentions.count(key.clone()).is_ok());
     }
     wanted
 }

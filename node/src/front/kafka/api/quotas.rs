@@ -2,6 +2,7 @@
 //! [`crate::access::quota`] enforces them.
 
 use super::cluster::refused;
+use super::repeats::Tried;
 use super::{Code, NONE, text};
 use crate::access::Resource;
 use crate::error::ServeError;
@@ -132,9 +133,10 @@ fn wire_entity(entity: &QuotaEntity) -> Vec<EntityData> {
 pub async fn alter(call: &Call, request: AlterClientQuotasRequest) -> AlterClientQuotasResponse {
     let mut response = AlterClientQuotasResponse::default();
     let allowed = call.may(ALTER_SETTINGS, Resource::Cluster);
+    let mut tried = Tried::default();
     for entry in request.entries {
         let (code, message) = match &allowed {
-            Ok(()) => alter_one(call, &entry, request.validate_only).await,
+            Ok(()) => alter_one(call, &entry, request.validate_only, &mut tried).await,
             Err(error) => refused(error),
         };
         let entity = entry.entity.into_iter().map(|part| {
@@ -147,10 +149,18 @@ pub async fn alter(call: &Call, request: AlterClientQuotasRequest) -> AlterClien
     response
 }
 
-async fn alter_one(call: &Call, entry: &Asked, validate_only: bool) -> (Code, Option<StrBytes>) {
+async fn alter_one(
+    call: &Call,
+    entry: &Asked,
+    validate_only: bool,
+    tried: &mut Tried<QuotaEntity>,
+) -> (Code, Option<StrBytes>) {
     match change(entry) {
         Err(why) => (InvalidRequest.code(), Some(text(&why))),
         Ok((entity, changes)) => {
+            if let Err(error) = tried.count(entity.clone()) {
+                return refused(&error);
+            }
             let only_checks = validate_only || changes.is_empty();
             let altered = call.alter_quotas(entity, changes, only_checks).await;
             altered.err().map_or((NONE, None), |error| refused(&error))

@@ -4,11 +4,39 @@
 //! Kafka answers some lists entry by entry, and a program may read the answers by position. Those lists are only
 //! [`bounded`].
 
+use crate::error::ServeError;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_limits::Repeats;
 
 /// Most repeated entries with which a whole list is still answered entry by entry.
 const TOLERATED: usize = 2;
+
+/// Most entries of a request that are tried, if each writes to the metadata log or the audit log.
+const CHANGES_MAX: usize = 10_000;
+
+/// The entries of such a request so far.
+pub struct Tried<K>(Repeats<K>, usize);
+
+impl<K> Default for Tried<K> {
+    fn default() -> Self {
+        Tried(Repeats::default(), 0)
+    }
+}
+
+impl<K: Ord> Tried<K> {
+    /// Counts an entry about `key`. The error reveals nothing, so it needs no permission.
+    pub fn count(&mut self, key: K) -> Result<(), ServeError> {
+        if self.1 == CHANGES_MAX {
+            return Err(ServeError::InvalidRequest(format!(
+                "it has more than {CHANGES_MAX} changes; split it"
+            )));
+        }
+        self.0.count(key).map_err(ServeError::InvalidRequest)?;
+        self.1 += 1;
+        Ok(())
+    }
+}
 
 /// Like [`merged`], but leaves a list with at most [`TOLERATED`] repeated entries as it is.
 pub fn bounded<T, K: Ord>(entries: Vec<T>, key: impl Fn(&T) -> K, merge: impl Fn(&mut T, T)) -> Vec<T> {

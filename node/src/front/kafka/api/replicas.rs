@@ -32,6 +32,7 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_limits::Repeats;
 use strandline_metadata::AclOperation::{Describe, Read};
 use strandline_metadata::{Election, Image, Partition, Rejection};
 use strandline_record::{BrokerId, TopicPartition};
@@ -60,10 +61,11 @@ pub async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> ElectLe
         None => everything(&call.context().image()),
     };
     let mut response = ElectLeadersResponse::default();
+    let mut mentions = Repeats::default();
     for (topic, partitions) in wanted {
         let mut result = ReplicaElectionResult::default().with_topic(topic_name(&topic));
         for number in partitions {
-            let (code, message) = elect(call, &topic, number, kind).await;
+            let (code, message) = elect(call, &topic, number, kind, &mut mentions).await;
             // If the request names no partitions, those that need no election are omitted.
             if named || code != ElectionNotNeeded.code() {
                 let answer = PartitionResult::default().with_partition_id(number).with_error_code(code);
@@ -75,7 +77,13 @@ pub async fn elect_leaders(call: &Call, request: ElectLeadersRequest) -> ElectLe
     response
 }
 
-async fn elect(call: &Call, topic: &str, number: i32, kind: Election) -> (Code, Option<StrBytes>) {
+async fn elect(
+    call: &Call,
+    topic: &str,
+    number: i32,
+    kind: Election,
+    mentions: &mut Repeats<TopicPartition>,
+) -> (Code, Option<StrBytes>) {
     let image = call.context().image();
     let tp = match partition_of(&image, topic, number) {
         Ok(tp) => tp,
@@ -88,6 +96,9 @@ async fn elect(call: &Call, topic: &str, number: i32, kind: Election) -> (Code, 
     };
     if !needed {
         return (ElectionNotNeeded.code(), Some(text("the partition has this leader already")));
+    }
+    if let Err(why) = mentions.count(tp) {
+        return refused(&ServeError::InvalidRequest(why));
     }
     let elected = match kind {
         // As in Kafka, the request itself permits the unclean election.
@@ -119,12 +130,14 @@ pub async fn alter_reassignments(
         let (code, why) = refused(&error);
         return response.with_error_code(code).with_error_message(why);
     }
+    let mut mentions = Repeats::default();
     for topic in request.topics {
         let mut result = ReassignableTopicResponse::default().with_name(topic.name.clone());
         for partition in topic.partitions {
             let number = partition.partition_index;
             let target = partition.replicas.as_deref();
-            let (code, message) = reassign(call, &topic.name, number, target, may_resize).await;
+            let (code, message) =
+                reassign(call, &topic.name, number, target, may_resize, &mut mentions).await;
             result.partitions.push(
                 ReassignablePartitionResponse::default()
                     .with_partition_index(number)
@@ -143,6 +156,7 @@ async fn reassign(
     number: i32,
     target: Option<&[kafka_protocol::messages::BrokerId]>,
     may_resize: bool,
+    mentions: &mut Repeats<TopicPartition>,
 ) -> (Code, Option<StrBytes>) {
     let image = call.context().image();
     let tp = match partition_of(&image, topic, number) {
@@ -163,6 +177,9 @@ async fn reassign(
             return (InvalidReplicationFactor.code(), Some(text(why)));
         }
         _ => {}
+    }
+    if let Err(why) = mentions.count(tp) {
+        return refused(&ServeError::InvalidRequest(why));
     }
     let changed = call.service.controller.reassign(tp, target).await;
     changed.err().map_or((NONE, None), |error| refused(&error))

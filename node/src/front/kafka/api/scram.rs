@@ -5,6 +5,7 @@ use super::acls::writable;
 use super::cluster::refused;
 use super::{Code, NONE, text};
 use crate::access::Resource;
+use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::link::catalog::tags;
 use crate::service::cluster::{ALTER_ACCESS, READ_ACCESS};
@@ -26,8 +27,8 @@ use kafka_protocol::protocol::StrBytes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_core::access::scram::credential_of_salted;
-use strandline_metadata::access::is_reserved;
-use strandline_metadata::{Command, CredentialChange, Image, ScramMechanism};
+use strandline_metadata::access::{MAX_ACCESS_CHANGES, is_reserved};
+use strandline_metadata::{Command, CredentialChange, Image, Rejection, ScramMechanism};
 
 type Failure = (Code, Option<StrBytes>);
 
@@ -128,6 +129,11 @@ pub async fn alter(
     request: &AlterUserScramCredentialsRequest,
 ) -> AlterUserScramCredentialsResponse {
     let newest = match call.may(ALTER_ACCESS, Resource::Cluster) {
+        // The metadata would refuse them, but only after their keys are derived and logged.
+        Ok(()) if request.deletions.len() + request.upsertions.len() > MAX_ACCESS_CHANGES => {
+            let why = format!("at most {MAX_ACCESS_CHANGES} changes at once");
+            Err(refused(&ServeError::Rejected(Rejection::Invalid(why))))
+        }
         Ok(()) => writable(call).await,
         Err(error) => Err(refused(&error)),
     };
@@ -136,7 +142,8 @@ pub async fn alter(
         .deletions
         .iter()
         .map(|one| (&one.name, newest.clone().and_then(|image| deletion(&image, one))));
-    let upsertions = request.upsertions.iter().map(|one| (&one.name, upsertion(one)));
+    let upsertions =
+        request.upsertions.iter().map(|one| (&one.name, newest.clone().and_then(|_| upsertion(one))));
     for (user, change) in deletions.chain(upsertions) {
         let changes = users
             .entry(user.to_string())
