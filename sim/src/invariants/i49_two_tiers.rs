@@ -8,7 +8,8 @@
 //! * the leader's log reaches the remote end, also after an unclean election;
 //! * at the end, a batch that is in both tiers has the same bytes there.
 //!
-//! The records that were remote when tiering was disabled may be missing.
+//! The records that were remote when tiering was disabled may be missing. A link's rewind lowers the remote
+//! end before the replicas cut their logs. They must do so before they lead, or follow in sync.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, Observation, named};
@@ -49,7 +50,12 @@ impl Invariant for TwoTiers {
             let leading = partition.agreed.as_ref().map(|agreed| Role::Leader { epoch: agreed.leader_epoch });
             for (node, seen) in partition.live().filter(|(_, seen)| !seen.view.damaged) {
                 let local = seen.view.log_start..seen.view.log_end;
-                if local.start > end.max(tiered.kept_from) {
+                let is_in_sync = partition.agreed.as_ref().is_some_and(|agreed| match agreed.leader {
+                    Some(leader) if leader == node => Some(seen.view.role) == leading,
+                    _ => agreed.isr.contains(&node),
+                });
+                let awaits_cut = !is_in_sync && ledger.tiers.rewound_from.get(tp) >= Some(&local.start);
+                if local.start > end.max(tiered.kept_from) && !awaits_cut {
                     return violated(format!(
                         "{tp} on node {node} has {local:?}, above the remote end {end}"
                     ));

@@ -119,3 +119,70 @@ impl Invariant for LinkedQueueOracle {
         if state.judged.is_some() { state.shift.event(event) } else { Ok(()) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::link_ledger::made::log;
+    use super::super::testkit::{READER, assert_violation, tp};
+    use super::*;
+    use crate::history::queues::{Decision, Delivery, Job, Protocol};
+    use crate::history::{Attempt, Outcome};
+
+    const GROUP: GroupSettings = GroupSettings {
+        name: "senders",
+        lock_ms: 1_000,
+        locks_max: 2,
+        delivery_limit: 3,
+        backoff_ms: 0,
+        is_ordered: false,
+        read_committed: true,
+        has_letters: false,
+    };
+
+    fn step(oracle: &mut LinkedQueueOracle, at_us: u64, step: QueueStep) -> Check {
+        oracle.event(&Event { at_us, kind: EventKind::Queue { session: READER, step } })
+    }
+
+    fn deliver(oracle: &mut LinkedQueueOracle, at_us: u64) -> Check {
+        let delivery =
+            Delivery { tp: tp(), offset: 0, attempt: Some(Attempt(1)), count: 1, leader_epoch: Some(0) };
+        let (call, group, protocol) = (at_us, GROUP.name, Protocol::SdkReceipts);
+        step(oracle, at_us, QueueStep::Received { call, group, protocol, asked_us: at_us, delivery })
+    }
+
+    /// Two jobs, of which the old cluster has finished the first.
+    fn history() -> LinkedQueueOracle {
+        let mut oracle = LinkedQueueOracle::new(vec![GROUP], Vec::new());
+        oracle.begin_shift(Some(Side::Old), 0);
+        for attempt in [Attempt(1), Attempt(2)] {
+            let job = Job { attempt, tp: tp(), key: None, deliver_at_ms: None, transaction: None };
+            step(&mut oracle, 1, QueueStep::Send(job)).unwrap();
+        }
+        deliver(&mut oracle, 2).unwrap();
+        let (call, decision, outcome) = (2, Decision::Accept, Outcome::Acknowledged(()));
+        step(&mut oracle, 3, QueueStep::Acknowledge { call, decision }).unwrap();
+        // The shift is judged too, and this history has no metadata.
+        let answered = step(&mut oracle, 4, QueueStep::Acknowledged { call, decision, outcome });
+        assert_violation(answered, "but the metadata has None");
+        oracle
+    }
+
+    #[test]
+    fn an_accepted_job_may_come_again_after_a_promotion_but_not_after_a_switch() {
+        let (mut switched, mut promoted) = (history(), history());
+        switched.begin_shift(Some(Side::New), 5);
+        assert_violation(deliver(&mut switched, 6), "came again after a switch");
+        promoted.allow_loss();
+        promoted.begin_shift(Some(Side::New), 5);
+        deliver(&mut promoted, 6).unwrap();
+    }
+
+    #[test]
+    fn each_job_must_be_finished_in_some_shift() {
+        let oracle = history();
+        oracle.begin_shift(None, 5);
+        oracle.check_logs(&[(tp(), log(0..1, &[(0, 1)]))].into()).unwrap();
+        let with_both = oracle.check_logs(&[(tp(), log(0..2, &[(0, 1), (1, 2)]))].into());
+        assert_violation(with_both, "neither accepted nor dead");
+    }
+}

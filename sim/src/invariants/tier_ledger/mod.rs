@@ -107,6 +107,8 @@ pub struct TierLedger {
     pub changed: BTreeSet<Tp>,
     /// The remote end of each partition when its tiering was last disabled.
     pub dropped_below: BTreeMap<Tp, i64>,
+    /// The highest remote end of each partition that a link's rewind has lowered.
+    pub rewound_from: BTreeMap<Tp, i64>,
 }
 
 impl TierLedger {
@@ -141,6 +143,10 @@ impl TierLedger {
         let Some(image) = newer else { return };
         for (tp, known) in std::mem::take(&mut self.partitions) {
             if image.remote.get(&tp).is_some_and(|view| view.dir == known.view.dir) {
+                if image.links.rewinds.contains_key(&tp) && image.remote[&tp].end() < known.view.end() {
+                    let highest = self.rewound_from.entry(tp.clone()).or_default();
+                    *highest = known.view.end().max(*highest);
+                }
                 self.partitions.insert(tp, known);
                 continue;
             }

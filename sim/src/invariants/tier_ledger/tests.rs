@@ -13,7 +13,7 @@ use crate::invariants::i53_tier_bounds::drained;
 use crate::invariants::ledger::Shared;
 use crate::invariants::testkit::{READER, TestBench, assert_violation, tp};
 use crate::invariants::{Check, Invariant};
-use crate::observe::RemoteView;
+use crate::observe::{RemoteView, Role};
 use bytes::Bytes;
 use std::ops::Range;
 use std::sync::Arc;
@@ -67,6 +67,16 @@ fn only_committed_records_in_agreed_objects_may_leave_a_replica() {
     assert_violation(agree(&mut bench, 0..6), "no agreed object has offset 5");
     put(&bucket, RUN, 5..7, 1);
     assert_violation(agree(&mut bench, 0..7), "never above 6");
+}
+
+#[test]
+fn after_a_rewind_a_replica_must_reach_down_to_the_remote_end_before_it_leads() {
+    let (mut bench, _) = tiered(TwoTiers);
+    let leading = std::mem::replace(&mut bench.replica(1).role, Role::Idle);
+    bench.image.links.rewinds.insert(tp(), (1, 2));
+    agree(&mut bench, 0..2).unwrap();
+    bench.replica(1).role = leading;
+    assert_violation(bench.step(), "above the remote end 2");
 }
 
 #[test]
