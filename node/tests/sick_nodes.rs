@@ -1,5 +1,6 @@
 //! One node of three is slow or cut off, with the default settings.
 
+use crate::common::transactional::Transactional;
 use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, cluster, fetch_from};
 use kafka_protocol::error::ResponseError;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use strandline_kafka::requests::{create_topic, produce, produced};
 use strandline_metadata::Partition;
 use strandline_metadata::slow::SlowCause;
+use strandline_metadata::transactions::TransactionFlow;
 use strandline_node::inspect::Inspect;
 use strandline_record::BrokerId;
 use strandline_testbed::{block_on, elapsed, run_for};
@@ -161,4 +163,47 @@ fn the_survivor_of_dead_processes_still_names_itself() {
     }
     run_for(5 * SECOND);
     assert_eq!(trio.named(), (3, trio.order[0]));
+}
+
+#[test]
+fn a_slow_node_sends_a_transactional_producer_to_another_one() {
+    let trio = Trio::start();
+    let mut producer = block_on(Transactional::new(trio.first(), "p", TransactionFlow::Explicit));
+    assert_eq!(block_on(producer.add_group(3)), 0);
+    for _ in 0..8 {
+        trio.first().hang(SLOW);
+        run_for(SECOND);
+    }
+    assert_eq!(trio.cause(), Some(SlowCause::Pauses));
+    block_on(async {
+        let codes = [producer.add_group(3).await, producer.try_end(true).await];
+        assert_eq!(codes, [ResponseError::NotCoordinator.code(); 2]);
+        producer.wire = Wire::introduced(&trio.nodes[trio.order[1]]).await;
+        producer.end(true).await;
+    });
+}
+
+#[test]
+fn a_coordinator_that_is_cut_off_ends_the_joins_that_wait() {
+    let trio = Trio::start();
+    let mut any = block_on(client(trio.first(), 3));
+    let find = v1::FindCoordinatorRequest { group: "g".into() };
+    let at = block_on(any.find_coordinator(find)).unwrap().into_inner().broker_id as usize - 1;
+    let mut coordinator = block_on(client(&trio.nodes[at], 3));
+    for step in [1, 2] {
+        trio.nodes[(at + step) % 3].hang(20 * SECOND);
+    }
+    let join = v1::JoinGroupRequest {
+        group: "g".into(),
+        instance_id: "static".into(),
+        session_timeout_ms: 30_000,
+        rebalance_timeout_ms: 30_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![v1::GroupProtocol { name: "range".into(), ..Default::default() }],
+        ..Default::default()
+    };
+    let began = elapsed();
+    let error = block_on(coordinator.join_group(join)).unwrap().into_inner().error.unwrap();
+    assert_eq!(error.code(), v1::ErrorCode::NotCoordinator);
+    assert!(elapsed() - began < 5 * SECOND, "{:?}", elapsed() - began);
 }
