@@ -58,14 +58,15 @@ impl ReadLimits {
     fn decode(&self, batch: Bytes, from: Offset, is_first: bool) -> Result<DecodedBatch, Undecoded> {
         let small = DecodeLimits { max_decompressed_bytes: self.part_bytes.max(batch.len()) };
         let (decoded, held) = match decode_batch(batch.clone(), small) {
+            Ok(decoded) if self.header_bytes(&decoded).is_none() => return Ok(decoded),
             // The limit also bounds the window of zstd, which reports that as damage.
-            Err(BatchError::DecompressedTooLarge { .. } | BatchError::Decompression { .. }) => {
+            Ok(_) | Err(BatchError::DecompressedTooLarge { .. } | BatchError::Decompression { .. }) => {
                 let _turn = self.decoders.try_acquire().ok().filter(|_| is_first).ok_or(Undecoded::Busy)?;
                 let mut part = Err(Undecoded::Busy);
-                (self.run_long)(&mut || part = self.part(&batch, from));
+                (self.run_long)(&mut || part = self.part(&batch, from, self.part_bytes));
                 part?
             }
-            decoded => (decoded.map_err(Undecoded::Batch)?, None),
+            Err(error) => return Err(Undecoded::Batch(error)),
         };
         let held_bytes = held.as_ref().map_or(0, |held| held.num_permits() * UNIT);
         let for_headers =
@@ -81,14 +82,19 @@ impl ReadLimits {
         &self,
         batch: &[u8],
         from: Offset,
+        size: usize,
     ) -> Result<(DecodedBatch, Option<OwnedSemaphorePermit>), Undecoded> {
         let mut held = Ok(None);
-        let part = decode_part(batch, from, self.part_bytes, DECODE_LIMITS, &mut |bytes| {
+        let part = decode_part(batch, from, size, DECODE_LIMITS, &mut |bytes| {
             held = self.take(bytes * self.copies, 0).map(Some);
             held.is_ok()
         });
-        let held = held?;
-        Ok((part.map_err(Undecoded::Batch)?, held))
+        let (held, part) = (held?, part.map_err(Undecoded::Batch)?);
+        // A record with many headers must be alone in its part, or an idle consumer would keep its memory.
+        if part.header().count() > 1 && self.header_bytes(&part).is_some() {
+            return self.part(batch, from, size / HEADER_BYTES);
+        }
+        Ok((part, held))
     }
 
     /// The most memory for the headers of one record, if that exceeds a part.
@@ -178,4 +184,25 @@ pub(crate) fn verify(batch: &[u8]) -> Result<(), BatchError> {
 /// Memory of a batch besides the fetched bytes.
 pub(crate) fn decompressed_bytes(batch: &DecodedBatch) -> usize {
     if batch.header().compression() == Compression::None { 0 } else { batch.records_bytes() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use strandline_record::{BatchBuilder, RecordHeader};
+
+    #[test]
+    fn only_the_record_with_many_headers_holds_shared_memory() {
+        let mut builder = BatchBuilder::new(Compression::None);
+        for headers in [0, 0, 10_000, 0] {
+            builder.append(0, None, None, &vec![RecordHeader::new("h", None); headers]);
+        }
+        let (batch, limits) = (builder.build(), ReadLimits::new(8 << 20, |work| work()));
+        let free = limits.memory.available_permits();
+        let parts = [0, 2, 3].map(|from| {
+            let part = limits.decode(batch.clone(), Offset(from), true).ok().unwrap();
+            (part.header().next_offset().get(), limits.memory.available_permits() < free)
+        });
+        assert_eq!(parts, [(2, false), (3, true), (4, false)]);
+    }
 }

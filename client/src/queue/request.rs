@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout};
 
 /// Time for which records wait for a caller before they are given back.
 const HOLD: Duration = Duration::from_millis(250);
-/// Longest time for which the jobs of a batch that is too large stay locked, so that the jobs behind them are delivered.
+/// Longest time for which a job that is too large stays locked, so that the jobs behind it are delivered.
 const SET_ASIDE: Duration = Duration::from_secs(10);
 /// Time that a broker gets to end the stream after its response.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -106,7 +106,7 @@ async fn run(
                     }
                     Err(error) if *error.kind() == ErrorKind::RecordTooLarge => {
                         // Before the response, so that the caller's next attempt finds the jobs.
-                        Box::pin(return_too_large(&source, &part, receipts, lock)).await;
+                        Box::pin(return_too_large(&source, receipts, lock)).await;
                         response.errors.push((part.partition, error));
                     }
                     Err(error) => {
@@ -138,22 +138,11 @@ async fn run(
     }
 }
 
-/// Gives back jobs whose first batch is too large for this client. They use up no delivery, because another worker may
+/// Gives back jobs of which the first is too large for this client. They use up no delivery, because another worker may
 /// have the memory.
-async fn return_too_large(
-    source: &Arc<Source>,
-    part: &v1::ReceivedPartition,
-    receipts: Vec<Receipt>,
-    lock: Duration,
-) {
-    let end = match SharedBatchIter::new(part.batches.clone()).next() {
-        Some(Ok((header, _))) => header.next_offset().get(),
-        _ => i64::MIN,
-    };
-    let (later, now): (Vec<_>, Vec<_>) = receipts
-        .into_iter()
-        .map(|receipt| (receipt, Outcome::Return))
-        .partition(|(receipt, _)| receipt.offset() < end);
+async fn return_too_large(source: &Arc<Source>, receipts: Vec<Receipt>, lock: Duration) {
+    let mut returns = receipts.into_iter().map(|receipt| (receipt, Outcome::Return));
+    let (later, now) = (Vec::from_iter(returns.next()), Vec::from_iter(returns));
     if !later.is_empty() {
         let holder = source.clone();
         source.spawn(async move {
