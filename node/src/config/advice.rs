@@ -61,6 +61,11 @@ fn quoted(value: &str) -> String {
 
 /// Returns what to write in place of an unknown name, if that is certain. A value is quoted only if a key accepts it.
 pub fn advice(name: &str, value: &str, notation: Notation) -> Option<String> {
+    /// No key is nearly as long, and comparing a name takes time for each of its bytes.
+    const MAX_NAME_BYTES: usize = 200;
+    if name.len() > MAX_NAME_BYTES {
+        return None;
+    }
     let write = |key: &Key, value: &str| {
         let is_valid = key.set(&mut NodeConfig::default(), value).is_ok();
         is_valid.then(|| format!("write `{}`", notation.line(key.name, value)))

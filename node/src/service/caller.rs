@@ -159,12 +159,13 @@ impl Caller {
 
     /// Counts the bytes of a write over gRPC, and waits for their turn. If that is more than `limit` away, the write is
     /// refused; not at once, because clients repeat it at once. A write without acknowledgements would not be repeated,
-    /// so it has an `overdraft`, and proceeds after `limit` at the latest.
+    /// so it has an `overdraft`, and proceeds after `limit` at the latest. `hurry` ends the wait, not the debt.
     pub async fn turn_to_write(
         &self,
         bytes: usize,
         limit: Duration,
         overdraft: Option<&mut Overdraft>,
+        hurry: impl Future<Output = ()>,
     ) -> Result<Turn, ServeError> {
         let turn = match overdraft {
             None => self.admit(Traffic::Produced, bytes, limit),
@@ -176,7 +177,7 @@ impl Caller {
         let wait = turn.as_ref().map_or(limit / 2, |turn| turn.wait.min(limit));
         if !wait.is_zero() {
             self.service.grpc_meters(Traffic::Produced).throttle(wait);
-            tokio::time::sleep(wait).await;
+            let _ = tokio::time::timeout(wait, hurry).await;
         }
         turn
     }

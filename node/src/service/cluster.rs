@@ -13,7 +13,7 @@ use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::access::MAX_ACCESS_CHANGES;
-use strandline_metadata::quotas::{QuotaEntity, QuotaName};
+use strandline_metadata::quotas::{self, QuotaEntity, QuotaName};
 use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
 
 /// The right to elect leaders and to reassign replicas.
@@ -64,6 +64,8 @@ impl Caller {
         changes: BTreeMap<Arc<str>, Option<u64>>,
         validate_only: bool,
     ) -> Result<(), ServeError> {
+        // First, because each line repeats the names.
+        quotas::check(&entity, &changes).map_err(ServeError::Rejected)?;
         let whom = describe(&entity);
         let lines = Vec::from_iter(changes.iter().map(|(key, rate)| match rate {
             Some(rate) => format!("set {key}={rate} for {whom}"),

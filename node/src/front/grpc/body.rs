@@ -30,13 +30,21 @@ const SMALL_SERVICE_BYTES: usize = 4 << 20;
 const MEMORY_WAIT: Duration = Duration::from_secs(5);
 
 /// Lets the reader of a produce stream return its memory before a long pause.
-#[derive(Clone, Debug, Default)]
-pub struct Pause(Arc<AtomicBool>);
+#[derive(Clone, Debug)]
+pub struct Pause {
+    is_asked: Arc<AtomicBool>,
+    budget: Budget,
+}
 
 impl Pause {
+    /// Waits until another request needs memory.
+    pub async fn memory_wanted(&self) {
+        self.budget.wanted().await;
+    }
+
     /// Call it between two frames of `body`.
     pub async fn begin(&self, body: &mut Body) {
-        self.0.store(true, Ordering::Relaxed);
+        self.is_asked.store(true, Ordering::Relaxed);
         drop(body.frame().await);
     }
 }
@@ -49,7 +57,8 @@ pub fn limit(mut request: Request<Body>, budget: &Budget) -> Request<Body> {
     let follows_writes = path == strandline_wire::produce::PATH;
     let mut message = Message { shape: shape::of_method(path), follows_writes, ..Message::default() };
     if follows_writes {
-        request.extensions_mut().insert(message.pause.insert(Pause::default()).clone());
+        let pause = Pause { is_asked: Arc::default(), budget: budget.clone() };
+        request.extensions_mut().insert(message.pause.insert(pause).clone());
     }
     request.map(|body| limited(body, message, largest, budget))
 }
@@ -145,7 +154,7 @@ struct Receiver {
 impl Receiver {
     /// Returns the next frame. The reader asks for it once it has decoded all messages that are complete.
     async fn next(&mut self) -> Option<Result<Frame<Bytes>, Status>> {
-        if self.message.pause.as_ref().is_some_and(|pause| pause.0.swap(false, Ordering::Relaxed)) {
+        if self.message.pause.as_ref().is_some_and(|pause| pause.is_asked.swap(false, Ordering::Relaxed)) {
             self.held.shrink(0);
             return Some(Ok(Frame::data(Bytes::new())));
         }

@@ -157,7 +157,7 @@ async fn read(
             let unacknowledged = (request.acks() == v1::Acks::NoAcks).then_some(&mut overdraft);
             let turn = tokio::select! {
                 biased;
-                turn = caller.turn_to_write(bytes, limit, unacknowledged) => turn,
+                turn = caller.turn_to_write(bytes, limit, unacknowledged, requests.pause.memory_wanted()) => turn,
                 // The client has given up, and sends these requests again on another stream.
                 () = tx.closed() => return Ok(None),
             };

@@ -32,7 +32,7 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         }
         sleep(UPLOADS_PAUSE).await;
     }
-    caller.turn_to_write(request.batches.len(), MAX_THROTTLE, None).await?;
+    caller.turn_to_write(request.batches.len(), MAX_THROTTLE, None, std::future::pending()).await?;
     let _budget = caller.service.admit_produce(request.batches.len()).await;
     let deadline_ms = caller.service.produce_deadline_ms(timeout_of(request.timeout_ms));
     let backup = BackupBatches {
