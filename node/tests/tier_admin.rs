@@ -172,6 +172,23 @@ fn the_objects_of_an_ended_tier_wait_for_the_right_bucket_and_the_next_tier_stay
 }
 
 #[test]
+fn the_objects_of_a_deleted_topic_are_forgotten_once_the_nodes_have_no_bucket() {
+    on_tiered_cluster(1, async |side, bucket| {
+        side.create_topic("t", 1, TIERED).await;
+        upload(side, "t").await;
+        bucket.set_outage(true);
+        side.sdk().admin().delete_topic("t").await.unwrap();
+        await_problem(side, "remove remote.log.location", true).await;
+        side.nodes[0].bucket = None;
+        side.nodes[0].config.remote_log_location = None;
+        let node = restart(side).await;
+        sleep(Duration::from_secs(20)).await;
+        assert!(node.get().unwrap().image().tiers.tombstones.is_empty());
+        await_problem(side, "old objects", false).await;
+    });
+}
+
+#[test]
 fn recovered_metadata_learns_later_uploads_and_trims_from_the_bucket() {
     on_tiered_cluster(1, async |side, bucket| {
         let log_of = |image: &Image| RemoteLog::clone(image.tiers.logs.values().next().unwrap());
