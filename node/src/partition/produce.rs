@@ -22,7 +22,7 @@ const QUICK_BATCH_BYTES: usize = 4 << 20;
 const QUICK_REQUEST_BYTES: usize = 16 << 20;
 /// Decompressed bytes of a request after which its further compressed batches must be sent again.
 const REQUEST_BYTES_MAX: usize = 256 << 20;
-/// The same as a time since [`QUICK_REQUEST_BYTES`], because tiny records and headers take far longer than their bytes.
+/// The same as a time off the workers, because tiny records and headers take far longer than their bytes.
 const REQUEST_MS_MAX: u64 = 750;
 
 /// An acknowledged batch.
@@ -155,6 +155,7 @@ impl Partition {
         loop {
             if is_compressed && (effort.is_none() || scope.decompressed_bytes > QUICK_REQUEST_BYTES) {
                 aside::begin().await;
+                scope.costly_since_ms.get_or_insert(self.context.now_ms());
             }
             let (mut checked, doubt) =
                 if self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter {
