@@ -106,7 +106,10 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
         partitions.iter().map(|partition| tokio::task::spawn_local(partition.clone().send())).collect();
     let mut partition = 0;
     while !stop.is_set() {
-        if rng.random_bool(0.3) {
+        if plan.stays_after_timeout {
+            // Only a request of its own shows it a sick leader, so it must not leave a partition out for long.
+            partition = (partition + 1) % partitions.len();
+        } else if rng.random_bool(0.3) {
             partition = rng.random_range(0..partitions.len());
         }
         let to = &partitions[partition];
