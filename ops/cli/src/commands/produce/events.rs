@@ -206,6 +206,10 @@ fn read(
                 .map_err(|error| malformed(&error, 0))?;
         }
         Some(b'{') => findings.damaged = read_objects(input, matches!(columns, Columns::Of(..)), send)?,
+        Some(_) if matches!(columns, Columns::Records(_)) => {
+            let why = "the input is not JSON; --input records reads the output of `consume --json`";
+            return Err(io::Error::new(ErrorKind::InvalidData, why));
+        }
         Some(_) => {
             let invalid = |why: String| io::Error::new(ErrorKind::InvalidData, why);
             let other_rules = |why: String| match why.contains("no known field name") {
