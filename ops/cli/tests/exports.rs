@@ -33,14 +33,11 @@ fn records_are_written_whole_and_read_from_the_end() {
     let import = words("produce one --input records");
     cli.refuses(&import, EXPORT, 1, &["record 3", "--repartition"]);
     cli.refuses(&import, r#"{"value":null,"value_hex":"f"}"#, 1, &["hexadecimal"]);
+    cli.refuses(&import, "a\n", 1, &["not JSON"]);
     assert_eq!(read("one --from -1"), "", "nothing was written");
 
     let download = r#"{"partition":5,"offset":9,"timestamp":7,"key":"d","value":"x","headers":{"h":"1"}}"#;
     cli.produce_ok(&words("one --input records --repartition"), download);
-    assert_says(
-        &String::from_utf8_lossy(&cli.produce(&words("one --input records"), "a\n").stderr),
-        &["not JSON"],
-    );
     cli.produce_ok(&words("one --key-separator : --tombstones --header h=a=b"), "k:v\nk:\n");
     assert_eq!(read("one --format %k,%V,%h"), "d,3,h=1\nk,1,h=a=b\nk,-1,h=a=b\n");
     assert_eq!(read("one --from 1h --format %o"), "1\n2\n");
