@@ -272,16 +272,18 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     expect("a b c ", "3000000").await;
     // As if the bucket's records had outgrown both limits since the backup.
     let path = Path::new(&late).join("manifest.json");
-    let mut manifest: Value = serde_json::from_slice(&std::fs::read(&path).unwrap()).unwrap();
+    let saved = std::fs::read(&path).unwrap();
+    let mut manifest: Value = serde_json::from_slice(&saved).unwrap();
     manifest["topics"][0]["configs"]["retention.ms"] = json!("3600000");
     manifest["topics"][0]["configs"]["retention.bytes"] = json!("200");
-    std::fs::write(path, manifest.to_string()).unwrap();
+    std::fs::write(&path, manifest.to_string()).unwrap();
     let withheld = ["--config retention.ms=3600000 t", "--config retention.bytes=200 t"];
     assert_says(&cli.json(&source.restore(&[&late])).to_string(), &withheld);
     admin.delete_topic("t").await.unwrap();
     cli.ok(&source.restore(&[]));
     assert_says(&cli.json(&["cluster", "restore", &late]).to_string(), &withheld);
     expect("a b c ", "-1").await;
+    std::fs::write(path, saved).unwrap();
     cli.run(&source.restore(&["--topic", deleted]));
     cli.refuses(&["cluster", "restore", &late], "", 6, &["other records than the backup's"]);
     expect("deleted ", "-1").await;
