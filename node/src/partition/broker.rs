@@ -170,7 +170,7 @@ impl Broker {
     }
 
     /// Waits until `bytes` more may wait for acknowledgement, and reserves them until the permit is dropped.
-    /// A request larger than the whole budget waits for all of it.
+    /// A larger request than its share of the budget waits for all of that.
     ///
     /// Large requests together get three quarters of it, so that small ones pass while they are checked and written.
     pub async fn produce_budget(&self, bytes: usize) -> ProduceRoom {

@@ -131,7 +131,7 @@ pub struct FetchWait<'a> {
 
 impl<'a> FetchWait<'a> {
     /// A fetch of more partitions is searched for repeated ones, because each mention may read the disk.
-    pub const UNCOUNTED_PARTITIONS: usize = 4096;
+    pub const UNCOUNTED_PARTITIONS: usize = 20_000;
 
     pub fn new(service: &'a Service, max_wait: Duration) -> Self {
         Self::with_waiter(service, max_wait, FetchWaiter::new())
