@@ -65,6 +65,16 @@ impl Backup {
         self.manifest.topics.iter().any(|topic| *topic.name == *tp.topic && topic.id.is_some())
     }
 
+    /// The number of dead jobs that still wait for their letter to this partition. The new cluster writes those.
+    fn letters_owed(&self, tp: &Tp) -> i64 {
+        let queues =
+            self.manifest.queues.iter().filter(|queue| tp.topic.strip_prefix("dlq.") == Some(&queue.group));
+        let open = queues.flat_map(|queue| &queue.partitions).flat_map(|saved| &saved.position.open);
+        open.filter(|(_, state)| state.dead.is_some())
+            .map(|(offsets, _)| offsets.end.0 - offsets.start.0)
+            .sum()
+    }
+
     /// The largest offset that a group has committed for a partition.
     pub(super) fn committed(&self, tp: &Tp) -> i64 {
         let offsets = self.manifest.groups.iter().flat_map(|group| &group.offsets);
@@ -317,14 +327,18 @@ fn compare(
     backup: &Backup,
     originals: &[Original],
 ) -> Result<(), Failure> {
-    let logs = read_logs(harness, shell)?;
+    let mut logs = read_logs(harness, shell)?;
     // The new cluster has its own administrator.
     let mut excused = vec![format!("user {}", access::administrator().user)];
-    for (tp, log) in &logs {
+    for (tp, log) in &mut logs {
         let (bounds, partition) = (backup.bounds(tp), harness.partition(tp));
         excused.extend(bounds.is_none().then(|| format!("offset of {tp} ")));
         let original = originals.iter().find(|original| original.tp == *tp);
         let (Some(bounds), Some(original), 0) = (bounds, original, partition.unclean_epoch) else { continue };
+        if (1..=backup.letters_owed(tp)).contains(&(log.bounds.end - bounds.end)) {
+            log.records.retain(|offset, _| *offset < bounds.end);
+            log.bounds.end = bounds.end;
+        }
         let may_start_lower = partition.leader_epoch > 0;
         // The bucket knows of the deletions during the backup, and its last object may reach further.
         let latest = if backup.is_tiered(tp) { &original.log.bounds } else { &bounds };
