@@ -21,6 +21,7 @@ use crate::world::Failure;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::cell::Cell;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 use strandline_backup::format::Manifest;
@@ -65,14 +66,20 @@ impl Backup {
         self.manifest.topics.iter().any(|topic| *topic.name == *tp.topic && topic.id.is_some())
     }
 
-    /// The number of dead jobs that still wait for their letter to this partition. The new cluster writes those.
-    fn letters_owed(&self, tp: &Tp) -> i64 {
+    /// The number of letters that the new cluster writes to this partition: for the open jobs that are dead, or
+    /// whose records are not in `logs`.
+    fn letters_owed(&self, tp: &Tp, logs: &BTreeMap<Tp, Log>) -> i64 {
         let queues =
             self.manifest.queues.iter().filter(|queue| tp.topic.strip_prefix("dlq.") == Some(&queue.group));
-        let open = queues.flat_map(|queue| &queue.partitions).flat_map(|saved| &saved.position.open);
-        open.filter(|(_, state)| state.dead.is_some())
-            .map(|(offsets, _)| offsets.end.0 - offsets.start.0)
-            .sum()
+        let mut owed = 0;
+        for saved in queues.flat_map(|queue| &queue.partitions) {
+            let jobs = &logs[&Tp::new(saved.topic.clone(), saved.partition)].records;
+            for (offsets, state) in &saved.position.open {
+                let dies = |offset: &i64| state.dead.is_some() || !jobs.contains_key(offset);
+                owed += (offsets.start.0..offsets.end.0).filter(dies).count() as i64;
+            }
+        }
+        owed
     }
 
     /// The largest offset that a group has committed for a partition.
@@ -327,15 +334,16 @@ fn compare(
     backup: &Backup,
     originals: &[Original],
 ) -> Result<(), Failure> {
-    let mut logs = read_logs(harness, shell)?;
+    let logs = read_logs(harness, shell)?;
     // The new cluster has its own administrator.
     let mut excused = vec![format!("user {}", access::administrator().user)];
-    for (tp, log) in &mut logs {
+    for (tp, log) in &logs {
         let (bounds, partition) = (backup.bounds(tp), harness.partition(tp));
         excused.extend(bounds.is_none().then(|| format!("offset of {tp} ")));
         let original = originals.iter().find(|original| original.tp == *tp);
         let (Some(bounds), Some(original), 0) = (bounds, original, partition.unclean_epoch) else { continue };
-        if (1..=backup.letters_owed(tp)).contains(&(log.bounds.end - bounds.end)) {
+        let log = &mut log.clone();
+        if (1..=backup.letters_owed(tp, &logs)).contains(&(log.bounds.end - bounds.end)) {
             log.records.retain(|offset, _| *offset < bounds.end);
             log.bounds.end = bounds.end;
         }

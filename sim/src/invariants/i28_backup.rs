@@ -16,7 +16,7 @@
 //! * The bucket may know a later start and a later end of a tiered partition.
 //! * An unclean election, in either cluster, voids the promises about the records of its partition.
 //! * Retention may raise a log start in the first cluster, and a new leader may have a lower one.
-//! * The new cluster appends the letters for which dead jobs of the backup were waiting.
+//! * The new cluster appends the letters of open jobs that are dead, or whose records were aborted or deleted.
 //! * A restore may raise `retention.bytes`, so that it deletes nothing.
 //! * In a compacted topic, a later record of the same key replaces a record.
 //! * Nodes report the intended replicas without asking a majority, so the number at a node that lags counts too.
