@@ -11,8 +11,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use strandline_client::Admin;
+use std::time::Duration;
+use strandline_client::{Admin, ErrorCode};
 use utoipa::ToSchema;
+
+/// Time after which a request for settings checks whether its topic exists.
+const UNKNOWN_TOPIC_WAIT: Duration = Duration::from_millis(500);
 
 #[derive(Serialize, ToSchema)]
 pub(super) struct TopicSettings {
@@ -67,7 +71,19 @@ pub(super) async fn configs(
     _request: ReadRequest,
 ) -> Result<Json<TopicSettings>, Problem> {
     check_topic_name(&name)?;
-    let configs = app.client().admin().topic_configs(&name).await?.into_iter().map(|config| TopicSetting {
+    let admin = app.client().admin();
+    // The SDK waits for an unknown topic until its deadline, because a node may not have heard of it yet.
+    let absence = async {
+        tokio::time::sleep(UNKNOWN_TOPIC_WAIT).await;
+        let error = admin.describe_topic(&name).await.err();
+        error.filter(|error| error.code() == Some(ErrorCode::UnknownTopicOrPartition))
+    };
+    let configs = tokio::select! {
+        biased;
+        configs = admin.topic_configs(&name) => configs?,
+        Some(error) = absence => return Err(error.into()),
+    };
+    let configs = configs.into_iter().map(|config| TopicSetting {
         name: config.name,
         value: config.value,
         is_default: config.is_default,
