@@ -356,7 +356,7 @@ impl FileState {
 
     /// Returns the number of readable bytes from `offset` on, at most `len`. `None`: the first one is unreadable.
     pub fn readable(&mut self, offset: u64, len: usize) -> Option<usize> {
-        let end = (offset + len as u64).min(self.current.len);
+        let end = (offset + len as u64).min(self.current.len).max(offset);
         match self.spoilt.range(offset / PAGE..end.div_ceil(PAGE)).next() {
             Some((page, _)) if page * PAGE > offset => Some((page * PAGE - offset) as usize),
             Some((page, _)) if offset < end => {
