@@ -22,6 +22,7 @@
 //! * Nodes report the intended replicas without asking a majority, so the number at a node that lags counts too.
 
 use super::{Check, named};
+use crate::history::queues::{Job, QueueStep};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, TopicSettings, Tp};
 use crate::observe::{Facts, NodeView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +81,9 @@ pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
                 sent.insert(*attempt, (tp, *acks));
                 all.entry(tp.clone()).or_default().keys.extend(key.map(|key| (*attempt, key)));
             }
+            EventKind::Queue { step: QueueStep::Send(Job { attempt, tp, key: Some(key), .. }), .. } => {
+                all.entry(tp.clone()).or_default().keys.insert(*attempt, *key);
+            }
             EventKind::Sent { attempt, outcome, .. } => {
                 let Some(&(tp, acks)) = sent.get(attempt) else { continue };
                 let promises = all.entry(tp.clone()).or_default();
@@ -134,7 +138,7 @@ impl Original {
     /// Compares the records of the restored log from `start` on.
     pub fn check_records(&self, start: i64, restored: &Log) -> Check {
         let Original { tp, settings, promises, log } = self;
-        let key_of = |attempt: Option<Attempt>| promises.keys.get(&attempt?);
+        let key_of = |attempt: Option<Attempt>| promises.keys.get(&attempt?).filter(|_| settings.compacted);
         let mut last_of_key = BTreeMap::new();
         for (offset, record) in &restored.records {
             let original = log.records.get(offset);
@@ -257,6 +261,8 @@ mod tests {
         changed.records.get_mut(&2).unwrap().timestamp_ms = 1;
         original.check_records(1, &changed).unwrap_err();
         original.promises.keys = [(Attempt(0), 7), (Attempt(2), 7)].into();
+        original.check_records(0, &log(0..3, &[1, 2])).unwrap_err();
+        original.settings.compacted = true;
         original.check_records(0, &log(0..3, &[1, 2])).unwrap();
         original.check_records(0, &log(0..3, &[0, 1])).unwrap_err();
     }
