@@ -16,6 +16,12 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
 
+/// Opening the files of a log takes about as long as checking this many bytes.
+const OPEN_BYTES: u64 = 16 << 10;
+/// Logs that one call may open, however small its budget.
+const OPENS_MIN: u64 = 16;
+const PAGE_BYTES: u64 = 4096;
+
 /// A damaged range that the scrub has found and noted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DamageReport {
@@ -62,7 +68,7 @@ impl ScrubCursor {
 }
 
 impl Store {
-    /// Continues the scrub: checks at least one batch, and about `budget_bytes`.
+    /// Continues the scrub: checks at least one batch, and about `budget_bytes`, or less in small logs.
     /// Starts again at the first log after the last one. Returns the damaged ranges that are new.
     pub fn scrub(&self, cursor: &mut ScrubCursor, budget_bytes: u64) -> Vec<DamageReport> {
         let first_log = |from: Bound<TopicPartition>| {
@@ -71,19 +77,23 @@ impl Store {
         };
         let mut found = Vec::new();
         cursor.last_bytes = 0;
+        let mut opens_left = (budget_bytes / OPEN_BYTES).max(OPENS_MIN);
+        let mut has_opened = false;
         let mut next = first_log(cursor.log.map_or(Bound::Unbounded, Bound::Included));
         while let Some((tp, log)) = &next {
             if cursor.log.replace(*tp) != Some(*tp) {
                 (cursor.offset, cursor.place, cursor.until) = (Offset::ZERO, None, None);
             }
-            if cursor.last_bytes >= budget_bytes.max(1) {
+            if cursor.last_bytes >= budget_bytes.max(1) || opens_left == 0 {
                 return found;
             }
             let known = log.damaged_ranges();
             let has_more = log.scrub(cursor, budget_bytes);
             let new = log.damaged_ranges().into_iter().filter(|range| !known.contains(range));
             found.extend(new.map(|range| DamageReport { tp: *tp, from: range.start, to: range.end }));
+            has_opened |= has_more;
             if !has_more {
+                opens_left -= u64::from(std::mem::take(&mut has_opened));
                 next = first_log(Bound::Excluded(*tp));
             }
         }
@@ -159,7 +169,9 @@ impl PartitionLog {
         let end = Some(walked?).filter(|end| end.offset > from).unwrap_or(Boundary::end_of(segment));
         // Consumers read the active segment of a leader from the page cache.
         if let Some(file) = file.filter(|_| segment.closed || !self.lock().led) {
-            release_range(&*file, begin.position..end.position);
+            // The next append would have to read an incomplete page from the disk again.
+            let kept = if segment.closed { 0 } else { end.position % PAGE_BYTES };
+            release_range(&*file, begin.position..end.position - kept);
         }
         (cursor.offset, cursor.place) = (end.offset, Some((segment.number, end.position)));
         Ok(())

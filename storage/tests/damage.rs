@@ -80,6 +80,19 @@ fn the_scrub_finds_damage_in_closed_segments_within_its_budget() {
 }
 
 #[test]
+fn a_step_of_the_scrub_opens_few_small_logs() {
+    let node = Node::open(&SimDisk::new(1));
+    for n in 0..20 {
+        node.log(n).check_and_append(&batch(0, 1, 10), LeaderEpoch(1), NOW).unwrap();
+    }
+    let mut cursor = ScrubCursor::default();
+    for next in [Some((tp(16), Offset::ZERO)), None] {
+        assert_eq!(node.store.scrub(&mut cursor, 256 << 10), []);
+        assert_eq!(cursor.position(), next);
+    }
+}
+
+#[test]
 fn the_scrub_advances_with_a_budget_below_the_interval_of_the_index() {
     let node = Node::open(&SimDisk::new(1));
     let config = strandline_record::LogConfig { index_interval_bytes: 1 << 20, ..log_config() };

@@ -21,6 +21,11 @@ const TIMER_SLACK: Duration = Duration::from_millis(2);
 const IDLE: Duration = Duration::from_secs(1);
 /// Further pause after a round of the scrub, for each log: a round visits them all, even if they are empty.
 const IDLE_PER_LOG: Duration = Duration::from_millis(10);
+/// Journal entries within [`IDLE`] from which a node counts as busy.
+const BUSY_ENTRIES: u64 = 100;
+/// Interval between the starts of two rounds on a busy node: as a multiple of a round's cost, and at most.
+const BUSY_ROUND_FACTOR: u32 = 20;
+const BUSY_ROUND_EVERY_MAX: Duration = Duration::from_secs(60);
 /// Interval between checks of the store's small files. They do not wait for the end of a round, which may take days.
 const SMALL_FILES_EVERY: Duration = Duration::from_secs(10);
 /// Interval between two saves of the scrub's progress. A crash repeats at most this much.
@@ -56,6 +61,17 @@ impl Pace {
 
     fn rest(&mut self) {
         self.due = self.due.max(Instant::now() + IDLE);
+    }
+
+    /// Rests while the count of `entries` grows quickly, but not beyond `until`.
+    async fn rest_while_busy(&self, until: Instant, entries: impl Fn() -> u64) {
+        while Instant::now().max(self.due) + IDLE <= until {
+            let before = entries();
+            sleep(IDLE).await;
+            if entries() < before + BUSY_ENTRIES {
+                return;
+            }
+        }
     }
 
     async fn wait(&mut self) {
@@ -115,9 +131,13 @@ async fn scrub_rounds(context: &Context, broker: &Broker, mut pace: Pace) {
     let mut cursor = position.map_or_else(ScrubCursor::default, |(tp, offset)| ScrubCursor::at(tp, offset));
     // The start has just read the journal.
     let mut journal_at = Instant::now() + SMALL_FILES_EVERY;
+    let mut began = pace.due;
     while context.unless_stopping(pace.wait()).await.is_some() {
-        if cursor.is_at_start() && is_due(&mut journal_at, JOURNAL_EVERY) {
-            scrub_journal(context, &mut pace).await;
+        if cursor.is_at_start() {
+            if is_due(&mut journal_at, JOURNAL_EVERY) {
+                scrub_journal(context, &mut pace).await;
+            }
+            began = Instant::now();
         }
         let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
         let step = read_until_stopped(context, move || (store.scrub(&mut next, step_bytes), next));
@@ -127,16 +147,20 @@ async fn scrub_rounds(context: &Context, broker: &Broker, mut pace: Pace) {
         };
         cursor = next;
         pace.spent(cursor.last_bytes());
-        if cursor.is_at_start() {
-            pace.rest();
-            pace.due += IDLE_PER_LOG * broker.partition_count() as u32;
-        }
         if cursor.is_at_start() || completed_ms.is_none() {
             completed_ms = Some(context.clock.wall_ms());
         }
         context.store.set_scrub_progress(ScrubProgress { position: cursor.position(), completed_ms });
         for partition in damaged.into_iter().filter_map(|damage| broker.partition(damage.tp)) {
             partition.check_for_damage();
+        }
+        if cursor.is_at_start() {
+            let visits = IDLE_PER_LOG * broker.partition_count() as u32;
+            pace.rest();
+            pace.due += visits;
+            // A small store would otherwise be read every few seconds, at the expense of its clients.
+            let until = began + ((began.elapsed() + visits) * BUSY_ROUND_FACTOR).min(BUSY_ROUND_EVERY_MAX);
+            context.unless_stopping(pace.rest_while_busy(until, || context.store.flushed_entries())).await;
         }
     }
 }
@@ -191,6 +215,16 @@ mod tests {
             assert!(total.abs_diff(10 * rate) <= bytes, "{total} bytes in ten seconds at {rate}");
         }
         assert!(Pace::new(0).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rest_ends_with_the_writes_or_at_its_limit() {
+        for (busy_seconds, rest_seconds) in [(0, 1), (5, 6), (100, 60)] {
+            let (pace, began) = (Pace::new(MIB).unwrap(), Instant::now());
+            let entries = || began.elapsed().as_secs().min(busy_seconds) * BUSY_ENTRIES;
+            pace.rest_while_busy(began + Duration::from_millis(60_500), entries).await;
+            assert_eq!(began.elapsed().as_secs(), rest_seconds);
+        }
     }
 
     #[tokio::test(start_paused = true)]
