@@ -11,6 +11,7 @@ pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
 mod inline;
 pub(crate) mod metadata;
+pub(crate) mod pairs;
 pub(crate) mod pool;
 pub(crate) mod problems;
 mod resets;

@@ -5,6 +5,7 @@
 
 use super::leading::Waiting;
 use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
+use crate::env::pairs::wake_in_pairs;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -24,6 +25,8 @@ const QUICK_REQUEST_BYTES: usize = 16 << 20;
 const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// The same as a time off the workers, because tiny records and headers take far longer than their bytes.
 const REQUEST_MS_MAX: u64 = 750;
+/// Size up to which sending a batch to a follower is cheaper than waking a thread for that.
+const SMALL_BATCH_BYTES: usize = 16 << 10;
 
 /// An acknowledged batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -235,7 +238,11 @@ impl Partition {
                 let new = (records as u64).saturating_sub(appended.repeats.len() as u64);
                 self.meters.produced.add(new, bytes.len());
                 let end = appended.last_offset.plus(1);
-                self.log_grew(state, end, deferred);
+                if bytes.len() <= SMALL_BATCH_BYTES {
+                    wake_in_pairs(|| self.log_grew(state, end, deferred));
+                } else {
+                    self.log_grew(state, end, deferred);
+                }
                 Ok((produced(appended, log_start), end))
             }
             // The answer waits until the first copy is durable, like the answer to the first request.

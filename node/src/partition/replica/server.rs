@@ -12,12 +12,14 @@ use bytes::Bytes;
 use prost::Message;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_raft::io::BoxedIo;
 use strandline_record::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_wire::peer::{ReplicaData, ReplicaDataPartition, ReplicaFetch, ReplicaFetchPartition};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
 const FIRST_MESSAGE_DEADLINE: Duration = Duration::from_secs(5);
@@ -88,6 +90,8 @@ impl Requests {
         reader: &mut FrameReader<R>,
     ) -> io::Result<()> {
         let mut next = Some(first);
+        // Postponing a timer is cheaper than starting one for each message.
+        let mut silence = pin!(sleep(SILENCE));
         while let Some(message) = next {
             if message.partitions.len() > MAX_PARTITIONS || self.session.answers() > MAX_ANSWERS {
                 return Err(io::Error::other("the follower sends requests but does not read the responses"));
@@ -98,9 +102,12 @@ impl Requests {
             for fetch in &message.partitions {
                 self.take(fetch);
             }
-            next = tokio::time::timeout(SILENCE, receive(reader))
-                .await
-                .map_err(|_| timed_out("nothing was heard from the follower"))??;
+            silence.as_mut().reset(Instant::now() + SILENCE);
+            next = tokio::select! {
+                biased;
+                received = receive(reader) => received?,
+                () = silence.as_mut() => return Err(timed_out("nothing was heard from the follower")),
+            };
         }
         Ok(())
     }
@@ -153,9 +160,14 @@ impl Data {
     async fn send_out<W: AsyncWrite + Unpin>(&mut self, writer: &mut FrameWriter<W>) -> io::Result<()> {
         // An empty message tells the follower that the stream is open.
         writer.send(&ReplicaData::default(), Vec::new()).await?;
+        let mut keep_alive = pin!(sleep(KEEP_ALIVE));
         loop {
-            let message = tokio::time::timeout(KEEP_ALIVE, self.next()).await;
-            let (head, batches) = message.unwrap_or_default();
+            keep_alive.as_mut().reset(Instant::now() + KEEP_ALIVE);
+            let (head, batches) = tokio::select! {
+                biased;
+                message = self.next() => message,
+                () = keep_alive.as_mut() => (ReplicaData::default(), Vec::new()),
+            };
             // Waits for a follower that does not read. The stream ends if the follower does not send anything
             // either.
             writer.send(&head, batches).await?;
@@ -175,7 +187,7 @@ impl Data {
                 self.turns.add(ready.partitions);
                 self.answers = ready.answers;
             }
-            () = tokio::time::sleep(pause.unwrap_or_default()), if pause.is_some() => {}
+            () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
         }
     }
 
