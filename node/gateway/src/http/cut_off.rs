@@ -4,10 +4,9 @@
 use super::problem::Problem;
 use super::registry;
 use crate::app::AppState;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::http::header::CONNECTION;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
-use axum::middleware::Next;
 use axum::response::Response;
 use std::time::Duration;
 
@@ -17,14 +16,18 @@ const CHANGE_PATIENCE: Duration = Duration::from_millis(250);
 const READ_PATIENCE: Duration = Duration::from_secs(5);
 const DETAIL: &str = "this node is cut off from the majority of the cluster";
 
-pub(super) async fn sent_away(State(app): State<AppState>, request: Request, next: Next) -> Response {
+pub(super) async fn sent_away<F: Future<Output = Response>>(
+    app: &AppState,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let is_cut_off = || app.host.node.as_ref().is_some_and(|node| node.is_cut_off());
     let uri = request.uri().clone();
     let path = uri.path();
     let changes =
         !(request.method().is_safe() || matches!(path, "/login" | "/logout") || path.ends_with("/search"));
     if !(changes || path == "/consume" || path.ends_with("/records")) {
-        return next.run(request).await;
+        return next(request).await;
     }
     if changes && is_cut_off() {
         return refusal(false, path, request.headers());
@@ -39,7 +42,7 @@ pub(super) async fn sent_away(State(app): State<AppState>, request: Request, nex
     };
     tokio::select! {
         biased;
-        response = next.run(request) => response,
+        response = next(request) => response,
         () = becomes_cut_off => refusal(changes, path, &HeaderMap::new()),
     }
 }

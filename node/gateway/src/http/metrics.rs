@@ -6,7 +6,6 @@ use crate::metrics::AnsweredRequest;
 use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::{HeaderMap, Method};
-use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use http_body::Body as _;
 use strandline_metrics::{Format, Page, Source};
@@ -57,13 +56,17 @@ fn span_of(app: &AppState, request: &Request, route: Option<&MatchedPath>) -> Sp
 }
 
 /// Middleware around every route: records metrics and the span of a request, up to the response headers.
-pub(super) async fn counted(State(app): State<AppState>, request: Request, next: Next) -> Response {
+pub(super) async fn counted<F: Future<Output = Response>>(
+    app: &AppState,
+    request: Request,
+    next: impl FnOnce(Request) -> F,
+) -> Response {
     let began = Instant::now();
     let method: Method = request.method().clone();
     let route = request.extensions().get::<MatchedPath>().cloned();
     let received = request.body().size_hint().exact().unwrap_or(0);
-    let span = span_of(&app, &request, route.as_ref());
-    let response = next.run(request).instrument(span.clone()).await;
+    let span = span_of(app, &request, route.as_ref());
+    let response = next(request).instrument(span.clone()).await;
     span.record("http.response.status_code", response.status().as_u16());
     if response.status().is_server_error() {
         span.record("otel.status_code", "ERROR");

@@ -46,7 +46,9 @@ use crate::app::AppState;
 use crate::extension::GatewayExtension;
 use crate::route;
 use axum::Router;
+use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
+use axum::middleware::Next;
 use axum::response::Response;
 use axum::routing::get;
 use declaration::{Policies, Route, Rule, Usage};
@@ -113,10 +115,15 @@ pub fn routes(app: AppState) -> Router {
             declared::checked,
         ))
         .layer(axum::middleware::from_fn_with_state(quota::Quotas::new(app.clone()), quota::throttled))
-        .layer(axum::middleware::from_fn_with_state(app.clone(), access::checked))
-        .layer(axum::middleware::from_fn_with_state(app.clone(), cut_off::sent_away))
-        .layer(axum::middleware::from_fn_with_state(app.clone(), metrics::counted))
+        .layer(axum::middleware::from_fn_with_state(app.clone(), admitted))
         .with_state(app)
+}
+
+/// The three outer steps of a request. They share a layer, because each layer clones all inner ones for each request.
+async fn admitted(State(app): State<AppState>, request: Request, next: Next) -> Response {
+    let app = &app;
+    let checked = move |request: Request| Box::pin(access::checked(app.clone(), request, next));
+    metrics::counted(app, request, move |request| cut_off::sent_away(app, request, checked)).await
 }
 
 async fn no_such_path(uri: Uri, headers: HeaderMap) -> Response {

@@ -39,7 +39,7 @@ use super::problem::{self, Problem};
 use super::registry;
 use crate::app::{App, AppState};
 use axum::RequestExt;
-use axum::extract::{MatchedPath, RawPathParams, Request, State};
+use axum::extract::{MatchedPath, RawPathParams, Request};
 use axum::http::header::{AUTHORIZATION, USER_AGENT, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
@@ -151,7 +151,7 @@ impl Access {
 }
 
 /// Checks login and rights before a handler runs.
-pub(super) async fn checked(State(app): State<AppState>, request: Request, next: Next) -> Response {
+pub(super) async fn checked(app: AppState, request: Request, next: Next) -> Response {
     let via = request.extensions().get::<Via>().cloned().unwrap_or_default();
     listener::VIA.scope(via.clone(), check_request(app, via, request, next)).await
 }
