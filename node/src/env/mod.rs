@@ -5,13 +5,13 @@
 //! The private submodules are the handles that all other modules build on: reader threads, `Clock`, `Metadata` and
 //! `Problems`.
 
+pub(crate) mod chain;
 pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
 mod inline;
 pub(crate) mod metadata;
-pub(crate) mod pairs;
 pub(crate) mod pool;
 pub(crate) mod problems;
 mod resets;

@@ -57,7 +57,7 @@ pub use wait::FetchWaiter;
 
 use crate::context::Context;
 use crate::context::meters::TopicMeters;
-use crate::env::pairs::wake_in_pairs;
+use crate::env::chain::wake_in_chain;
 use crate::error::ServeError;
 use crate::partition::replica::{Fetcher, Fetchers};
 use bytes::Bytes;
@@ -392,7 +392,7 @@ impl Partition {
     fn perform(&self, deferred: DeferredActions) {
         self.check_invariants();
         // Consumers first: a producer's task may go on to its next append, and wait for the disk.
-        wake_in_pairs(|| {
+        wake_in_chain(|| {
             deferred.wake.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.wake());
             for (completion, result) in deferred.done {
                 completion.complete(result);

@@ -5,7 +5,7 @@
 
 use super::leading::Waiting;
 use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
-use crate::env::pairs::wake_in_pairs;
+use crate::env::chain::wake_in_chain;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -105,7 +105,8 @@ impl Partition {
                 Err(refusal) => (Err(refusal), checked),
             };
             let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
-            let append = |()| self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
+            let append = || self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
+            let append = |()| if batch.len() <= SMALL_BATCH_BYTES { wake_in_chain(append) } else { append() };
             let appended = match (in_order.and_then(append), doubt) {
                 // The log reports refused ids only after it has checked the producer's sequence.
                 (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {
@@ -238,11 +239,7 @@ impl Partition {
                 let new = (records as u64).saturating_sub(appended.repeats.len() as u64);
                 self.meters.produced.add(new, bytes.len());
                 let end = appended.last_offset.plus(1);
-                if bytes.len() <= SMALL_BATCH_BYTES {
-                    wake_in_pairs(|| self.log_grew(state, end, deferred));
-                } else {
-                    self.log_grew(state, end, deferred);
-                }
+                self.log_grew(state, end, deferred);
                 Ok((produced(appended, log_start), end))
             }
             // The answer waits until the first copy is durable, like the answer to the first request.
