@@ -4,17 +4,17 @@
 //! file that was filled with zeros before avoids that. The first file of a new store is used unprepared, so
 //! that the start need not wait. Once there is traffic, the next files are prepared in the background and the
 //! writer switches to them. A file is filled and synced in pieces, one after each small group: a device with a
-//! write cache would otherwise hold up acknowledgements while it flushes a whole file.
+//! write cache would otherwise hold up acknowledgements while it flushes a whole file. Only the missing end of a file
+//! is filled, since old groups serve as well as zeros. So no work is lost if a busy writer needs the file too early.
 //!
 //! Prepared files are written past the page cache: only recovery ever reads them, and direct writes cost half
 //! as much (a tenth, if the file's pages have already left the cache).
 
 use super::format::padded;
-use crate::disk::{BlockBuffer, DirEntry, Disk, DiskFile, OpenMode};
+use crate::disk::{BLOCK, BlockBuffer, DirEntry, Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -37,8 +37,6 @@ struct FileSets {
     next_id: u32,
     next_generation: u64,
     preparing: bool,
-    /// Bytes at the start of raw files that are filled already.
-    filled: BTreeMap<u32, u64>,
 }
 
 impl FileSets {
@@ -149,11 +147,7 @@ impl JournalFiles {
             let mut files = self.files.lock();
             match files.ready.pop() {
                 Some(id) => (id, true),
-                None => {
-                    let id = files.raw.pop().unwrap_or_else(|| files.new_id());
-                    files.filled.remove(&id);
-                    (id, false)
-                }
+                None => (files.raw.pop().unwrap_or_else(|| files.new_id()), false),
             }
         };
         let (path, mode) = (self.dir.join(file_name(id)), OpenMode::ReadWriteCreate);
@@ -197,7 +191,7 @@ impl JournalFiles {
     /// Fills the next piece of a free file with zeros, unless one is ready or the limit is reached. A file that is
     /// needed before it is full is used unprepared.
     pub fn prepare_piece(&self, disk: &dyn Disk) -> io::Result<()> {
-        let (id, start) = {
+        let id = {
             let mut files = self.files.lock();
             if files.preparing || !files.ready.is_empty() {
                 return Ok(());
@@ -208,29 +202,34 @@ impl JournalFiles {
                 None => return Ok(()),
             };
             files.preparing = true;
-            (id, files.filled.remove(&id).unwrap_or(0))
+            id
         };
-        let end = self.file_bytes.min(start + PIECE_BYTES);
-        let written = self.fill(disk, id, start..end);
+        let is_full = self.extend(disk, id);
         let mut files = self.files.lock();
         files.preparing = false;
-        if written.is_ok() && end == self.file_bytes {
-            files.ready.push(id);
-        } else {
-            files.filled.insert(id, if written.is_ok() { end } else { start });
-            files.raw.push(id);
-        }
-        written
+        if matches!(is_full, Ok(true)) { &mut files.ready } else { &mut files.raw }.push(id);
+        is_full.map(drop)
     }
 
-    fn fill(&self, disk: &dyn Disk, id: u32, piece: Range<u64>) -> io::Result<()> {
+    /// Appends one piece of zeros to a free file, and returns whether the file has its full length.
+    fn extend(&self, disk: &dyn Disk, id: u32) -> io::Result<bool> {
         let file = disk.open_direct(&self.dir.join(file_name(id)), OpenMode::ReadWriteCreate)?;
         self.sync_name(disk, id, &*file)?;
-        let mut buffer = BlockBuffer::default();
-        let zeros = buffer.bytes((piece.end - piece.start) as usize);
-        zeros.fill(0);
-        file.write_all_at(&[IoSlice::new(zeros)], piece.start)?;
-        file.sync_data()
+        let start = file.len()? / BLOCK as u64 * BLOCK as u64;
+        let end = self.file_bytes.min(start + PIECE_BYTES);
+        if start < end {
+            let mut buffer = BlockBuffer::default();
+            let zeros = buffer.bytes((end - start) as usize);
+            zeros.fill(0);
+            file.write_all_at(&[IoSlice::new(zeros)], start)?;
+            file.sync_data()?;
+        }
+        let is_full = end == self.file_bytes;
+        if is_full {
+            // Otherwise each direct write would first have to remove the pages of an unprepared use.
+            file.advise_dont_need(0, end);
+        }
+        Ok(is_full)
     }
 }
 
@@ -259,18 +258,24 @@ mod tests {
         assert!(files.begin(&disk).unwrap().prepared);
     }
 
+    /// Regression test: it was filled again from its start, so a busy node wrote zeros for as long as it was busy.
     #[test]
-    fn a_file_that_is_used_before_it_is_full_is_filled_again_from_its_start() {
-        let (disk, files) = files_of_three_pieces();
-        files.prepare_piece(&disk).unwrap();
-        files.prepare_piece(&disk).unwrap();
-        let begun = files.begin(&disk).unwrap();
-        assert_eq!((begun.prepared, lengths(&disk)), (false, vec![2]));
-
-        files.recycle_before(begun.generation + 1);
-        for pieces in 1..=3 {
+    fn a_file_that_was_used_unprepared_is_filled_only_behind_its_end() {
+        for (written, missing_pieces) in [(1, 2), (2 * PIECE_BYTES + 1, 1), (4 * PIECE_BYTES, 1)] {
+            let (disk, files) = files_of_three_pieces();
             files.prepare_piece(&disk).unwrap();
-            assert_eq!(files.has_ready(), pieces == 3);
+            let begun = files.begin(&disk).unwrap();
+            assert!(!begun.prepared);
+            begun.file.write_all_at(&[IoSlice::new(&vec![7; written as usize])], 0).unwrap();
+            begun.file.sync_data().unwrap();
+
+            files.recycle_before(begun.generation + 1);
+            for pieces in 1..=missing_pieces {
+                files.prepare_piece(&disk).unwrap();
+                assert_eq!(files.has_ready(), pieces == missing_pieces);
+            }
+            assert_eq!(begun.file.len().unwrap(), written.max(3 * PIECE_BYTES));
+            assert_eq!(begun.file.read_vec_at(1, 0).unwrap(), [7]);
         }
     }
 }
