@@ -92,7 +92,14 @@ pub const LATE_COMMIT: Scenario = Scenario {
     hazard: 27,
     about: "a replaced coordinator forwards a commit, which reaches the leader of Raft after other members \
         got the partitions",
-    setup: short_sessions,
+    setup: |plan: &mut RunPlan| {
+        short_sessions(plan);
+        // After a commit of the second member, the order of proposals would refuse the late one in any generation.
+        plan.overrides.member = |number, plan| {
+            (plan.session_timeout, plan.work) = (seconds(1), ms(10));
+            plan.commits = if number == 0 { 1.0 } else { 0.0 };
+        };
+    },
     script: |harness| harness.provoke(8, "a forwarded commit arrived too late", late_commit),
 };
 
@@ -132,23 +139,41 @@ fn late_commit(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let noticed = harness.wait(seconds(4), replaced)?;
     // The second member joins through the new coordinator, which cannot reach the first one and removes it.
     harness.repair(away);
-    let goes_on = |harness: &Harness<'_>| {
-        generation(&harness.agreed()) > before
-            && harness.history[told..].iter().any(|event| match &event.kind {
-                EventKind::Committed { session, outcome: Outcome::Acknowledged(()), .. } => {
-                    harness.world.recorder().client_of(*session).as_deref() == Some("member-1")
-                }
-                _ => false,
-            })
-    };
-    let late = noticed
-        && harness.wait(seconds(4), goes_on)?
-        && open_commits(&harness.history[told..]).contains(&before);
+    let goes_on =
+        |harness: &Harness<'_>| generation(&harness.agreed()) > before && members(&harness.agreed()) == 1;
+    if !noticed || !harness.wait(seconds(4), goes_on)? {
+        return Ok(false);
+    }
+    let agreed = harness.agreed();
+    let Some(stuck) = unapplied_commit(&harness.history[told..], &agreed) else { return Ok(false) };
     harness.repair(held);
-    harness.run_for(ms(200))?;
+    // Nobody else commits. The invariant alone would accept the offsets, because no later commit has replaced them.
+    if harness.wait(ms(500), |harness| harness.agreed().offsets != agreed.offsets)? {
+        let what = format!(
+            "commit {stuck} of generation {before} changed the offsets of group {GROUP} in generation {}",
+            generation(&agreed)
+        );
+        return Err(Failure::Safety(Violation { invariant: "I14-offsets", what }));
+    }
+    // A commit that was lost on its way has an unknown outcome. A refusal shows that it has arrived.
     harness.repair(paused);
-    harness.run_for(seconds(1))?;
-    Ok(late)
+    harness.wait(seconds(2), |harness| {
+        harness.history[told..].iter().any(|event| {
+            matches!(event.kind, EventKind::Committed { commit, outcome: Outcome::Failed(_), .. } if commit == stuck)
+        })
+    })
+}
+
+/// The number of the last commit, if it is still open and would change the offsets in `image`.
+fn unapplied_commit(history: &[Event], image: &ImageView) -> Option<u64> {
+    let last = history
+        .iter()
+        .rfind(|event| matches!(event.kind, EventKind::Commit { .. } | EventKind::Committed { .. }))?;
+    let EventKind::Commit { commit, group, offsets, .. } = &last.kind else { return None };
+    offsets
+        .iter()
+        .any(|(tp, offset)| image.offsets.get(&(group.clone(), tp.clone())) != Some(offset))
+        .then_some(*commit)
 }
 
 pub const ZOMBIE_MEMBER: Scenario = Scenario {
