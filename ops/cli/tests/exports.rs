@@ -46,6 +46,19 @@ fn records_are_written_whole_and_read_from_the_end() {
     assert_says(&String::from_utf8_lossy(&packed.stderr), &["warning", "workbook", "--input events"]);
     assert_eq!(read("one --from -1 --format %V"), "4\n");
 
+    for (topic, config, warnings) in [
+        ("week", "retention.ms=7d", 1),
+        ("forever", "retention.ms=-1", 0),
+        ("compacted", "cleanup.policy=compact", 0),
+        ("stamped", "message.timestamp.type=LogAppendTime", 0),
+    ] {
+        cli.ok(&["topic", "create", topic, "--partitions", "2", "--config", config]);
+        let imported = cli.produce(&[topic, "--input", "records"], EXPORT);
+        let remarks = String::from_utf8_lossy(&imported.stderr);
+        assert!(imported.status.success(), "{topic}: {remarks}");
+        assert_eq!(remarks.matches("retention check").count(), warnings, "{topic}: {remarks}");
+    }
+
     assert_says(&cli.ok(&words("topic describe t")), &["segment.bytes"]);
     assert_says(&cli.ok(&words("topic describe t --defaults")), &["segment.bytes"]);
 }

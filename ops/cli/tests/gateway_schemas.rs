@@ -169,6 +169,20 @@ fn a_header_names_the_schema(site: &Site, order: &Value) {
     assert_eq!(read[1]["value"], json!({"to": "x"}));
     site.assert_copy_is_equal("guids");
 
+    let id = u32::try_from(order["id"].as_u64().expect("an id")).expect("four bytes").to_be_bytes();
+    let mut by_id = binary(&[6, 0]);
+    by_id["headers"] = json!({"__value_schema_id": {"base64": BASE64.encode([&[0][..], &id].concat())}});
+    site.write("guids", &by_id.to_string()).expect(200);
+    let cli = &site.node.cli;
+    let export = cli.ok(&["consume", "guids", "--exit-at-end", "--decode", "--json"]);
+    assert_eq!(export.matches(r#""value_schema""#).count(), 3, "{export}");
+    site.create("imported");
+    cli.produce_ok(&["imported", "--input", "records"], &export);
+    site.create("posted");
+    site.write("posted", &export).expect(200);
+    let stored = |topic: &str| cli.ok(&["consume", topic, "--exit-at-end", "--json"]).replace(topic, "");
+    assert_eq!([stored("imported"), stored("posted")], [stored("guids"), stored("guids")]);
+
     let twice =
         json!({"value": {"id": 1}, "valueSchema": {"id": order["id"]}, "headers": written[1]["headers"]});
     assert!(site.write("guids", &twice.to_string()).expect(400).to_string().contains("__value_schema_id"));

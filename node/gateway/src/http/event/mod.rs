@@ -305,6 +305,7 @@ impl Event<'_> {
         topic: &str,
         body: &Bytes,
     ) -> Result<Option<Unencoded>, String> {
+        let is_exported = self.is_exported();
         let (choice, json, encoding) = match part {
             Part::Key => (self.key_schema.take(), &mut self.key, self.key_encoding),
             Part::Value => {
@@ -316,15 +317,14 @@ impl Event<'_> {
         if encoding != Encoding::Json {
             return Err(format!("with \"{name}Schema\" the {name} is JSON; leave out \"{name}Encoding\""));
         }
-        // Readers would follow the header.
-        if typed::naming_header(&self.headers.0, part).is_some() {
-            let header = typed::header_name(part);
-            return Err(format!(
-                "both \"{name}Schema\" and the header {header} name a schema; leave out one"
-            ));
-        }
         let json = json.replace(RawValue::NULL).ok_or_else(|| format!("\"{name}\" is missing"))?;
-        Unencoded::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic).map(Some)
+        let unencoded = Unencoded::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic)?;
+        let Some(header) = typed::naming_header(&self.headers.0, part) else { return Ok(Some(unencoded)) };
+        // Readers follow the header. Only the command line exports it together with the id of its schema.
+        unencoded.named_by(header).filter(|_| is_exported).map(Some).ok_or_else(|| {
+            let header = typed::header_name(part);
+            format!("both \"{name}Schema\" and the header {header} name a schema; leave out one")
+        })
     }
 
     /// Converts the event to a record for `topic`. `body` is the buffer that the event was parsed from; the

@@ -41,6 +41,15 @@ impl Unencoded {
         Ok(Unencoded { part, json, lookup, message: choice.message })
     }
 
+    /// Takes the schema from a header of the record. Returns `None` unless the choice is an id that may be the header's.
+    pub(crate) fn named_by(self, header: &[u8]) -> Option<Self> {
+        let Lookup::Id(id) = self.lookup else { return None };
+        match payload::guid_of_header(header) {
+            Some((guid, _)) => Some(Unencoded { lookup: Lookup::Guid(guid, Some(id)), ..self }),
+            None => payload::split(header).is_some_and(|(named, _)| named == id).then_some(self),
+        }
+    }
+
     /// Completes an exported record, outside of a request and its limits.
     pub(crate) async fn add_to(self, record: Draft, codec: &Codec) -> Result<Draft, String> {
         let Unencoded { part, json, lookup, message } = self;
@@ -184,21 +193,28 @@ impl Encoder<'_> {
     }
 }
 
-/// Puts a part into its record. `framed` is the encoded form of `json`.
+/// Puts a part into its record. `framed` is the encoded form of `json`. A header that names the schema
+/// already keeps its place among the others.
 fn with_part(
-    record: Draft,
+    mut record: Draft,
     part: Part,
     lookup: &Lookup,
     schema: &ResolvedSchema,
     framed: Vec<u8>,
     json: Bytes,
 ) -> Draft {
-    let (record, bytes) = match lookup {
-        Lookup::Guid(guid, _) => {
-            let (header, bytes) = with_guid(*guid, schema.schema.kind(), &framed);
-            (record.header(header_name(part), header), bytes)
+    let place = record.headers.iter().rposition(|header| header.key == header_name(part).as_bytes());
+    let place = place.filter(|place| record.headers[*place].value.is_some());
+    let guid = if let Lookup::Guid(guid, _) = lookup { Some(*guid) } else { None };
+    let bytes = if guid.is_some() || place.is_some() {
+        let (header, bytes) = split_header(guid, schema.schema.kind(), &framed);
+        match place {
+            Some(place) => record.headers[place].value = Some(header.into()),
+            None => record = record.header(header_name(part), header),
         }
-        _ => (record, framed),
+        bytes
+    } else {
+        framed
     };
     match part {
         Part::Key => record.key(bytes),
@@ -206,11 +222,16 @@ fn with_part(
     }
 }
 
-/// Converts a payload that begins with an id to the value of a header and the payload that goes with it.
-fn with_guid(guid: Uuid, kind: SchemaType, framed: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let (_, body) = payload::split(framed).expect("an encoded payload begins with an id");
+/// Converts a payload that begins with an id to the value of a header and the payload that goes with it. The
+/// header has the guid, or without one the id.
+fn split_header(guid: Option<Uuid>, kind: SchemaType, framed: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let (id, body) = payload::split(framed).expect("an encoded payload begins with an id");
     let (path, data) = body.split_at(if kind == SchemaType::Protobuf { path_len(body) } else { 0 });
-    ([&[GUID_MAGIC][..], guid.as_bytes(), path].concat(), data.to_vec())
+    let header = match guid {
+        Some(guid) => [&[GUID_MAGIC][..], guid.as_bytes(), path].concat(),
+        None => payload::frame(id, path),
+    };
+    (header, data.to_vec())
 }
 
 /// Length of Protobuf's message path: a count and that many indexes, each a zigzag varint.
@@ -233,7 +254,8 @@ mod tests {
             (SchemaType::Protobuf, &[0]),
             (SchemaType::Protobuf, &[4, 2, 0x80, 1]),
         ] {
-            let (header, data) = with_guid(guid, kind, &payload::frame(7, &[path, &[8, 1]].concat()));
+            let (header, data) =
+                split_header(Some(guid), kind, &payload::frame(7, &[path, &[8, 1]].concat()));
             assert_eq!(payload::guid_of_header(&header), Some((guid, path)));
             assert_eq!(data, [8, 1]);
         }

@@ -85,6 +85,7 @@ fn page(diagnosis: &Diagnosis) -> String {
         text += &format!("Not examined: {part}\n");
     }
     match (diagnosis.findings.is_empty(), diagnosis.skipped.is_empty()) {
+        (true, true) if diagnosis.nodes.len() == 1 => "nothing is wrong with the node\n".to_owned(),
         (true, true) => format!("nothing is wrong with the {} nodes\n", diagnosis.nodes.len()),
         (true, false) => format!("nothing else is wrong\n{text}"),
         (false, _) => text,

@@ -15,6 +15,7 @@ mod encode;
 mod events;
 mod lines;
 mod records;
+mod retention;
 mod tally;
 
 use super::queue::DELIVERY_DELAY_MAX_MS;
@@ -31,6 +32,7 @@ use encode::{Encoder, EncodingArgs};
 use events::{ColumnArgs, Columns};
 use lines::{Block, Splitter};
 use records::{Destination, RecordMaker, parse_header};
+use retention::Retention;
 use serde_json::json;
 use std::sync::Arc;
 use std::time::Duration;
@@ -177,6 +179,10 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     let keeps_partitions = args.partition.is_none() && !args.repartition;
     let partitions = keeps_partitions.then_some(topic.partitions.len());
     let destination = Destination { topic: args.topic.as_str().into(), partitions };
+    let retention = match kind {
+        Input::Records => Box::pin(Retention::fetch(&client, &args.topic)).await,
+        Input::Lines | Input::Events => None,
+    };
     let (tally, counts, tallying) = Tally::start(args.keep_going);
     let begun = Instant::now();
     let progress = tally::show_progress(&counts, out, begun);
@@ -201,7 +207,14 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
     }
     let mut sent = Vec::new();
     let mut upload = is_upload.then(|| Upload::new(&client));
-    let maker = RecordMaker { args: &args, kind, destination, encoder, codec: Codec::new(client.schemas()) };
+    let maker = RecordMaker {
+        args: &args,
+        kind,
+        destination,
+        retention,
+        encoder,
+        codec: Codec::new(client.schemas()),
+    };
     let sending = send_all(&producer, &maker, &mut upload, &mut blocks, &tally, &mut sent, out);
     let stopped = tokio::select! {
         biased;
@@ -300,6 +313,7 @@ async fn send_all(
     let (args, kind) = (maker.args, maker.kind);
     let splitter = Splitter::new(args.key_separator.as_deref());
     let mut number = 0_u64;
+    let mut retention = maker.retention.as_ref();
     while let Some(block) = blocks.recv().await {
         let block = block.map_err(|error| {
             Failure::new(Exit::Failure, format_args!("cannot read standard input: {error}"))
@@ -334,6 +348,12 @@ async fn send_all(
                     }
                 }
             };
+            if let Some(warning) =
+                retention.and_then(|limit| limit.warning(&args.topic, number, draft.timestamp_ms))
+            {
+                out.remark(&warning);
+                retention = None;
+            }
             let bytes = draft.key.iter().chain(&draft.value).map(Bytes::len).sum::<usize>();
             let mut record = match upload {
                 Some(upload) => {

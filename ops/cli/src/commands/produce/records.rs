@@ -1,6 +1,7 @@
 //! Makes the record for a line of the input, and recognizes input of the wrong kind.
 
 use super::encode::Encoder;
+use super::retention::Retention;
 use super::{Input, ProduceArgs};
 use crate::exit::{Exit, Failure};
 use bytes::Bytes;
@@ -48,6 +49,7 @@ pub struct RecordMaker<'a> {
     pub args: &'a ProduceArgs,
     pub kind: Input,
     pub destination: Destination,
+    pub retention: Option<Retention>,
     pub encoder: Encoder,
     pub codec: Codec,
 }
