@@ -4,6 +4,7 @@
 //! * `handle`, `leadership`, `membership`: the interface for the node, to propose commands, follow the image,
 //!   and know the leader and the members;
 //! * `start`, `tasks`: open log and state, and start and watch the tasks;
+//! * `chain`, `runtime`: run the tasks that an entry passes on one thread;
 //! * `elections`: when a node campaigns, and whom it supports;
 //! * `proposals`, `proposal_queue`: combine many commands into few log entries;
 //! * `reads`: linearizable reads;
@@ -12,7 +13,7 @@
 //! * `state_machine`: applies entries to images;
 //! * `feed`, `change_kind`: hand images to the tasks that a change concerns;
 //! * `state_store`, `snapshots`: shorten starts and bound the log;
-//! * `network`, `heartbeats`, `service`: the two ends of a call between nodes;
+//! * `network`, `heartbeats`, `forwarding`, `service`: the two ends of a call between nodes;
 //! * `commit_notices`: saves messages that only carry the commit index;
 //! * `messages`: the bodies of these calls that openraft has changed since the first release;
 //! * `join_barrier`: protects a joining node from votes and leaders of the past;
@@ -24,11 +25,13 @@
 //! The body of an `async fn` is compiled in each crate that awaits it. Public ones therefore await a boxed
 //! future, which keeps openraft's code in this crate.
 
+mod chain;
 mod change_kind;
 mod commit_notices;
 mod comparison;
 mod elections;
 mod feed;
+mod forwarding;
 mod handle;
 mod heartbeats;
 pub mod io;
@@ -45,6 +48,7 @@ mod proposals;
 mod reads;
 pub mod recover;
 mod restore;
+mod runtime;
 mod scrub;
 mod service;
 mod snapshots;

@@ -14,6 +14,7 @@ use crate::messages::{AppendReply, VoteCall};
 use crate::progress::RoundTrips;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{Message, SnapshotChunk};
+use crate::runtime::ChainExecutor;
 use crate::types::{AppendResult, Snapshot, StreamAppendResult, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -42,6 +43,8 @@ use tonic::transport::{Channel, Endpoint};
 
 /// Largest message; proposals are limited to much less.
 pub const MAX_MESSAGE_BYTES: usize = 64 << 20;
+/// Room for a message with a commit of offsets.
+const USUAL_BYTES: usize = 256;
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 const SNAPSHOT_DEADLINE: Duration = Duration::from_secs(60);
 const CONNECT_DEADLINE: Duration = Duration::from_millis(1000);
@@ -146,6 +149,7 @@ impl Peers {
         let (connect, address) = (self.connect.clone(), address.to_owned());
         let (fallbacks, attempts) = (self.fallback_addresses.clone(), ConnectAttempts::default());
         Endpoint::from_static("http://raft.strandline")
+            .executor(ChainExecutor)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
             // A connection whose packets are lost for good (for example because a firewall forgot it) looks
@@ -461,7 +465,9 @@ impl SentRequests {
 }
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_stdvec(message).expect("Raft's messages can be encoded").into()
+    postcard::to_extend(message, Vec::<u8>::with_capacity(USUAL_BYTES))
+        .expect("Raft's messages can be encoded")
+        .into()
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, Rpc> {

@@ -103,7 +103,10 @@ pub fn check_forwarded(count: u32, commands: &[u8]) -> Result<(), String> {
 
 /// Encodes and concatenates `commands`.
 pub fn encode_commands(commands: &[Command]) -> Bytes {
-    commands.iter().flat_map(Command::encode).collect::<Vec<u8>>().into()
+    match commands {
+        [only] => only.encode().into(),
+        _ => commands.iter().flat_map(Command::encode).collect::<Vec<u8>>().into(),
+    }
 }
 
 #[cfg(test)]

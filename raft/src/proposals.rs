@@ -4,15 +4,16 @@
 //!
 //! ```text
 //!   propose ──► queue ──► batch ──► leader: client_write ──► answers
-//!                 ▲         └─────► follower: Propose RPC ──► the leader's queue
+//!                 ▲         └─────► follower: forwarding ───► the leader's queue
 //!                 └── certainly not proposed: retried until each proposal's deadline
 //! ```
 //! Invariant: a command is retried only if its earlier attempt certainly left nothing in any log. If that is
 //! not known, the proposer gets an unknown outcome.
 
+use crate::forwarding::{Forwarding, Leader};
 use crate::handle::Inner;
 use crate::leadership::hand_over_if_delayed;
-use crate::network::{TrafficClass, was_not_sent};
+use crate::network::was_not_sent;
 use crate::proposal_queue::{Dispatch, Outcome, ProposalState, QUEUE, QueuedProposal};
 use crate::proto::{self, proposal_reply};
 use crate::types::Proposal;
@@ -52,6 +53,7 @@ fn entry(count: u32, parts: &[&Bytes]) -> Proposal {
 pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>) {
     let mut waiting: VecDeque<QueuedProposal> = VecDeque::new();
     let mut leadership = inner.leadership.clone();
+    let mut forwarding = Forwarding::default();
     let mut previous_batch = Instant::now();
     loop {
         if waiting.is_empty() {
@@ -78,7 +80,7 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
         if batch.is_empty() {
             continue;
         }
-        match attempt(&inner, &batch).await {
+        match attempt(&inner, &mut forwarding, &batch).await {
             Outcome::Applied(responses) => {
                 let mut responses = responses.into_iter();
                 for queued in batch {
@@ -161,7 +163,7 @@ fn take_batch(waiting: &mut VecDeque<QueuedProposal>, has_lingered: bool) -> Vec
     batch
 }
 
-async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
+async fn attempt(inner: &Arc<Inner>, forwarding: &mut Forwarding, batch: &[QueuedProposal]) -> Outcome {
     let latest = batch.iter().map(|q| q.deadline).max().expect("a batch is not empty");
     let deadline = latest.min(Instant::now() + ATTEMPT_DEADLINE);
     let count = batch.iter().map(|q| q.count).sum();
@@ -174,14 +176,17 @@ async fn attempt(inner: &Arc<Inner>, batch: &[QueuedProposal]) -> Outcome {
             Some(_) if batch.iter().any(QueuedProposal::is_only_here) => {
                 Outcome::NotProposed("this node is not the leader".to_owned())
             }
-            Some((leader, _)) => match inner.address(leader) {
+            Some((leader, term)) => match inner.address(leader) {
                 None => Outcome::NotProposed(format!("the address of leader {leader} is not known yet")),
                 Some(address) => {
-                    let commands =
-                        Bytes::from(parts.iter().flat_map(|p| p.iter().copied()).collect::<Vec<u8>>());
+                    let commands = match parts[..] {
+                        [only] => only.clone(),
+                        _ => Bytes::from(parts.iter().map(|part| &part[..]).collect::<Vec<&[u8]>>().concat()),
+                    };
+                    let to = Leader { id: leader, term, address };
                     tokio::select! {
                         biased;
-                        outcome = forward(inner, leader, &address, count, commands) => outcome,
+                        outcome = forward(inner, forwarding, to, count, commands) => outcome,
                         () = replaced(inner, leader) => {
                             Outcome::Unknown(format!("leader {leader} was replaced before it responded"))
                         }
@@ -226,11 +231,16 @@ async fn write(inner: &Arc<Inner>, count: u32, proposal: Proposal) -> Outcome {
     }
 }
 
-async fn forward(inner: &Inner, leader: u64, address: &str, count: u32, commands: Bytes) -> Outcome {
-    let mut client = inner.peers.client(leader, address, TrafficClass::Urgent);
-    let request = proto::Proposal { from: inner.id, to: leader, count, commands };
-    let reply = match client.propose(request).await {
-        Ok(reply) => reply.into_inner(),
+async fn forward(
+    inner: &Inner,
+    forwarding: &mut Forwarding,
+    leader: Leader,
+    count: u32,
+    commands: Bytes,
+) -> Outcome {
+    let request = proto::Proposal { from: inner.id, to: leader.id, count, commands };
+    let reply = match forwarding.send(&inner.peers, leader, request).await {
+        Ok(reply) => reply,
         Err(status) if was_not_sent(&status) || status.code() == tonic::Code::FailedPrecondition => {
             return Outcome::NotProposed(status.to_string());
         }

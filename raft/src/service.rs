@@ -353,6 +353,20 @@ impl Raft for Service {
         Ok(Response::new(ProposalReply { outcome: outcome.into(), responses, message }))
     }
 
+    type ProposalsStream = BoxStream<'static, Result<ProposalReply, Status>>;
+
+    async fn proposals(
+        &self,
+        request: Request<Streaming<Proposal>>,
+    ) -> Result<Response<Self::ProposalsStream>, Status> {
+        let inner = self.inner.clone();
+        let responses = request.into_inner().then(move |proposal| {
+            let service = Service { inner: inner.clone() };
+            async move { service.propose(Request::new(proposal?)).await.map(Response::into_inner) }
+        });
+        Ok(Response::new(responses.boxed()))
+    }
+
     async fn read_index(
         &self,
         request: Request<ReadIndexRequest>,

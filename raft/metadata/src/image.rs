@@ -536,7 +536,8 @@ impl Partition {
 impl Image {
     /// Adds or replaces a committed offset. All changes must use this function, which updates `offset_bytes`.
     pub fn put_offset(&mut self, group: Arc<str>, tp: TopicPartition, offset: CommittedOffset) {
-        self.remove_offset(&group, tp);
+        // Replaced in place: a removal would rebalance the tree, and copy more of its nodes.
+        self.offset_bytes -= self.committed_offset(&group, tp).map_or(0, |old| offset_cost(&group, old));
         self.offset_bytes += offset_cost(&group, &offset);
         self.offsets.insert_mut((group, tp), offset);
     }

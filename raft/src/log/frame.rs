@@ -109,7 +109,9 @@ pub fn encode_record(record: &Record) -> Vec<u8> {
 
 /// Encodes any value like a record.
 pub fn seal<T: Serialize>(record: &T) -> Vec<u8> {
-    let header = vec![0; RECORD_HEADER_BYTES];
+    // Most records fit, so the buffer seldom grows.
+    let mut header = Vec::<u8>::with_capacity(256);
+    header.extend_from_slice(&[0; RECORD_HEADER_BYTES]);
     let mut bytes =
         postcard::to_extend(record, header).expect("a record has no value that postcard cannot encode");
     let length = u32::try_from(bytes.len() - RECORD_HEADER_BYTES).expect("commands are bounded");
