@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use tokio::runtime::{Handle, Id};
 use tokio::task::JoinHandle;
+use tokio::task::coop::has_budget_remaining;
 
 /// Most polls in one chain, after which the runtime's other tasks get their turn.
 const POLLS_MAX: usize = 32;
@@ -146,7 +147,9 @@ impl Home {
         CHAIN.with_borrow_mut(|chain| chain.runtime = Some(self.0.runtime));
         let _ending = Ending;
         self.0.run();
-        std::iter::from_fn(next_task).take(POLLS_MAX - 1).for_each(|task| task.run());
+        // Without budget, tokio's channels and sockets refuse all work.
+        let next = || if has_budget_remaining() { next_task() } else { None };
+        std::iter::from_fn(next).take(POLLS_MAX - 1).for_each(|task| task.run());
     }
 }
 

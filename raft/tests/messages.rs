@@ -1,10 +1,10 @@
 //! Which nodes and tasks learn of an entry at once, and which do without a message or a wake-up.
 
-use crate::common::{Cluster, PATIENCE, brokers};
+use crate::common::{Cluster, PATIENCE, UNKNOWN_CALL, brokers};
 use futures::future::join_all;
 use std::time::Duration;
 use strandline_metadata::{Command, Response};
-use strandline_raft::RaftConfig;
+use strandline_raft::{ProposeError, RaftConfig};
 use strandline_testbed::{block_on, run_for};
 
 const HEARTBEAT: Duration = Duration::from_secs(5);
@@ -112,4 +112,43 @@ fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it()
         assert!(brokers(&follower.ensure_linearizable(PATIENCE).await.unwrap()).contains(&number));
     });
     block_on(join_all(clients));
+}
+
+#[test]
+fn the_response_to_an_abandoned_proposal_does_not_reach_the_next_one() {
+    let cluster = Cluster::simulated(3, rare_heartbeats);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    assert_eq!(cluster.propose(follower, commit()), Response::Done);
+    cluster.nodes[&leader].process().hang(MOMENT * 4);
+    let handle = cluster.handle(follower);
+    // In the node's process, whose clock the deadlines need.
+    let proposing = cluster.nodes[&follower].process().spawn(async move {
+        let hurried = handle.propose(Command::AllocateProducerIds { count: 1 }, MOMENT).await;
+        (hurried, handle.propose(commit(), PATIENCE).await)
+    });
+    let outcomes = block_on(proposing).unwrap();
+    assert!(matches!(outcomes, (Err(ProposeError::Unknown(_)), Ok(Response::Done))), "{outcomes:?}");
+}
+
+#[test]
+fn a_leader_without_the_stream_gets_each_proposal_once() {
+    UNKNOWN_CALL.set(Some("/Proposals"));
+    let cluster = Cluster::simulated(3, |_| {});
+    let follower = cluster.handle(cluster.follower());
+    let next_id = || cluster.up_to_date(cluster.leader()).next_producer_id;
+    let before = next_id();
+    for _ in 0..3 {
+        block_on(follower.propose(Command::AllocateProducerIds { count: 1 }, PATIENCE)).unwrap();
+    }
+    assert_eq!(next_id(), before + 3);
+}
+
+#[test]
+fn a_proposal_waits_for_the_next_leader_if_the_stream_to_the_last_one_has_broken() {
+    let mut cluster = Cluster::simulated(3, |_| {});
+    let (leader, follower) = (cluster.leader(), cluster.handle(cluster.follower()));
+    assert_eq!(block_on(follower.propose(commit(), PATIENCE)), Ok(Response::Done));
+    cluster.node(leader).kill();
+    run_for(MOMENT);
+    assert_eq!(block_on(follower.propose(commit(), PATIENCE)), Ok(Response::Done));
 }

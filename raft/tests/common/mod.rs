@@ -16,6 +16,7 @@ use strandline_storage::disk::{Disk, RealDisk, SimDisk};
 use strandline_testbed::{Process, block_on, net, run_for};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::time::{Instant, sleep, sleep_until};
+use tonic::codegen::http;
 use uuid::Uuid;
 
 pub const PATIENCE: Duration = Duration::from_secs(20);
@@ -128,10 +129,21 @@ impl TestNode {
 /// Listens at `address`, and returns the task that serves other nodes there.
 pub fn serve(service: RaftService, address: &str) -> impl Future<Output = ()> + use<> {
     let incoming = net::listen(address).unwrap();
-    async { tonic::transport::Server::builder().serve_with_incoming(service, incoming).await.unwrap() }
+    let service = tower::service_fn(move |mut request: http::Request<tonic::body::Body>| {
+        if UNKNOWN_CALL.get().is_some_and(|call| request.uri().path().ends_with(call)) {
+            *request.uri_mut() = http::Uri::from_static("/unknown");
+        }
+        tower::Service::call(&mut service.clone(), request)
+    });
+    futures::FutureExt::map(
+        tonic::transport::Server::builder().serve_with_incoming(service, incoming),
+        Result::unwrap,
+    )
 }
 
 thread_local! {
+    /// The end of the path of a call that all nodes refuse, as an earlier release does.
+    pub static UNKNOWN_CALL: Cell<Option<&'static str>> = const { Cell::new(None) };
     /// The present round trip of all connections that were opened while it was set.
     pub static ROUND_TRIP: Cell<Option<Duration>> = const { Cell::new(None) };
 }
