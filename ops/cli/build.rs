@@ -1,7 +1,7 @@
 //! Finds the commit from which the program is built, so that two builds of one version can be told apart. It comes
 //! from the first of these that exists: the variable `GIT_COMMIT` (for container builds without the
 //! repository), the file that `cargo package` adds to a crate, and Git. Without any of them the version has no commit.
-//! It also passes on the level of optimization.
+//! It also passes on the level of optimization, and links the unoptimized program so that it starts sooner.
 
 #![allow(clippy::disallowed_methods, reason = "runs at build time")]
 
@@ -18,6 +18,19 @@ fn main() {
     let commit = given.or_else(packaged).or_else(checked_out);
     println!("cargo::rustc-env=BUILT_FROM_COMMIT={}", commit.unwrap_or_default());
     println!("cargo::rustc-env=BUILT_AT_OPT_LEVEL={}", std::env::var("OPT_LEVEL").unwrap_or_default());
+    if has_fixed_address() {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+}
+
+/// Whether to link at a fixed address. Otherwise the loader adjusts 600 000 pointers at each start of the unoptimized
+/// program, which tests start thousands of times. Optimized programs keep their random address.
+fn has_fixed_address() -> bool {
+    let variable = |name: &str| std::env::var(name).unwrap_or_default();
+    variable("OPT_LEVEL") == "0"
+        && variable("TARGET") == "x86_64-unknown-linux-gnu"
+        && variable("HOST") == variable("TARGET")
+        && !variable("CARGO_CFG_TARGET_FEATURE").contains("crt-static")
 }
 
 /// The first digits of a commit, or `None` if the text is not one.

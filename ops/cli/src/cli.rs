@@ -7,6 +7,7 @@ use crate::commands::{
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
+use std::ffi::OsString;
 use std::time::Duration;
 use strandline_node::config::units;
 
@@ -115,6 +116,50 @@ pub enum Command {
     Completions(completions::CompletionsArgs),
 }
 
+type Describe = fn(clap::Command) -> clap::Command;
+
+/// The variants of [`Command`], for [`only_named`]. A test compares the two.
+const COMMANDS: &[(&str, Describe)] = &[
+    ("dev", dev::DevArgs::augment_args),
+    ("fault", fault::FaultArgs::augment_args),
+    ("demo", demo::DemoArgs::augment_args),
+    ("serve", serve::ServeArgs::augment_args),
+    ("gateway", gateway::GatewayArgs::augment_args),
+    ("topic", family::<topic::TopicCommand>),
+    ("produce", produce::ProduceArgs::augment_args),
+    ("consume", consume::ConsumeArgs::augment_args),
+    ("group", family::<group::GroupCommand>),
+    ("queue", family::<queue::QueueCommand>),
+    ("txn", family::<txn::TxnCommand>),
+    ("schema", family::<schema::SchemaCommand>),
+    ("dlq", family::<dlq::DlqCommand>),
+    ("ingest", family::<ingest::IngestCommand>),
+    ("cluster", family::<cluster::ClusterCommand>),
+    ("migrate", family::<link::migrate::MigrateCommand>),
+    ("mirror", family::<link::mirror::MirrorCommand>),
+    ("user", family::<user::UserCommand>),
+    ("acl", family::<acl::AclCommand>),
+    ("bench", family::<bench::BenchCommand>),
+    ("cert", family::<cert::CertCommand>),
+    ("config", family::<config::ConfigCommand>),
+    ("completions", completions::CompletionsArgs::augment_args),
+];
+
+fn family<T: Subcommand>(command: clap::Command) -> clap::Command {
+    T::augment_subcommands(command.subcommand_required(true).arg_required_else_help(true))
+}
+
+/// Builds a parser for only the first command that `words` name. Building all commands takes longer than most of them
+/// run. If that word is the value of an option, the parser refuses the line.
+pub fn only_named(words: &[OsString]) -> Option<clap::Command> {
+    let (name, describe) = words
+        .iter()
+        .skip(1)
+        .find_map(|word| COMMANDS.iter().find(|(name, _)| word.to_str() == Some(*name)))?;
+    let root = clap::Command::new("strandline").version(crate::version::VERSION).propagate_version(true);
+    Some(Global::augment_args(root).subcommand_required(true).subcommand(describe(clap::Command::new(*name))))
+}
+
 /// Parses a duration above zero: `500ms`, `15s`, `2m`, `1h`, `7d`, or seconds without a unit.
 pub fn parse_time(text: &str) -> Result<Duration, String> {
     match units::parse_time(text, Duration::from_secs(1))? {
@@ -136,8 +181,28 @@ mod tests {
     use super::*;
     use clap::CommandFactory;
 
+    fn words(line: &str) -> Vec<OsString> {
+        line.split_whitespace().map(OsString::from).collect()
+    }
+
     fn read(line: &str) -> Result<Cli, clap::Error> {
-        Cli::try_parse_from(line.split_whitespace())
+        crate::parse(&words(line))
+    }
+
+    #[test]
+    fn a_command_is_the_same_alone_and_among_all() {
+        for command in Cli::command().get_subcommands() {
+            let name = command.get_name();
+            let root = only_named(&words(&format!("strandline --json {name}"))).expect(name);
+            let shown = |command: &clap::Command| command.clone().render_long_help().to_string();
+            assert_eq!(shown(root.find_subcommand(name).expect(name)), shown(command));
+        }
+    }
+
+    #[test]
+    fn the_value_of_an_option_is_not_taken_for_the_command() {
+        let cli = read("strandline --bootstrap topic produce topic").unwrap();
+        assert!(matches!(cli.command, Command::Produce(_)) && cli.global.bootstrap == "topic");
     }
 
     #[test]

@@ -33,12 +33,14 @@ mod table;
 mod version;
 
 use clap::{CommandFactory, FromArgMatches};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 /// Runs the command that the arguments of the process name.
 pub fn run() -> ExitCode {
     use_small_pages();
-    let cli = match parse().map_err(node_flags::with_safe_advice) {
+    let words: Vec<OsString> = std::env::args_os().collect();
+    let cli = match parse(&words).map_err(node_flags::with_safe_advice) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() && std::env::args_os().any(|argument| argument == "--json") => {
             return exit::Failure::from(error).report(true);
@@ -58,10 +60,17 @@ pub fn run() -> ExitCode {
     code
 }
 
-/// Reads the command line, and warns of options without effect.
-fn parse() -> Result<cli::Cli, clap::Error> {
-    let mut command = cli::Cli::command();
-    let matches = command.try_get_matches_from_mut(std::env::args_os())?;
+/// Reads the command line. Help and errors come from the parser that knows all commands.
+fn parse(words: &[OsString]) -> Result<cli::Cli, clap::Error> {
+    match cli::only_named(words).map(|command| parse_with(command, words)) {
+        Some(Ok(cli)) => Ok(cli),
+        _ => parse_with(cli::Cli::command(), words),
+    }
+}
+
+/// Reads the command line with one parser, and warns of options without effect.
+fn parse_with(mut command: clap::Command, words: &[OsString]) -> Result<cli::Cli, clap::Error> {
+    let matches = command.try_get_matches_from_mut(words)?;
     let cli = cli::Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     for warning in idle_options::warnings(&command, &matches) {
         output::Output { json: cli.global.json }.remark(&warning);

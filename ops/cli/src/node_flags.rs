@@ -30,7 +30,10 @@ fn repeatable(name: &'static str, flag: &'static str) -> Arg {
 
 /// Returns Kafka's names for a key.
 pub fn aliases_of(key: &config::Key) -> impl Iterator<Item = &'static Alias> {
-    ALIASES.iter().filter(move |alias| alias.key().name == key.name)
+    // `Alias::key` searches all keys.
+    static KEY_NAMES: LazyLock<Vec<&str>> =
+        LazyLock::new(|| ALIASES.iter().map(|alias| alias.key().name).collect());
+    ALIASES.iter().zip(KEY_NAMES.iter()).filter(move |(_, name)| **name == key.name).map(|(alias, _)| alias)
 }
 
 /// Adds a flag for each key that `wanted` accepts. `default` returns the default value that its help shows.
