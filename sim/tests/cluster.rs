@@ -97,7 +97,7 @@ fn a_fault_without_an_end_lasts_until_everything_heals() {
     };
     cluster.inject(FaultKind::Partition, "node-1", Duration::MAX);
     cluster.inject(FaultKind::ClientCrash, "app", Duration::MAX);
-    cluster.run_for(Duration::from_secs(60));
+    cluster.run_for(Duration::from_secs(quick_or_whole(20, 60)));
     assert!(is_fenced(&mut cluster));
     assert!(!cluster.run_until_ended("app", Duration::from_secs(1)));
     cluster.heal();

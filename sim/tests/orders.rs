@@ -164,8 +164,10 @@ fn the_simulation_finds_the_order_that_a_hasty_worker_loses() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "an option for those who run tests")]
 fn a_patient_worker_loses_no_order_in_a_rebalance() {
-    strandline_sim::check(1..=5, |cluster| {
+    let seeds = if std::env::var("TEST_EFFORT").is_ok_and(|effort| effort == "whole") { 5 } else { 2 };
+    strandline_sim::check(1..=seeds, |cluster| {
         let lost = lost_orders(cluster, false);
         assert!(lost.is_empty(), "never processed: {lost:?}");
     });

@@ -3,6 +3,7 @@
 use crate::common;
 use crate::common::{Dev, Gateway, http};
 use serde_json::Value;
+use strandline_effort::quick_or_whole;
 
 /// Runs `bench load` for two seconds.
 fn load(dev: &Dev, args: &[&str]) -> Value {
@@ -37,12 +38,13 @@ fn every_acknowledged_record_is_in_the_log_once() {
     let urls = (1..=3).map(|node| format!("http://{}", dev.http(node))).collect::<Vec<_>>().join(",");
     let page = dev.dir.path().join("report.html");
     let file = dev.dir.path().join("report.json");
+    let rate = quick_or_whole("50", "300");
     let ways: [(&str, &[&str]); 4] = [
         // These two find the addresses of the cluster that --bootstrap names.
-        ("by-http", &["--via", "http", "--rate", "300", "--keys", "50"]),
+        ("by-http", &["--via", "http", "--rate", rate, "--keys", "50"]),
         ("by-kafka", &["--via", "kafka", "--rate", "max", "--concurrency", "5", "--keys", "9"]),
         ("by-batches", &["--via", "http", "--url", &urls, "--rate", "50", "--batch", "7"]),
-        ("by-grpc", &["--via", "grpc", "--rate", "300", "--batch", "2"]),
+        ("by-grpc", &["--via", "grpc", "--rate", rate, "--batch", "2"]),
     ];
     for (topic, way) in ways {
         let data_dir = dev.data_dir();

@@ -8,6 +8,7 @@ use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 use strandline_client::{AutoOffsetReset, Client, Record, TopicPartition};
+use strandline_effort::quick_or_whole;
 
 /// Generates unique lines with repeated keys.
 fn text(lines: usize, keys: usize) -> String {
@@ -56,7 +57,7 @@ fn produce_during(dev: &Dev, text: &str, faults: impl FnOnce() + Send) -> String
     let mut lines = text.split_inclusive('\n').map(str::to_owned).chain(more);
     let (before, mut sent) = (written(), String::new());
     let mut send = || {
-        let piece: String = lines.by_ref().take(1000).collect();
+        let piece: String = lines.by_ref().take(quick_or_whole(200, 1000)).collect();
         input.write_all(piece.as_bytes()).unwrap();
         sent += &piece;
         sent.len()
@@ -81,7 +82,7 @@ fn produce_during(dev: &Dev, text: &str, faults: impl FnOnce() + Send) -> String
 fn a_text_survives_nodes_killed_one_after_another_once_and_in_order() {
     let dev = Dev::start(3);
     dev.ok(&["topic", "create", "text", "--partitions", "12", "--replication", "3"]);
-    let text = text(120_000, 1000);
+    let text = text(quick_or_whole(15_000, 120_000), 1000);
     let text = produce_during(&dev, &text, || {
         for node in 1..=3 {
             let old = dev.kill(node);
@@ -97,10 +98,11 @@ fn a_text_survives_nodes_killed_one_after_another_once_and_in_order() {
 fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
     let dev = Dev::start(3);
     dev.ok(&["topic", "create", "text", "--partitions", "6", "--replication", "3"]);
-    let before = text(20_000, 100);
+    let lines = quick_or_whole(4_000, 20_000);
+    let before = text(lines, 100);
     assert!(dev.produce(&["text", "--key-separator", ":"], &before).status.success());
     // Under load: this producer's lines continue while everything dies and comes back.
-    let during: String = (0..20_000).map(|n| format!("during-{}:{n}\n", n % 50)).collect();
+    let during: String = (0..lines).map(|n| format!("during-{}:{n}\n", n % 50)).collect();
     let during = produce_during(&dev, &during, || {
         let old: Vec<i32> = (1..=3).map(|node| dev.kill(node)).collect();
         for (node, old) in (1..=3).zip(old) {
@@ -115,7 +117,7 @@ fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
 fn a_group_processes_everything_while_members_are_killed_and_added() {
     let dev = Dev::start(1);
     dev.ok(&["topic", "create", "work", "--partitions", "6"]);
-    let text = text(30_000, 300);
+    let text = text(quick_or_whole(5_000, 30_000), 300);
     assert!(dev.produce(&["work", "--key-separator", ":"], &text).status.success());
     let out = |n: usize| dev.dir.path().join(format!("member-{n}.txt"));
     let member = |n: usize| {

@@ -9,6 +9,7 @@ use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
+use strandline_effort::quick_or_whole;
 
 /// `strandline produce` with numbered lines, until it is stopped.
 struct Writer {
@@ -33,7 +34,7 @@ impl Writer {
             while !stop.load(Ordering::Relaxed) {
                 writeln!(input, "{number}").unwrap();
                 number += 1;
-                std::thread::sleep(Duration::from_millis(2));
+                std::thread::sleep(Duration::from_millis(quick_or_whole(25, 2)));
             }
             number
         });

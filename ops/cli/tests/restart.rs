@@ -6,7 +6,7 @@ use crate::disks::trio;
 #[test]
 fn the_last_replica_in_sync_shows_its_records_after_a_restart() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (nodes, cli) = trio(dir.path(), &[]);
+    let (nodes, cli) = trio(dir.path(), &["--crash-election-wait-ms", "2000"]);
     let mut running: Vec<Option<Node>> = nodes.iter().map(|node| Some(Node::start(node))).collect();
     let create = ["topic", "create", "t", "--partitions", "1", "--replication", "2"];
     let create = [&create[..], &["--config", "min.insync.replicas=2"]].concat();

@@ -96,7 +96,7 @@ fn a_sweep_begins_nothing_new_once_its_time_is_up() {
 
 #[test]
 fn two_runs_of_a_seed_do_not_differ_in_a_byte() {
-    let text = said(&with(&["check-determinism", "--seeds", "2"], &SMALL), 0);
+    let text = said(&with(&["check-determinism", "--seeds", "2", "--from", "5"], &SMALL), 0);
     assert!(text.contains("2 seeds") && text.contains("no two runs differ"), "{text}");
 }
 

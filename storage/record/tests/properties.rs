@@ -53,7 +53,7 @@ fn build(records: &mut [Record], compression: Compression, base: i64) -> Bytes {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(256))]
+    #![proptest_config(ProptestConfig::with_cases(strandline_effort::quick_or_whole(64, 256)))]
 
     #[test]
     fn records_come_out_as_they_went_in(

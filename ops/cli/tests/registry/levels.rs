@@ -35,8 +35,12 @@ const CASES: [([usize; 3], &str); 7] = [
 ];
 
 pub fn each_level_accepts_exactly_what_it_promises(address: &str) {
-    for kind in ["AVRO", "PROTOBUF", "JSON"] {
+    for (number, kind) in ["AVRO", "PROTOBUF", "JSON"].into_iter().enumerate() {
         for (case, ([first, second, candidate], verdicts)) in CASES.into_iter().enumerate() {
+            // The quick form tries each case with one kind.
+            if case % 3 != number && !strandline_effort::is_whole() {
+                continue;
+            }
             let subject = format!("{kind}-{case}");
             let set = |level: &str| {
                 let body = json!({"compatibility": level}).to_string();
