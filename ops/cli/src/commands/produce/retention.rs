@@ -30,9 +30,26 @@ impl Retention {
         let time = time_of_ms(timestamp_ms.filter(|ms| *ms < self.oldest_kept_ms)?);
         Some(format!(
             "warning: record {number} is from {time}, and topic {topic} has retention.ms={}, so the next retention \
-             check may delete it and others of that age; `strandline topic alter {} --config retention.ms=-1` keeps them",
+             check may delete it and others of that age; `strandline topic alter --config retention.ms=-1 {}` keeps them",
             self.retention_ms,
             shell::operand(topic)
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::Cli;
+    use clap::Parser;
+
+    #[test]
+    fn the_advised_command_is_valid_for_any_name() {
+        let retention = Retention { retention_ms: 1, oldest_kept_ms: 10 };
+        for topic in ["orders", "-orders"] {
+            let warning = retention.warning(topic, 1, Some(9)).expect("the record is too old");
+            let command = warning.split('`').nth(1).expect("a command");
+            assert!(Cli::try_parse_from(command.split(' ')).is_ok(), "{command}");
+        }
     }
 }
