@@ -11,7 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from comparison import load
+from comparison import jvm, load
 from comparison.install import home
 from comparison.process import Usage, compiler_seconds, resident_mib
 from comparison.systems import System
@@ -30,8 +30,8 @@ ROWS = {"idle": Row(0, 0), "10": Row(10, 500), "100": Row(100, 500), "100-waitin
 SET_UP_SECONDS_MAX = 300
 # For the records of an earlier row to arrive.
 DRAIN_SECONDS_MAX = 60
-# JVMs are warm when their compilers take less than this share of their processor time, or next to none.
-COMPILING_SHARE_MAX, COMPILING_CORES_MIN = 0.05, 0.005
+# Idle JVMs are warm when their compilers take less than this, whatever their share.
+COMPILING_CORES_MIN = 0.005
 # A system has not kept the rate if its consumers received a smaller share of the records that were sent meanwhile.
 RECEIVED_SHARE_MIN = 0.95
 
@@ -43,7 +43,7 @@ class CrowdPlan:
     seconds: float = 30
     # Before each row. It is repeated while JVMs compile, for at most `compile` in all rows together.
     warm: float = 5
-    compile: float = 600
+    compile: float = jvm.WARM_UP_SECONDS_MAX
 
     @property
     def seconds_max(self) -> float:
@@ -74,6 +74,10 @@ class CrowdRun:
     p50_ms: float
     p99_ms: float
 
+    @property
+    def is_cold(self) -> bool:
+        return is_compiling(self.cores, self.compiling_cores, jvm.COLD_SHARE)
+
     def remarks(self) -> Iterator[str]:
         """The reasons to distrust the figures."""
         if self.received < RECEIVED_SHARE_MIN * self.sent:
@@ -84,8 +88,8 @@ class CrowdRun:
             yield f"the JVMs still compiled with {self.compiling_cores:.3f} cores"
 
 
-def is_compiling(cores: float, compiling_cores: float) -> bool:
-    return compiling_cores > max(COMPILING_SHARE_MAX * cores, COMPILING_CORES_MIN)
+def is_compiling(cores: float, compiling_cores: float, share: float = jvm.WARM_SHARE) -> bool:
+    return compiling_cores > max(share * cores, COMPILING_CORES_MIN)
 
 
 class Services:

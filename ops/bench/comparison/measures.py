@@ -1,4 +1,5 @@
 """The measurements in each system's turn."""
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -6,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from comparison import load, readers, steady
+from comparison import jvm, load, no_broker, readers, steady
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
 from comparison.process import write_back
@@ -32,7 +33,7 @@ MEASURES = {
     "in-flight": "Strandline and NATS, each with its own client and as many records in flight",
     "readers": "Strandline's memory while 80 and 800 slow consumers catch up",
     "roofline": "the same bytes without a broker",
-    "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted; once, after the rounds",
+    "steady": "latency at 5 and 20 MB/s for minutes, while segments are deleted, and without a broker; once, after the rounds",
     "crowd": "latency, processor time and memory with up to 1 000 small services; after the rounds",
     "sick-node": "latency while one node of three is slow, paused, cut off or dead; after the rounds",
 }
@@ -43,7 +44,7 @@ AFTER_ROUNDS = {"steady", "crowd", "sick-node"}
 @dataclass
 class Plan:
     """Durations in seconds, and sizes."""
-    compile: float = 12
+    compile: float = jvm.WARM_UP_SECONDS_MAX
     warm: float = 3
     produce: float = 5
     latency: float = 5
@@ -53,6 +54,11 @@ class Plan:
 
 
 QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, partitions=(100, 1000), reader_counts=readers.COUNTS[:1])
+
+
+def compiling_share(found: Round) -> float:
+    """That of Kafka's JVMs during their turn; 0 without one."""
+    return found.get("jvm", {}).get("kafka", {}).get("compiling_share", 0)
 
 
 class Turns:
@@ -67,6 +73,7 @@ class Turns:
         self.found: Round = {}
         self.failures: list[str] = []
         self.compiled: Kafka | None = None
+        self.warm_up_seconds = 0.0
 
     def round(self, systems: list[str]) -> Round:
         self.found = {}
@@ -130,28 +137,38 @@ class Turns:
                 self.take(f"readers-{count}", name, partial(readers.measure, system, count))
 
     def kafka(self) -> None:
-        """Its nodes stay between their turns: a JVM takes a minute of load to compile its code. Idle they need little."""
+        """Its nodes stay between their turns: a JVM takes minutes of load to compile its code. Idle they need little."""
         if not THROUGH_LIBRDKAFKA & self.measures:
             return
         try:
             if not self.compiled:
                 self.compiled = Kafka(self.directory / "kafka", self.port + 400)
                 self.compiled.__enter__()
-                self.compile(self.compiled)
+                load.await_ready(self.compiled)
+                began = time.monotonic()
+                jvm.warm_up(self.compiled.pids(), partial(self.compile, self.compiled), self.plan.compile, self.say)
+                self.warm_up_seconds += time.monotonic() - began
+            compilers = jvm.Compilers(self.compiled.pids())
+            # A turn that fails halfway is not known to be warm.
+            self.found["jvm"] = {"kafka": {"compiling_share": 1}}
             self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
+            self.found["jvm"] = {"kafka": {"compiling_share": compilers.share()}}
         except Exception:
             self.close()  # The next turn begins with new nodes.
             raise
 
     def compile(self, system: Kafka) -> None:
-        """Loads each path through the broker for a while."""
-        load.await_ready(system)
-        if self.plan.compile:
-            with load.topic(system, "compile") as topic:
-                for size in (1024, 100):
-                    load.produce(system, topic, size, self.plan.compile)
+        """Loads each path through the broker that a turn will take."""
+        with load.topic(system, "compile") as topic:
+            for size in (1024, 100):
+                load.produce(system, topic, size, self.plan.produce)
+            if {"consume", "old-reader"} & self.measures:
                 load.consume(system, topic, self.plan.records_read)
-                load.latency(system, topic, self.plan.compile)
+            # A JVM compiles by the number of calls, which bulk raises slowly.
+            load.latency(system, topic, self.plan.latency)
+        if "sync" in self.measures:
+            with load.topic(system, "compile-sync", config="flush.messages=1") as topic:
+                load.produce(system, topic, 1024, self.plan.produce)
 
     def krabka(self) -> None:
         if self.krabka_programs and THROUGH_LIBRDKAFKA & self.measures:
@@ -204,8 +221,10 @@ class Turns:
 
     def steady(self, name: str, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
         """With new nodes for each rate, so that a run of one rate alone gives the same figures."""
+        if name == steady.NO_BROKER:
+            return no_broker.measure(self.directory, mb_per_s, plan)
         with self.new_system(name, "steady", steady.RETENTION_CHECK_MS) as system:
-            return steady.measure(system, self.binary, mb_per_s, plan)
+            return steady.measure(system, self.binary, mb_per_s, plan, self.say)
 
     def new_system(self, name: str, purpose: str, retention_check_ms: int | None = None, faults: bool = False) -> System:
         """One of the systems that speak Kafka's protocol."""

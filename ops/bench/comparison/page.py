@@ -7,9 +7,10 @@ from pathlib import Path
 from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
 from comparison.drawing import picture
+from comparison.measures import compiling_share
 from comparison.plot import plot
 from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread
-from comparison.steady import NAMES, SteadyRun, measured_apart
+from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE, PLOT = DOCS / "operate/performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
@@ -88,7 +89,7 @@ def steady_table(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Steal | Measured for |", "|---|---|---|---|---|---|---|---|"]
     for run in runs:
-        cells = [f"{run.asked_mb_per_s} MB/s", f"{NAMES[run.system]} {run.version}{' †' if measured_apart(run, runs) else ''}",
+        cells = [f"{run.asked_mb_per_s} MB/s", f"{ROWS[run.system]} {run.version}".strip(),
                  *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
                  "yes" if run.kept_rate else f"no: {shortfall(run)}",
                  "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
@@ -101,15 +102,12 @@ def steady_section(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     if not runs:
         return ""
-    ours = [run for run in runs if run.system == "strandline"]
-    machines = " ".join(f"At {run.asked_mb_per_s} MB/s: {run.machine}." for run in ours)
-    if len({(run.machine, run.boot_id) for run in ours}) == 1:
-        machines = f"{ours[0].machine}."
-    setting = (f"{machines} Each row is one run, with the time from when a request was due "
+    setting = (f"{runs[0].machine}. Each row is one run, with the time from when a request was due "
                "to its acknowledgement. Steal is the processor time that the host withheld. "
                "In the plot, a gap is a second without an acknowledgement.")
-    if any(measured_apart(run, runs) for run in runs):
-        setting += " **† marks a run from another machine than Strandline's, so its figures give no ratio.**"
+    if any(run.system == NO_BROKER for run in runs):
+        setting += (" *No broker* is the disk alone: three threads append the same bytes to one log each and sync them, "
+                    "without network, protocol, checksums or a client.")
     return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
@@ -155,6 +153,8 @@ def sick_section(runs: list[sick.SickRun]) -> str:
                f"that leads the metadata is [sick](slow-nodes.md) for {sick.SECONDS} s, and percentiles count from second {sick.SETTLED_SECONDS} on. "
                "The faults of disks delay only syncs, for which Kafka by default does not wait. Strandline's connections pass the proxies of "
                "`strandline dev --faults`. Each row is one run of the measure `sick-node`.")
+    if any(run.system.startswith("kafka") for run in runs):
+        setting += f" Kafka's JVMs have run for only {sick.JVM_WARM_SECONDS} s, so its rows show the effect of a fault, and not its best latency."
     return f"### With one sick node\n\n{textwrap.fill(setting, 110, break_on_hyphens=False)}\n\n{sick_table(runs)}"
 
 
@@ -192,9 +192,12 @@ def write(found: Results) -> None:
     if found.steady:
         PLOT.write_text(plot(found.steady))
     versions = found.versions
-    krabka = f"Krabka {versions['krabka']}, " if "krabka" in versions else ""
-    setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {krabka}"
-               f"NATS {versions['nats']}, librdkafka {versions['librdkafka']}. Each result is the median of {len(found.rounds)} rounds. "
+    measured = {system for each in found.rounds for systems in each.values() for system in systems}
+    others = "".join(f"{name} {versions[system]}, " for system, name in (("krabka", "Krabka"), ("nats", "NATS")) if system in measured)
+    compiling = max(map(compiling_share, found.rounds))
+    warm = f"Kafka was warm: its JVMs' compilers took at most {100 * compiling:.0f} % of its processor time in a round. " if compiling else ""
+    setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {others}"
+               f"librdkafka {versions['librdkafka']}. Each result is the median of {len(found.rounds)} rounds. {warm}"
                "A ratio is taken within each round, so its median may differ from the ratio of the medians; the lowest and the highest "
                "are in parentheses. A ratio above 1 means that Strandline is better. "
                f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out. "

@@ -2,7 +2,7 @@
 import math
 
 from comparison.drawing import STYLE, WIDTH, document, line, text
-from comparison.steady import NAMES, SteadyRun, measured_apart
+from comparison.steady import ROWS, SteadyRun
 
 # The edges of a panel's plot, and the height of a whole panel.
 LEFT, RIGHT, TOP, BOTTOM, PANEL = 76, WIDTH - 36, 44, 264, 296
@@ -13,6 +13,7 @@ LINES = """
   .end { text-anchor: end } .key { stroke-width: 3 }
   path { fill: none; stroke-width: 1.2; stroke-linejoin: round; stroke-linecap: round }
   .strandline { stroke: var(--strandline) } .kafka { stroke: var(--kafka) } .krabka { stroke: var(--krabka) }
+  .no-broker { stroke: #2da44e }
 """
 
 
@@ -54,8 +55,7 @@ class Panel:
         parts = []
         for place, run in enumerate(runs):
             x, y = RIGHT - (len(runs) - place) * LEGEND_WIDTH, self.top + 20
-            name = NAMES[run.system] + (" †" if measured_apart(run, runs) else "")
-            parts += [line(x, y, x + 20, y, f"key {run.system}"), text(x + 26, y + 4, name)]
+            parts += [line(x, y, x + 20, y, f"key {run.system}"), text(x + 26, y + 4, ROWS[run.system])]
         return parts
 
 

@@ -1,4 +1,5 @@
 """The figures of a run, and the ratios that follow from them."""
+import hashlib
 import json
 import os
 import platform
@@ -8,19 +9,21 @@ import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Any, NamedTuple, Self
+from typing import Any, NamedTuple, Self, TypeVar
 
 from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
 from comparison.measures import Round
 from comparison.sick import SickRun
-from comparison.steady import NAMES, SteadyRun
+from comparison.steady import NAMES, ROWS, SteadyRun
 from comparison.systems import Krabka, program_version
 
 FILE = Path(__file__).resolve().parent.parent / "comparison.json"
 # The highest ratio of all rounds over the lowest.
 RATIO_SPREAD_MAX = 10
+BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+Run = TypeVar("Run", SteadyRun, SickRun)
 
 
 class Spread(NamedTuple):
@@ -82,6 +85,12 @@ SHARES = [
 ]
 
 
+def comparable(runs: list[Run], new: Run) -> list[Run]:
+    """The runs that may share a table with a new one: those of its machine and its builds."""
+    return [run for run in runs if (run.machine, run.boot_id, run.build) == (new.machine, new.boot_id, new.build)
+            and (run.system != new.system or run.version == new.version)]
+
+
 @dataclass
 class Results:
     taken_at: str
@@ -92,6 +101,12 @@ class Results:
     steady: list[SteadyRun] = field(default_factory=list)
     crowd: list[CrowdRun] = field(default_factory=list)
     sick: list[SickRun] = field(default_factory=list)
+    # Rounds in which Kafka's JVMs still compiled. They count for no system.
+    cold_rounds: list[Round] = field(default_factory=list)
+    # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
+    boot_id: str | None = None
+    # A hash of Strandline's program, since a version does not tell how it was compiled; None if it was not recorded.
+    build: str | None = None
 
     @classmethod
     def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:
@@ -100,7 +115,8 @@ class Results:
             versions["before"] = program_version(before)
         if krabka_programs:
             versions["krabka"] = program_version(krabka_programs / Krabka.PROGRAMS[0])
-        return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(), versions)
+        return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(), versions,
+                   boot_id=BOOT_ID.read_text().strip(), build=hashlib.sha256(binary.read_bytes()).hexdigest()[:16])
 
     @classmethod
     def load(cls, file: Path) -> Self:
@@ -108,12 +124,16 @@ class Results:
         stored["steady"] = [SteadyRun(**run) for run in stored.get("steady", [])]
         stored["crowd"] = [CrowdRun(**run) for run in stored.get("crowd", [])]
         stored["sick"] = [SickRun(**run) for run in stored.get("sick", [])]
-        return cls(**{name: stored[name] for name in cls.__dataclass_fields__})
+        return cls(**{name: stored[name] for name in cls.__dataclass_fields__ if name in stored})
 
     def merge(self, run: SteadyRun) -> None:
-        """Adds a run of the steady load, in place of an earlier one of the same system and rate."""
-        runs = {(each.asked_mb_per_s, list(NAMES).index(each.system)): each for each in [*self.steady, run]}
+        """Adds a run of the steady load, in place of an earlier one of the same system and rate, and of all that are not comparable."""
+        runs = {(each.asked_mb_per_s, list(ROWS).index(each.system)): each for each in [*comparable(self.steady, run), run]}
         self.steady = [runs[key] for key in sorted(runs)]
+
+    def merge_sick(self, run: SickRun) -> None:
+        """Like `merge`, by system and case."""
+        self.sick = list({(each.case, each.system): each for each in [*comparable(self.sick, run), run]}.values())
 
     def save(self, file: Path) -> None:
         """In addition to the figures of every round, the file has the ratios, which `load` does not need."""

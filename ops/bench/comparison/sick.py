@@ -65,6 +65,9 @@ class SickRun:
     p50_ms: float | None
     p99_ms: float | None
     commit_p50_ms: float | None
+    # As in `Results`.
+    boot_id: str | None = None
+    build: str | None = None
 
 
 @contextmanager

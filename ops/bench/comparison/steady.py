@@ -7,17 +7,20 @@ import json
 import shutil
 import signal
 import subprocess
+from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from comparison import load
+from comparison import jvm, load
 from comparison.process import disk_use, withheld_seconds
 from comparison.systems import Kafka, System
 from harness.disk import await_quiet_disk, await_steady_syncs
 
 # The systems that speak Kafka's protocol, with their names on the pages. `before` is another build of Strandline.
 NAMES = {"strandline": "Strandline", "before": "Strandline before", "kafka": "Kafka", "krabka": "Krabka"}
+NO_BROKER = "no-broker"
+ROWS = NAMES | {NO_BROKER: "No broker"}
 # In MB/s.
 RATES = [5, 20]
 RECORD_BYTES, RECORDS_PER_REQUEST, REQUESTS_IN_FLIGHT = 1000, 10, 256
@@ -29,7 +32,7 @@ EXIT_INTERRUPTED = 130
 KEPT_SHARE = 0.99
 # A system that falls further behind has not kept the rate, even if it catches up before the end.
 LAG_SECONDS_MAX = 10
-BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
+WARM_UP_PASS_SECONDS = 20
 
 
 @dataclass
@@ -37,7 +40,7 @@ class SteadyPlan:
     """Durations in seconds, and sizes. A partition retains two segments and the open one."""
     seconds: float
     disk_bytes_max: float
-    compile: float = 60
+    compile: float = jvm.WARM_UP_SECONDS_MAX
     warm: float = 10
     segment_bytes: int = 32 << 20
 
@@ -68,8 +71,11 @@ class SteadyRun:
     p99_ms_by_second: list[float | None]
     # The share of the processors' time that the host of a virtual machine withheld; None if it was not recorded.
     withheld: float | None = None
-    # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
+    # As in `Results`.
     boot_id: str | None = None
+    build: str | None = None
+    # Of the nodes' processor time; see `jvm`.
+    compiling_share: float | None = None
 
     @property
     def reached_rate(self) -> bool:
@@ -86,12 +92,6 @@ class SteadyRun:
         return not self.failed_requests and self.reached_rate and self.lag_seconds_max <= LAG_SECONDS_MAX
 
 
-def measured_apart(run: SteadyRun, runs: list[SteadyRun]) -> bool:
-    """Whether this run cannot be compared with Strandline's at its rate, because the two are not known to share a machine."""
-    ours = next((each for each in runs if (each.system, each.asked_mb_per_s) == ("strandline", run.asked_mb_per_s)), run)
-    return ours is not run and (run.boot_id is None or run.boot_id != ours.boot_id)
-
-
 def client(system: System, binary: Path, topic: str) -> list[object]:
     """The command of the client, without its load."""
     return [binary, "--json", "bench", "load", "--via", "kafka", "--brokers", system.addresses, "--topic", topic, "--replication", load.REPLICAS]
@@ -103,21 +103,22 @@ def requests(mb_per_s: int) -> list[object]:
             "--concurrency", REQUESTS_IN_FLIGHT]
 
 
-def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
+def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan, say: Callable[[str], None]) -> dict[str, Any]:
     """Loads running nodes, and returns the measured fields of a `SteadyRun`."""
     load.await_ready(system)
     if plan.compile and isinstance(system, Kafka):
         # Many small requests let the JVM compile the path of a request, and leave little on the disk.
         with load.topic(system, "compile") as topic:
-            small = ["--rate", "max", "--concurrency", 32, "--size", 100, "--duration", f"{plan.compile:.0f}s"]
-            load.run([*client(system, binary, topic), *small], plan.compile)
+            small = ["--rate", "max", "--concurrency", 32, "--size", 100, "--duration", f"{WARM_UP_PASS_SECONDS}s"]
+            jvm.warm_up(system.pids(), lambda: load.run([*client(system, binary, topic), *small], WARM_UP_PASS_SECONDS), plan.compile, say)
     with load.topic(system, "steady", config=f"segment.bytes={plan.segment_bytes},retention.bytes={2 * plan.segment_bytes}") as topic:
         await_quiet_disk(system.directory)
         await_steady_syncs(system.directory)
         command = [*client(system, binary, topic), *requests(mb_per_s), "--warmup", f"{plan.warm:.0f}s", "--duration", f"{plan.seconds:.0f}s"]
-        before = withheld_seconds()
+        before, compilers = withheld_seconds(), jvm.Compilers(system.pids())
         report, disk_bytes, filled_disk = run_within_disk(system, command, mb_per_s, plan)
         withheld = (withheld_seconds() - before) / (plan.warm + report["seconds"])
+        compiling_share = compilers.share()
     if not report["requests"]["acknowledged"]:
         raise RuntimeError(f"no request was acknowledged after the warm-up, with {disk_bytes / 1e9:.1f} GB on disk")
     latency = report["latency_ms"]
@@ -126,7 +127,7 @@ def measure(system: System, binary: Path, mb_per_s: int, plan: SteadyPlan) -> di
         "mb_per_s": report["bytes_per_second"] / 1e6, "failed_requests": report["requests"]["failed"] + report["requests"]["refused"],
         "p50_ms": latency["p50"], "p99_ms": latency["p99"], "p999_ms": latency["p999"], "withheld": round(withheld, 4),
         "p99_ms_by_second": [point["p99_ms"] and round(point["p99_ms"], 2) for point in report["series"]],
-        "boot_id": BOOT_ID.read_text().strip(),
+        "compiling_share": round(compiling_share, 4),
     }
 
 
