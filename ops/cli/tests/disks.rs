@@ -245,6 +245,12 @@ fn a_node_serves_more_partitions_than_it_may_open_files() {
     for start in 1..=2 {
         let mut node = start_limited(&flags, 256);
         if start == 1 {
+            #[cfg(target_os = "linux")]
+            wait_for("the idle node to reserve its table of descriptors", || {
+                let status = std::fs::read_to_string(format!("/proc/{}/status", node.0.id()));
+                let size = |line: &str| line.strip_prefix("FDSize:")?.trim().parse::<u32>().ok();
+                status.is_ok_and(|status| status.lines().find_map(size) >= Some(256))
+            });
             let create =
                 ["topic", "create", "--if-not-exists", "t", "--partitions", "300", "--replication", "1"];
             wait_for("the node to take a topic", || cli.run(&create).status.success());

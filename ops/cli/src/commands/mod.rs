@@ -52,7 +52,9 @@ type Running<'a> = LocalBoxFuture<'a, Result<(), Failure>>;
 pub fn run(cli: Cli) -> Result<(), Failure> {
     let Cli { global, command } = cli;
     let out = Output { json: global.json };
-    if !matches!(command, Command::Serve(_) | Command::Gateway(_)) {
+    if matches!(command, Command::Serve(_) | Command::Gateway(_)) {
+        crate::descriptors::reserve_table();
+    } else {
         logging::for_command(global.verbose);
     }
     let global = match command {
