@@ -10,24 +10,31 @@ pub(super) type ByProtocol = [Counts; 2];
 pub(super) struct Writes {
     /// The last report of each node.
     reported: BTreeMap<u64, ByProtocol>,
-    /// Requests since the last tick.
-    recent: ByProtocol,
+    /// Requests since the last tick; `None` if no report has arrived since.
+    recent: Option<ByProtocol>,
+    /// The requests of the last tick, until they have been repeated.
+    previous: ByProtocol,
 }
 
 impl Writes {
     /// Takes the counts since the start of each node. A node that was missing before adds nothing, because its
     /// requests may be old.
     pub(super) fn update(&mut self, reported: BTreeMap<u64, ByProtocol>) {
+        let mut recent = self.recent.take().unwrap_or_default();
         for (node, now) in &reported {
             let Some(before) = self.reported.get(node) else { continue };
-            self.recent = [0_usize, 1].map(|at| self.recent[at].plus(&now[at].since(&before[at])));
+            recent = [0_usize, 1].map(|at| recent[at].plus(&now[at].since(&before[at])));
         }
+        self.recent = Some(recent);
         self.reported = reported;
     }
 
-    /// Returns the requests since the last call.
+    /// Returns the requests since the last call. Reports and ticks have separate timers, so a tick can fall between two
+    /// reports. It then repeats the previous result once, because an empty one would mean that nothing was written.
     pub(super) fn take(&mut self) -> ByProtocol {
-        std::mem::take(&mut self.recent)
+        let Some(recent) = self.recent.take() else { return std::mem::take(&mut self.previous) };
+        self.previous.clone_from(&recent);
+        recent
     }
 }
 
@@ -42,6 +49,17 @@ mod tests {
         for (first, second, new) in [(100, 200, 0), (101, 202, 3), (0, 206, 4), (5, 206, 5)] {
             writes.update([(1, node(first)), (2, node(second))].into());
             assert_eq!(writes.take()[0].by_micros().values().sum::<u64>(), new);
+        }
+    }
+
+    #[test]
+    fn a_tick_without_a_report_repeats_the_previous_one_once() {
+        let mut writes = Writes::default();
+        for count in [1_u64, 4] {
+            writes.update([(1, [Counts::from_micros(&[(7, count)].into()), Counts::default()])].into());
+        }
+        for expected in [3_u64, 3, 0] {
+            assert_eq!(writes.take()[0].by_micros().values().sum::<u64>(), expected);
         }
     }
 }
