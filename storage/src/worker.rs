@@ -1,4 +1,4 @@
-//! Workers for blocking file operations, which must not hold up async tasks. Code that needs one implements
+//! Workers for blocking file operations, which must not run on async tasks. Code that needs one implements
 //! [`Worker`], and a [`WorkerHost`] runs it. The real host gives each worker an OS thread that parks while
 //! nothing is pending; a wake-up costs about 55 µs, so one wake-up serves everything that has gathered. The
 //! simulated host runs workers from a task on simulated time, so that no thread exists there.
@@ -15,19 +15,8 @@ pub trait Worker: Send + 'static {
 
     /// Fixes the work of the next `run` to what is pending now; later requests wait for the run after that.
     /// Called by hosts without threads, which let simulated time pass between the beginning and the end of a
-    /// piece of work, and before [`Worker::is_round_short`].
+    /// piece of work.
     fn begin(&mut self) {}
-
-    /// Whether [`Worker::is_round_short`] can be true.
-    fn has_short_rounds(&self) -> bool {
-        false
-    }
-
-    /// Whether the work that `begin` has fixed is about one small write and its sync. A host may run such a round on
-    /// the thread that woke the worker, to save the wake-up.
-    fn is_round_short(&self) -> bool {
-        false
-    }
 
     /// Does everything that is pending and returns. An error is fatal: the host reports it and ends the
     /// process, because an fsync error must never be retried.

@@ -10,7 +10,6 @@ pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
-mod inline;
 pub(crate) mod metadata;
 pub(crate) mod pool;
 pub(crate) mod problems;
@@ -115,7 +114,7 @@ pub trait Listener: Send {
 
 /// The environment of the product.
 pub struct RealEnv {
-    workers: Arc<inline::InlineHost>,
+    workers: Arc<ThreadHost>,
     seed: u64,
     version: &'static str,
     change_log_level: fn(Option<&str>),
@@ -135,7 +134,7 @@ impl RealEnv {
     pub fn new() -> Self {
         hang_up::prepare();
         let on_fatal = Arc::new(|worker: &str, error: &io::Error| end_process(worker, error));
-        let workers = Arc::new(inline::InlineHost::new(ThreadHost::new(on_fatal)));
+        let workers = Arc::new(ThreadHost::new(on_fatal));
         RealEnv {
             workers,
             seed: rand::random(),

@@ -7,7 +7,6 @@ use super::segment_sync::SegmentSync;
 use super::write_back::WriteBack;
 use super::{JournalEnd, LiveFile, Pending, cost};
 use crate::checkpoint;
-use crate::config::CommitMode;
 use crate::disk::{BlockBuffer, DiskFile};
 use crate::files::{FileKey, check_kept};
 use crate::log::{FlushedEnd, PartitionLog};
@@ -26,8 +25,6 @@ use strandline_record::TopicPartition;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Payload limit where groups may be synced in the segments: each sync costs more there.
 const BULK_BYTES_MAX: usize = 8 << 20;
-/// Size up to which a group takes hardly longer than its sync.
-const SHORT_GROUP_BYTES: u64 = 32 << 10;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
 /// Bytes written to an unprepared file after which preparing the next one is worthwhile. A prepared file waits until it is
@@ -92,20 +89,15 @@ impl JournalWriter {
         }
     }
 
-    /// Whether a group of this size goes to the current file.
-    fn stays_in_file(&self, bytes: u64) -> bool {
-        let files = &self.shared.journal_files;
-        self.current.as_ref().is_some_and(|current| {
-            let full = current.position > 0 && current.position + bytes > files.file_bytes();
-            let better = !current.prepared && current.position >= PREPARE_AFTER && files.has_ready();
-            !full && !better && !self.shared.journal.is_given_up(current.generation)
-        })
-    }
-
     /// Makes sure that the current file has room for `bytes`, and starts the next one if necessary.
     fn make_room(&mut self, bytes: u64) -> io::Result<&mut Current> {
         let files = &self.shared.journal_files;
-        if !self.stays_in_file(bytes) {
+        let stay = self.current.as_ref().is_some_and(|current| {
+            let full = current.position > 0 && current.position + bytes > files.file_bytes();
+            let better = !current.prepared && current.position >= PREPARE_AFTER && files.has_ready();
+            !full && !better && !self.shared.journal.is_given_up(current.generation)
+        });
+        if !stay {
             if files.used() >= files.max() {
                 // All files are in use because the checkpoint worker did not keep up; writing cannot continue
                 // without a checkpoint.
@@ -319,19 +311,6 @@ impl Worker for JournalWriter {
             self.stuck = self.take();
         }
         self.begun = true;
-    }
-
-    fn has_short_rounds(&self) -> bool {
-        true
-    }
-
-    fn is_round_short(&self) -> bool {
-        let size = format::group_size(self.stuck.iter().map(|pending| &pending.entry), Place::Journal);
-        // A new file may need a checkpoint first.
-        size <= SHORT_GROUP_BYTES
-            && self.stays_in_file(size)
-            && !self.refused
-            && matches!(self.shared.config.commit_mode, CommitMode::Measured | CommitMode::Journal)
     }
 
     fn run(&mut self) -> io::Result<()> {
