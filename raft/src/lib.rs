@@ -4,7 +4,6 @@
 //! * `handle`, `leadership`, `membership`: the interface for the node, to propose commands, follow the image,
 //!   and know the leader and the members;
 //! * `start`, `tasks`: open log and state, and start and watch the tasks;
-//! * `chain`, `runtime`: run the tasks that an entry passes on one thread;
 //! * `elections`: when a node campaigns, and whom it supports;
 //! * `proposals`, `proposal_queue`: combine many commands into few log entries;
 //! * `reads`: linearizable reads;
@@ -25,7 +24,6 @@
 //! The body of an `async fn` is compiled in each crate that awaits it. Public ones therefore await a boxed
 //! future, which keeps openraft's code in this crate.
 
-mod chain;
 mod change_kind;
 mod commit_notices;
 mod comparison;
@@ -48,7 +46,6 @@ mod proposals;
 mod reads;
 pub mod recover;
 mod restore;
-mod runtime;
 mod scrub;
 mod service;
 mod snapshots;

@@ -14,7 +14,6 @@ use crate::messages::{AppendReply, VoteCall};
 use crate::progress::RoundTrips;
 use crate::proto::raft_client::RaftClient;
 use crate::proto::{Message, SnapshotChunk};
-use crate::runtime::ChainExecutor;
 use crate::types::{AppendResult, Snapshot, StreamAppendResult, TypeConfig, Vote};
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -149,7 +148,6 @@ impl Peers {
         let (connect, address) = (self.connect.clone(), address.to_owned());
         let (fallbacks, attempts) = (self.fallback_addresses.clone(), ConnectAttempts::default());
         Endpoint::from_static("http://raft.strandline")
-            .executor(ChainExecutor)
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
             // A connection whose packets are lost for good (for example because a firewall forgot it) looks

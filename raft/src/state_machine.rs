@@ -9,7 +9,6 @@
 //! proposer is answered after the image with the effect of its command is published; a snapshot is durable
 //! before openraft learns of it and may purge the log.
 
-use crate::chain;
 use crate::change_kind::ChangeKind;
 use crate::feed::ImageFeed;
 use crate::log::LogStore;
@@ -31,8 +30,6 @@ use tokio::sync::oneshot;
 
 /// Most entries applied before the image is published and their proposers are answered.
 const APPLY_CHUNK: usize = 256;
-/// Largest entry of offsets or transactions that is applied while other tasks of Raft wait for this thread.
-const QUICK_ENTRY_BYTES: usize = 16 << 10;
 /// Writes to the state store between two flushes.
 const WRITES_PER_FLUSH: u32 = 1024;
 /// Snapshots below this size are taken whenever enough entries have come. A larger one also waits until the log has
@@ -178,9 +175,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
                             io::Error::new(io::ErrorKind::InvalidData, what)
                         })?;
                         entry_kind = ChangeKind::of_command(&command);
-                        if entry_kind == ChangeKind::Cluster || proposal.0.len() > QUICK_ENTRY_BYTES {
-                            chain::end();
-                        }
                         machine::apply(&mut self.image, log_id.index, &command, &mut delta)
                     }
                     EntryPayload::Blank => Response::Done,
@@ -202,7 +196,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             if applied < APPLY_CHUNK {
                 return Ok(());
             }
-            chain::end();
         }
     }
 
@@ -234,7 +227,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, bytes: Bytes) -> io::Result<()> {
-        chain::end();
         let image = snapshot::decode(&bytes).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))?;
         let (reply, done) = oneshot::channel();
         self.worker.push(Task::Install { meta: meta.clone(), bytes, reply });

@@ -1,6 +1,5 @@
 //! The tasks that run beside openraft's own, from the start of Raft until its shutdown.
 
-use crate::chain;
 use futures::FutureExt;
 use parking_lot::Mutex;
 use std::panic::AssertUnwindSafe;
@@ -31,7 +30,7 @@ impl Tasks {
         });
         let mut running = self.running.lock();
         running.retain(|task| !task.is_finished());
-        running.push(chain::spawn(&self.runtime, task.boxed()));
+        running.push(self.runtime.spawn(task));
     }
 
     /// Reports an error after which the node must stop.

@@ -13,7 +13,7 @@ use std::future::Future;
 use strandline_metadata::{Command, Response};
 
 /// Tokio with seeded randomness. Everything that openraft spawns must be spawned within [`scope`].
-pub type Runtime = openraft_rt::deterministic_rng::DeterministicRng<crate::runtime::ChainRuntime>;
+pub type Runtime = openraft_rt::deterministic_rng::DeterministicRng<openraft::impls::TokioRuntime>;
 
 openraft::declare_raft_types!(
     pub TypeConfig:
