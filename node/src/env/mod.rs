@@ -5,7 +5,6 @@
 //! The private submodules are the handles that all other modules build on: reader threads, `Clock`, `Metadata` and
 //! `Problems`.
 
-pub(crate) mod chain;
 pub(crate) mod clock;
 pub mod descriptors;
 pub(crate) mod disk_reads;

@@ -55,7 +55,7 @@ async fn accept(
             let io = acceptor.next().await;
             let (broker, streams, grpc) = (broker.clone(), streams.clone(), grpc.clone());
             let (stopping, gateways) = (stopping.clone(), gateways.clone());
-            crate::env::chain::spawn(async move {
+            crate::env::spawn(async move {
                 tokio::select! {
                     biased;
                     () = stopping.cancelled() => {}

@@ -57,7 +57,6 @@ pub use wait::FetchWaiter;
 
 use crate::context::Context;
 use crate::context::meters::TopicMeters;
-use crate::env::chain::wake_in_chain;
 use crate::error::ServeError;
 use crate::partition::replica::{Fetcher, Fetchers};
 use bytes::Bytes;
@@ -391,13 +390,14 @@ impl Partition {
 
     fn perform(&self, deferred: DeferredActions) {
         self.check_invariants();
-        // Consumers first: a producer's task may go on to its next append, and wait for the disk.
-        wake_in_chain(|| {
-            deferred.wake.iter().filter_map(Weak::upgrade).for_each(|waiter| waiter.wake());
-            for (completion, result) in deferred.done {
-                completion.complete(result);
+        for (completion, result) in deferred.done {
+            completion.complete(result);
+        }
+        for waiter in deferred.wake {
+            if let Some(waiter) = waiter.upgrade() {
+                waiter.wake();
             }
-        });
+        }
         if let Some(fetcher) = deferred.acknowledge {
             fetcher.mark_dirty(self.tp);
         }

@@ -5,7 +5,6 @@
 
 use super::leading::Waiting;
 use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
-use crate::env::chain::wake_in_chain;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -25,8 +24,6 @@ const QUICK_REQUEST_BYTES: usize = 16 << 20;
 const REQUEST_BYTES_MAX: usize = 256 << 20;
 /// The same as a time off the workers, because tiny records and headers take far longer than their bytes.
 const REQUEST_MS_MAX: u64 = 750;
-/// Size up to which sending a batch to a follower is cheaper than waking a thread for that.
-const SMALL_BATCH_BYTES: usize = 16 << 10;
 
 /// An acknowledged batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -105,8 +102,7 @@ impl Partition {
                 Err(refusal) => (Err(refusal), checked),
             };
             let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
-            let append = || self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
-            let append = |()| if batch.len() <= SMALL_BATCH_BYTES { wake_in_chain(append) } else { append() };
+            let append = |()| self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
             let appended = match (in_order.and_then(append), doubt) {
                 // The log reports refused ids only after it has checked the producer's sequence.
                 (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {

@@ -54,7 +54,7 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
                 false => None,
             };
             let (front, stopping) = (front.clone(), stopping.clone());
-            crate::env::chain::spawn(async move {
+            crate::env::spawn(async move {
                 tokio::select! {
                     biased;
                     () = stopping.cancelled() => {}
