@@ -34,15 +34,18 @@ pub const PATCHES: &str = "sim/mutants";
 const TABLE: &str = "sim/MUTANTS.md";
 /// Number of runs without a mutant that must pass before mutants are tried.
 const CLEAN_SEEDS: u64 = 5;
+/// The simulator's own length of an exploration.
+const USUAL_SECONDS: u64 = 60;
 /// A scenario gets one in this many seeds, because most scenarios catch a mutant at once or never.
 const SCENARIO_SHARE: u64 = 10;
 /// A mutant that names a condition gets this many times the seeds, because few of them draw it.
 const CONDITION_FACTOR: u64 = 4;
 
 pub const HELP: &str = "\
-cargo xtask mutants [NAME…] [--seeds N] [--jobs J] [--profile P] [--again] [--list]
+cargo xtask mutants [NAME…] [--seeds N] [--seconds T] [--jobs J] [--profile P] [--again] [--list]
     NAME       only mutants whose names begin with this
     --seeds    runs of a mutant before it counts as a survivor (500); with a condition, those of 4 N seeds that draw it
+    --seconds  simulated seconds with faults in each exploration (60)
     --jobs     runs in parallel (2)
     --profile  cargo profile of the builds (release)
     --again    also try mutants that were caught before
@@ -53,6 +56,7 @@ cargo xtask mutants [NAME…] [--seeds N] [--jobs J] [--profile P] [--again] [--
 pub struct Options {
     names: Vec<String>,
     seeds: u64,
+    seconds: u64,
     jobs: u16,
     profile: String,
     again: bool,
@@ -66,6 +70,7 @@ impl Options {
         let mut options = Options {
             names: Vec::new(),
             seeds: 500,
+            seconds: USUAL_SECONDS,
             jobs: 2,
             profile: "release".to_owned(),
             again: false,
@@ -79,6 +84,11 @@ impl Options {
                 "--seeds" => {
                     let seeds = value()?;
                     options.seeds = seeds.parse().ok().filter(|n| *n > 0).ok_or_else(|| wrong(seeds))?;
+                }
+                "--seconds" => {
+                    let seconds = value()?;
+                    options.seconds =
+                        seconds.parse().ok().filter(|n| *n > 0).ok_or_else(|| wrong(seconds))?;
                 }
                 "--jobs" => {
                     let jobs = value()?;
@@ -194,7 +204,7 @@ impl MutantRunner {
         let program = checkout.build("woven")?;
         checkout.revert()?;
         let report = checkout.scratch_file("unpatched.json");
-        let clean = Simulator { program, mutant: None, jobs: options.jobs, report };
+        let clean = Simulator { program, mutant: None, seconds: options.seconds, jobs: options.jobs, report };
         let found = clean.sweep(Sweep { runs: Runs::Usual, from: 0, seeds: CLEAN_SEEDS })?;
         if let Some(failure) = found.failures.first() {
             let what = format!("seed {} fails without any mutant: {}", failure.seed, failure.by);
@@ -235,7 +245,11 @@ impl MutantRunner {
             match find_failure(&mutant, &self.clean, runs, most, &mut spent) {
                 Ok(None) => {}
                 Ok(Some(failure)) => {
-                    caught = Some((place, failure));
+                    let mut run = format!("{place}, seed {}", failure.seed);
+                    if mutant.seconds != USUAL_SECONDS && !matches!(runs, Runs::Scenario(_)) {
+                        run = format!("{run}, {} s", mutant.seconds);
+                    }
+                    caught = Some((run, failure));
                     break;
                 }
                 // Some hazards have no scenario.
@@ -248,7 +262,7 @@ impl MutantRunner {
             }
         }
         let (caught_by, run) = match caught {
-            Some((place, failure)) => (Some(failure.by), format!("{place}, seed {}", failure.seed)),
+            Some((run, failure)) => (Some(failure.by), run),
             None => (None, "-".to_owned()),
         };
         Ok(Row {
@@ -347,6 +361,7 @@ mod tests {
         assert_eq!((options.seeds, options.jobs, options.again), (20, 4, true));
         assert_eq!(options.names, ["37", "flag-acks"]);
         assert_eq!(Options::parse(&[]).unwrap().seeds, 500);
+        assert_eq!(Options::parse(&["--seconds", "10"]).unwrap().seconds, 10);
         for wrong in [&["--seeds"][..], &["--seeds", "0"], &["--jobs", "many"], &["--sweep"]] {
             assert!(Options::parse(wrong).is_err(), "{wrong:?}");
         }

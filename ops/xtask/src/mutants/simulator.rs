@@ -27,6 +27,8 @@ pub struct Simulator {
     pub program: PathBuf,
     /// Number of the woven mutant that is switched on.
     pub mutant: Option<u32>,
+    /// Simulated seconds with faults in an exploration.
+    pub seconds: u64,
     pub jobs: u16,
     /// File for the report of a sweep.
     pub report: PathBuf,
@@ -79,6 +81,7 @@ impl Sweeper for Simulator {
         command
             .args(["sweep", "--stop-after", "1", "--seeds", &sweep.seeds.to_string()])
             .args(["--from", &sweep.from.to_string(), "--jobs", &self.jobs.to_string()])
+            .args(["--seconds", &self.seconds.to_string()])
             .args(match sweep.runs {
                 Runs::Scenario(name) => vec!["--scenario", name],
                 Runs::Usual => vec![],

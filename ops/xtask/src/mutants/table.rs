@@ -10,6 +10,7 @@ Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each 
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
 \"exploring\" is the usual exploration from seed 0 on. For a mutant that names a condition, only the seeds that draw it were run.
+A time after the seed is the value of `--seconds`.
 *Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff. *Commit* is the code that ran, or a
 dash for older code. With another commit, the same seed may give another run.
 
