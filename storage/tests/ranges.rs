@@ -251,6 +251,34 @@ fn a_leader_repairs_its_newest_batches_from_memory() {
 }
 
 #[test]
+fn a_repair_that_no_checkpoint_lists_survives_a_crash() {
+    for (is_hole_recorded, loses_power) in [(false, false), (false, true), (true, false), (true, true)] {
+        let node = Node::open(&SimDisk::new(1));
+        for id in 0..3 {
+            append(&node, 0, id, 2);
+        }
+        node.checkpoint();
+        let before = see(&node.log(0));
+        flip(&node.disk, 0);
+        flip(&node.disk, 4);
+        assert_eq!(scrub(&node), [(0, 2), (4, 6)]);
+        if is_hole_recorded {
+            node.checkpoint();
+        }
+        assert_eq!(node.store.examine_doubts(), [tp(0)]);
+        let mut disk = if loses_power { node.power_loss() } else { node.kill() };
+        for _start in 0..2 {
+            let node = Node::open(&disk);
+            assert_eq!((scrub(&node), ranges(&node.log(0))), (vec![], vec![]));
+            assert_eq!(see(&node.log(0)), before);
+            node.run();
+            assert_eq!(segments(&disk).len(), 1);
+            disk = node.power_loss();
+        }
+    }
+}
+
+#[test]
 fn the_scrub_continues_behind_a_range_and_at_a_saved_position() {
     let (disk, _) = written();
     [0, 4, 18].into_iter().for_each(|offset| flip(&disk, offset));

@@ -2,7 +2,7 @@
 //!
 //! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and counts from
 //! the next checkpoint on, which also covers every journal entry that names the old file. A crash before that finds the old
-//! segment and its holes.
+//! segment, and [repairs it from the new file](PartitionLog::repair_from_unlisted_file).
 
 use super::loss::fillers;
 use super::resync::read_remains;
@@ -223,6 +223,10 @@ impl Rewrite {
         let (shared, tp) = (&self.log.shared, self.view.tp);
         check_room(shared, self.segments.iter().map(|old| old.bytes).sum())?;
         let mut outputs = self.segments.iter().map(|old| self.write(old)).collect::<Result<Vec<_>, _>>()?;
+        shared.disk.sync_dir(&log_dir(&shared.root, tp)).map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound => RepairError::Changed,
+            _ => self.log.sync_failed(error),
+        })?;
         let kept = if keeps_old { keep_copies(&self.log, &self.segments)? } else { None };
         let mut inner = self.log.lock_for_repair()?;
         let is_listed = |old: &Segment| inner.segment_of(old.base).filter(|it| it.number == old.number);

@@ -104,7 +104,7 @@ pub(super) struct Replay<'a> {
     /// Logs whose deletion was replayed.
     pub(super) deleted: BTreeSet<TopicPartition>,
     /// Files to remove after the replay.
-    obsolete: Vec<(TopicPartition, String)>,
+    obsolete: Vec<(TopicPartition, Segment)>,
     /// Total size of the buffers of all logs.
     pub(super) buffered: usize,
     /// See [`ReplayResult::reconsidered`].
@@ -220,11 +220,17 @@ impl Replay<'_> {
         if self.unexplained > 0 {
             self.create_lost_logs(&removing)?;
         }
-        for (tp, name) in &self.obsolete {
-            self.remove(*tp, name)?;
+        let mut unlisted: BTreeMap<TopicPartition, Vec<Segment>> = BTreeMap::new();
+        for (tp, file) in &self.obsolete {
+            if numbers::is_compacted(file.number) && self.logs.contains_key(tp) {
+                unlisted.entry(*tp).or_default().push(*file);
+            } else {
+                self.remove(*tp, &segment_name(file.base, file.number))?;
+            }
         }
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
+            self.use_up(&log.log, &unlisted.remove(&tp).unwrap_or_default())?;
             if let Some(from) = log.log.damaged() {
                 self.report.damaged.push(DamagedLog { tp, from });
             }
@@ -302,18 +308,37 @@ impl Replay<'_> {
         lost.into_iter().try_for_each(|tp| self.create_from_files(tp))
     }
 
-    /// Has files removed directly after the replay. For outputs of compaction and repair that no checkpoint lists, that
-    /// cannot wait, because their numbers are used again.
+    /// Removes the outputs of compaction and repair that no checkpoint lists, once the log has taken what it lacks from them.
+    fn use_up(&self, log: &Arc<PartitionLog>, unlisted: &[Segment]) -> io::Result<()> {
+        let tp = log.topic_partition();
+        for file in unlisted.iter().filter(|file| numbers::is_sound(file.number)) {
+            let mut inner = log.lock();
+            inner.next_compacted = inner.next_compacted.max(numbers::after(file.number));
+        }
+        for file in unlisted {
+            let name = segment_name(file.base, file.number);
+            match log.repair_from_unlisted_file(file) {
+                Ok(()) => self.remove(tp, &name)?,
+                Err(error) if self.shared.is_failed() => return Err(io::Error::other(error)),
+                Err(error) => {
+                    tracing::warn!(log = %tp, name, %error, "cannot repair from this file; the next start tries again");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Has files removed directly after the replay.
     pub(super) fn drop_obsolete(
         &mut self,
         tp: TopicPartition,
         files: &mut LogFiles,
         is_needed: impl Fn(u64, Offset) -> bool,
     ) {
-        files.segments.retain(|&(number, base), _| {
+        files.segments.retain(|&(number, base), &mut bytes| {
             let stays = is_needed(number, base);
             if !stays {
-                self.obsolete.push((tp, segment_name(base, number)));
+                self.obsolete.push((tp, Segment { bytes, ..Segment::new(base, number, self.now_ms) }));
             }
             stays
         });
