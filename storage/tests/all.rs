@@ -34,6 +34,7 @@ mod timestamps;
 mod transactional;
 mod transactions;
 mod transactions_model;
+mod unlisted;
 mod unreadable;
 mod volumes;
 mod write_errors;

@@ -18,6 +18,7 @@ mod precedent;
 mod repair;
 mod resync;
 mod rewrite;
+mod unlisted;
 mod walk;
 
 pub use loss::AcceptedLoss;

@@ -27,7 +27,6 @@ use crate::disk::OpenMode;
 use crate::error::{ReadError, RepairError};
 use crate::log::{Health, PartitionLog, open_segment, segment_path};
 use crate::numbers;
-use crate::segment::Segment;
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
@@ -67,7 +66,7 @@ pub struct RangeRepair {
     /// Offsets that the source has given up.
     lost: Vec<Range<Offset>>,
     precedents: Precedents,
-    is_compacted: bool,
+    pub(super) is_compacted: bool,
     compacted_to: Offset,
     /// The lowest that the source has reported.
     source_compacted_to: Option<Offset>,
@@ -161,39 +160,6 @@ impl PartitionLog {
             })?;
         }
         if rewrite.patches.is_empty() { Ok(()) } else { rewrite.install(false).map(drop) }
-    }
-
-    /// Repairs the segment that `unlisted` was about to replace at a crash. That file may hold the last good copy of a
-    /// batch, and the crash may have come before the hole was recorded.
-    pub(crate) fn repair_from_unlisted_file(self: &Arc<Self>, unlisted: &Segment) -> Result<(), RepairError> {
-        let (shared, tp) = (&self.shared, self.topic_partition());
-        let view = self.lock().view(tp);
-        // A shorter file is unfinished or compacted, and not worth delaying the start.
-        let is_replaced = |old: &Segment| old.base == unlisted.base && old.bytes <= unlisted.bytes;
-        let Some(old) = view.segment_of(unlisted.base).filter(is_replaced) else { return Ok(()) };
-        view.walk(shared, old)
-            .giving_up(true)
-            .run(Boundary::start_of(&old), |_| ControlFlow::Continue(()))?;
-        self.lock().note_findings(shared, tp, &view);
-        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(()) };
-        // Compaction may have written the file.
-        let purged_to =
-            if repair.is_compacted || unlisted.bytes > old.bytes { old.end } else { Offset::ZERO };
-        let file = shared.disk.open_without_spares(&segment_path(shared, tp, unlisted), OpenMode::Read)?;
-        let walk = view.walk(shared, old).through_holes().in_file(Some(file));
-        for hole in repair.rewrite.view.damage.of(&old).to_vec() {
-            walk.between::<RepairError>(hole.from, hole.to, |piece| {
-                if let Piece::Batch(header, batch) = piece {
-                    repair.skip_to(header.base_offset());
-                    match repair.push(batch, purged_to) {
-                        Ok(()) | Err(RepairError::Rejected(_)) => {}
-                        Err(error) => return Err(error),
-                    }
-                }
-                Ok(ControlFlow::Continue(()))
-            })?;
-        }
-        repair.finish().map(drop)
     }
 
     /// Repairs a hole whose batches the tail cache still has.

@@ -2,7 +2,7 @@
 //!
 //! The swap is that of [`crate::compaction`]: the new file is synced, has a number from compaction's range, and counts from
 //! the next checkpoint on, which also covers every journal entry that names the old file. A crash before that finds the old
-//! segment, and [repairs it from the new file](PartitionLog::repair_from_unlisted_file).
+//! segment, and [repairs it from the new file](super::unlisted).
 
 use super::loss::fillers;
 use super::resync::read_remains;
@@ -16,7 +16,7 @@ use crate::log::{
     Health, Inner, PartitionLog, StorageFault, index_path, open_segment, segment_path, store_index,
 };
 use crate::reclaim;
-use crate::segment::{Scanner, Segment, log_dir, log_dir_name, segment_name};
+use crate::segment::{LOGS, Scanner, Segment, log_dir, log_dir_name, segment_name};
 use crate::shared::Shared;
 use std::io::{self, IoSlice};
 use std::ops::{ControlFlow, Range};
@@ -223,7 +223,8 @@ impl Rewrite {
         let (shared, tp) = (&self.log.shared, self.view.tp);
         check_room(shared, self.segments.iter().map(|old| old.bytes).sum())?;
         let mut outputs = self.segments.iter().map(|old| self.write(old)).collect::<Result<Vec<_>, _>>()?;
-        shared.disk.sync_dir(&log_dir(&shared.root, tp)).map_err(|error| match error.kind() {
+        let dirs = [log_dir(&shared.root, tp), shared.root.join(LOGS)];
+        dirs.iter().try_for_each(|dir| shared.disk.sync_dir(dir)).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound => RepairError::Changed,
             _ => self.log.sync_failed(error),
         })?;

@@ -129,6 +129,8 @@ impl PartitionLog {
     /// Reads the damaged ranges again, and removes the parts that need no other copy.
     pub fn examine_holes(self: &Arc<Self>) {
         let (shared, tp) = (&self.shared, self.tp);
+        let unlisted = std::mem::take(&mut self.lock().unlisted);
+        unlisted.into_iter().for_each(|file| self.use_up(file));
         let (view, is_compacted) = {
             let mut inner = self.lock();
             if inner.damage.holes.is_empty() || inner.health != Health::Good {

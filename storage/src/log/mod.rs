@@ -165,6 +165,8 @@ pub(crate) struct Inner {
     pub next_compacted: u64,
     /// Segments that compaction puts into the log from now on have at least this number.
     pub next_replacement: u64,
+    /// Files that [`PartitionLog::use_up`] could not use yet.
+    pub unlisted: Vec<Segment>,
     /// Offset below which everything has been compacted; at most the log end.
     pub compacted_to: Offset,
     pub segments: VecDeque<Segment>,
@@ -250,6 +252,7 @@ impl PartitionLog {
             next_number: record.next_number,
             next_compacted,
             next_replacement: next_compacted,
+            unlisted: Vec::new(),
             compacted_to: record.compacted_to.min(record.end),
             segments: record.segments.into(),
             epochs: record.epochs,

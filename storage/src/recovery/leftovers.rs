@@ -20,6 +20,9 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use strandline_record::{Offset, TopicPartition};
 
+/// More files than compaction and repair write for one log between two starts. A number further ahead is a stray file's.
+const OUTPUTS_MAX: u64 = 1 << 32;
+
 impl Replay<'_> {
     /// Cuts off or keeps the bytes that the active segment's file holds beyond it.
     pub(super) fn trim_active(
@@ -78,6 +81,38 @@ impl Replay<'_> {
             }
         }
         self.remove_keys(tp, std::mem::take(&mut log.files.keys))
+    }
+
+    /// Disposes of the outputs of compaction and repair that no checkpoint lists, once the log has what it lacks from them.
+    pub(super) fn dispose_of_outputs(&mut self, log: &RecoveringLog, files: Vec<Segment>) -> io::Result<()> {
+        let (tp, mut inner) = (log.log.topic_partition(), log.log.lock());
+        let may_lack_end = !inner.ends_whole || log.adopts || self.report.torn_tail;
+        let mut sources = Vec::new();
+        for file in files {
+            let listed = inner.segment_of(file.base);
+            let is_outdated =
+                listed.is_some_and(|it| numbers::is_compacted(it.number) && it.number >= file.number);
+            if is_outdated || file.number > inner.next_compacted + OUTPUTS_MAX {
+                self.remove(tp, &segment_name(file.base, file.number))?;
+                continue;
+            }
+            inner.next_compacted = inner.next_compacted.max(numbers::after(file.number));
+            let passes_end =
+                listed.is_none_or(|it| it.end == inner.end && it.base == file.base && it.bytes < file.bytes);
+            sources.push((file, may_lack_end && passes_end));
+        }
+        drop(inner);
+        for (file, is_kept) in sources {
+            if !is_kept {
+                log.log.use_up(file);
+                continue;
+            }
+            if let Err(error) = log.log.repair_from_unlisted(&file) {
+                tracing::warn!(log = %tp, %error, "cannot repair the last segment from a file that is set aside");
+            }
+            self.orphans.entry(tp).or_default().push(file);
+        }
+        self.shared.take_write_failure().map_or(Ok(()), Err)
     }
 
     /// Keeps a payload that is not applied, because the next checkpoint frees the journal. That checkpoint syncs it first.

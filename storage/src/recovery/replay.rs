@@ -230,7 +230,7 @@ impl Replay<'_> {
         }
         for (tp, mut log) in std::mem::take(&mut self.logs) {
             self.finish(tp, &mut log)?;
-            self.use_up(&log.log, &unlisted.remove(&tp).unwrap_or_default())?;
+            self.dispose_of_outputs(&log, unlisted.remove(&tp).unwrap_or_default())?;
             if let Some(from) = log.log.damaged() {
                 self.report.damaged.push(DamagedLog { tp, from });
             }
@@ -306,26 +306,6 @@ impl Replay<'_> {
         let is_live = |tp: &TopicPartition| !removing.contains(tp) || self.first_new_file(*tp).is_some();
         let lost: Vec<_> = with_segments.map(|(tp, _)| *tp).filter(is_live).collect();
         lost.into_iter().try_for_each(|tp| self.create_from_files(tp))
-    }
-
-    /// Removes the outputs of compaction and repair that no checkpoint lists, once the log has taken what it lacks from them.
-    fn use_up(&self, log: &Arc<PartitionLog>, unlisted: &[Segment]) -> io::Result<()> {
-        let tp = log.topic_partition();
-        for file in unlisted.iter().filter(|file| numbers::is_sound(file.number)) {
-            let mut inner = log.lock();
-            inner.next_compacted = inner.next_compacted.max(numbers::after(file.number));
-        }
-        for file in unlisted {
-            let name = segment_name(file.base, file.number);
-            match log.repair_from_unlisted_file(file) {
-                Ok(()) => self.remove(tp, &name)?,
-                Err(error) if self.shared.is_failed() => return Err(io::Error::other(error)),
-                Err(error) => {
-                    tracing::warn!(log = %tp, name, %error, "cannot repair from this file; the next start tries again");
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Has files removed directly after the replay.

@@ -1,0 +1,74 @@
+//! Repair from the output of a repair or compaction that no checkpoint listed before a crash. Such a file may hold the last
+//! good copy of a batch, and the crash may have come before the hole was recorded.
+
+use super::repair::RangeRepair;
+use super::{Boundary, Hole, Piece, lacks_records};
+use crate::disk::OpenMode;
+use crate::error::RepairError;
+use crate::log::{PartitionLog, segment_path};
+use crate::segment::{Scanner, Segment};
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use strandline_record::BatchHeader;
+
+impl PartitionLog {
+    /// Takes what the log lacks from an unlisted file, and removes it. After a failure the file stays for
+    /// [`examine_holes`](Self::examine_holes).
+    pub(crate) fn use_up(self: &Arc<Self>, unlisted: Segment) {
+        let path = segment_path(&self.shared, self.topic_partition(), &unlisted);
+        match self.repair_from_unlisted(&unlisted) {
+            // If this fails, the next start removes it.
+            Ok(()) => drop(self.shared.disk.remove_file(&path)),
+            Err(error) => {
+                tracing::warn!(file = %path.display(), %error, "cannot repair a segment from this file now");
+                self.lock().unlisted.push(unlisted);
+            }
+        }
+    }
+
+    /// Repairs the segment that `unlisted` was about to replace.
+    pub(crate) fn repair_from_unlisted(self: &Arc<Self>, unlisted: &Segment) -> Result<(), RepairError> {
+        let (shared, tp) = (&self.shared, self.topic_partition());
+        let view = self.lock().view(tp);
+        // A shorter file is unfinished or compacted, and not worth delaying the start.
+        let is_replaced = |old: &Segment| old.base == unlisted.base && old.bytes <= unlisted.bytes;
+        let Some(old) = view.segment_of(unlisted.base).filter(is_replaced) else { return Ok(()) };
+        let walk = view.walk(shared, old).giving_up(true);
+        walk.run(Boundary::start_of(&old), |_| ControlFlow::Continue(()))?;
+        let mut inner = self.lock();
+        inner.note_findings(shared, tp, &view);
+        let holes = inner.damage.of(&old).to_vec();
+        drop(inner);
+        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(()) };
+        let file = shared.disk.open_without_spares(&segment_path(shared, tp, unlisted), OpenMode::Read)?;
+        let walk = view.walk(shared, old).through_holes().giving_up(false).in_file(Some(file.clone()));
+        let read = holes.into_iter().try_for_each(|Hole { mut from, to, .. }| {
+            // After a truncation, the end of a hole has no exact position, which a walk needs.
+            let mut scanner = Scanner::new(&*file, from.position, to.position, from.offset, true);
+            while from.precedes(to)
+                && let Some(Ok((at, header))) = scanner.next_batch()?
+            {
+                offer(&mut repair, &header, scanner.batch_bytes(at, header.size_in_bytes()))?;
+                from = from.after(&header);
+            }
+            let walked = walk.between::<RepairError>(from, to, |piece| match piece {
+                Piece::Batch(header, batch) => offer(&mut repair, header, batch).map(ControlFlow::Continue),
+                Piece::Hole(_) => Ok(ControlFlow::Continue(())),
+            });
+            walked.map(drop)
+        });
+        repair.finish().and(read)
+    }
+}
+
+/// Passes a batch to the repair, if it fits. Compaction may have written it, with any tombstone removed.
+fn offer(repair: &mut RangeRepair, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
+    if lacks_records(header) && !repair.is_compacted {
+        return Ok(());
+    }
+    repair.skip_to(header.base_offset());
+    match repair.push(batch, repair.end()) {
+        Err(RepairError::Rejected(_)) => Ok(()),
+        pushed => pushed,
+    }
+}
