@@ -65,7 +65,10 @@ def batches(path: Path) -> Iterator[bytes]:
 def lacking(cluster: Cluster, node: int) -> list[str]:
     """The logs of which this node lacks a batch that all other replicas have, byte for byte."""
     def held(log: Path) -> set[bytes]:
-        return {batch for path in log.glob("*.log") for batch in batches(path)}
+        # A truncation leaves the removed batches in their file, and the log continues in a new one.
+        bases = {path: int(path.name.partition("-")[0]) for path in log.glob("*.log")}
+        ends = {path: min((later for later in bases.values() if later > base), default=1 << 63) for path, base in bases.items()}
+        return {batch for path, end in ends.items() for batch in batches(path) if int.from_bytes(batch[:8]) < end}
 
     def is_short(log: Path) -> bool:
         others = [held(other) for each in cluster.nodes if each != node and (other := cluster.data(each) / "logs" / log.name).is_dir()]
