@@ -19,7 +19,9 @@ async function withAdmin(work) {
 }
 
 async function transactor({ id, timeout_ms }) {
-  const producer = kafka.producer({ transactionalId: id, transactionTimeout: timeout_ms, idempotent: true, maxInFlightRequests: 1,
+  // Each search for the coordinator may draw a dead node, and only the client's own setting repeats it.
+  const patient = new Kafka({ ...settings(logLevel.WARN), retry: { retries: 20, maxRetryTime: 500 } })
+  const producer = patient.producer({ transactionalId: id, transactionTimeout: timeout_ms, idempotent: true, maxInFlightRequests: 1,
     createPartitioner: Partitioners.DefaultPartitioner, retry: { retries: 8, initialRetryTime: 50, maxRetryTime: 500 } })
   await producer.connect()
   // kafkajs asks for the producer id with its first transaction, so that one begins here.

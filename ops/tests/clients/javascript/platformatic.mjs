@@ -61,6 +61,8 @@ async function transactor({ id, timeout_ms }) {
   let first = await producer.beginTransaction(), transaction
   return {
     async begin() {
+      // The client does not look up a coordinator that was down when it last asked for the brokers.
+      await producer.metadata({ topics: [], forceUpdate: true })
       transaction = first ?? await producer.beginTransaction()
       first = null
     },
