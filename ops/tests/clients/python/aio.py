@@ -64,6 +64,8 @@ class Member(driver.Member):
         self.loop.run_until_complete(self.commit_later(offsets))
 
     async def commit_later(self, offsets):
+        # A partition may be revoked within the poll that returns its last records.
+        offsets = {partition: offset for partition, offset in offsets.items() if partition in self.owned()}
         if offsets:
             await self.consumer.commit({TopicPartition(self.topic, p): o for p, o in offsets.items()})
 
