@@ -33,7 +33,9 @@ def work(*job):
 
 
 def over_kafka():
-    consumer = ShareConsumer({"bootstrap.servers": ADDRESSES, "group.id": GROUP, "max.poll.records": LIMIT, "share.acknowledgement.mode": "explicit"})
+    consumer = ShareConsumer({"bootstrap.servers": ADDRESSES, "group.id": GROUP, "max.poll.records": LIMIT, "share.acknowledgement.mode": "explicit",
+                              # A new bootstrap discards the share sessions; see "Known faults of clients" in ops/tests/README.md.
+                              "metadata.recovery.strategy": "none"})
     consumer.subscribe([TOPIC])
     while True:
         try:
