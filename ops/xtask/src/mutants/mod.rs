@@ -21,9 +21,10 @@ pub mod weave;
 
 use checkout::Checkout;
 use patch::Patch;
-use simulator::{Failure, Runs, Simulator, Sweep, Sweeper};
+use simulator::{Failure, Remembering, Runs, Simulator, Sweep, Sweeper};
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::process::ExitCode;
 use table::{Row, Table};
@@ -45,7 +46,7 @@ pub const HELP: &str = "\
 cargo xtask mutants [NAME…] [--seeds N] [--seconds T] [--jobs J] [--profile P] [--again] [--list]
     NAME       only mutants whose names begin with this
     --seeds    runs of a mutant before it counts as a survivor (500); with a condition, those of 4 N seeds that draw it
-    --seconds  simulated seconds with faults in each exploration (60)
+    --seconds  simulated seconds with faults in each exploration (60); conditions need 20
     --jobs     runs in parallel (2)
     --profile  cargo profile of the builds (release)
     --again    also try mutants that were caught before
@@ -154,7 +155,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
     let mut survivors = Vec::new();
     for (at, patch) in due.iter().enumerate() {
         eprint!("[{}/{}] {}: ", at + 1, due.len(), patch.name);
-        let row = runner.try_one(&checkout, patch);
+        let row = runner.try_one(&checkout, patch, table.last_catch(patch));
         // The next mutant needs a clean checkout, whatever happened to this one.
         checkout.revert()?;
         let row = row?;
@@ -175,7 +176,7 @@ fn try_mutants(root: &Path, options: &Options) -> io::Result<Vec<String>> {
 struct MutantRunner {
     seeds: u64,
     /// The build with all woven mutants, none of them switched on.
-    clean: Simulator,
+    clean: Remembering,
     /// Number of each mutant in that build, by name. The others need their own build.
     woven: BTreeMap<String, u32>,
 }
@@ -210,12 +211,12 @@ impl MutantRunner {
             let what = format!("seed {} fails without any mutant: {}", failure.seed, failure.by);
             return Err(io::Error::other(what));
         }
-        Ok(MutantRunner { seeds: options.seeds, clean, woven })
+        Ok(MutantRunner { seeds: options.seeds, clean: Remembering::new(clean), woven })
     }
 
     /// Returns the simulator with this mutant switched on.
     fn mutated(&self, checkout: &Checkout, patch: &Patch) -> io::Result<Simulator> {
-        let mut mutated = self.clean.clone();
+        let mut mutated = self.clean.simulator.clone();
         mutated.report = checkout.scratch_file("mutated.json");
         mutated.mutant = self.woven.get(&patch.name).copied();
         if mutated.mutant.is_none() {
@@ -225,7 +226,13 @@ impl MutantRunner {
         Ok(mutated)
     }
 
-    fn try_one(&self, checkout: &Checkout, patch: &Patch) -> io::Result<Row> {
+    /// `last_catch` is tried first, because its seed usually draws the same cluster and faults again.
+    fn try_one(
+        &self,
+        checkout: &Checkout,
+        patch: &Patch,
+        last_catch: Option<(&str, u64)>,
+    ) -> io::Result<Row> {
         let mutant = self.mutated(checkout, patch)?;
         let (seeds, explorations) = match &patch.condition {
             Some(condition) => {
@@ -235,14 +242,22 @@ impl MutantRunner {
         };
         let mut spent = RunBudget { runs: 0, left: seeds };
         let mut caught = None;
-        for runs in patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain(explorations) {
+        let kinds = patch.scenarios.iter().map(|scenario| Runs::Scenario(scenario)).chain(explorations);
+        let searches = kinds.map(|runs| {
             let (place, most) = match runs {
                 Runs::Scenario(name) => (name, seeds.div_ceil(SCENARIO_SHARE)),
                 Runs::Usual => ("exploring", seeds / 2),
                 Runs::Dense => ("free", seeds),
                 Runs::Condition(_) => ("exploring", seeds),
             };
-            match find_failure(&mutant, &self.clean, runs, most, &mut spent) {
+            (place, runs, 0..most)
+        });
+        let again = last_catch.and_then(|(last, seed)| {
+            let (place, runs, _) = searches.clone().find(|(place, ..)| *place == last)?;
+            Some((place, runs, seed..seed + 1))
+        });
+        for (place, runs, seeds) in again.into_iter().chain(searches) {
+            match find_failure(&mutant, &self.clean, runs, seeds, &mut spent) {
                 Ok(None) => {}
                 Ok(Some(failure)) => {
                     let mut run = format!("{place}, seed {}", failure.seed);
@@ -276,23 +291,21 @@ impl MutantRunner {
     }
 }
 
-/// Runs seeds from 0 on, at most `most`, until one fails that passes without the mutant.
+/// Runs `seeds` until one fails that passes without the mutant.
 fn find_failure(
     mutant: &impl Sweeper,
     clean: &impl Sweeper,
     runs: Runs<'_>,
-    most: u64,
+    seeds: Range<u64>,
     spent: &mut RunBudget,
 ) -> io::Result<Option<Failure>> {
-    let end = most.min(spent.left);
-    let mut from = 0;
+    let end = seeds.end.min(seeds.start + spent.left);
+    let mut from = seeds.start;
     while from < end {
         let found = match mutant.sweep(Sweep { runs, from, seeds: end - from }) {
-            // The simulator refuses a rest of the range in which no seed draws the condition.
+            // The simulator refuses a range in which no seed draws the condition.
             Err(error)
-                if from > 0
-                    && matches!(runs, Runs::Condition(_))
-                    && error.kind() == io::ErrorKind::InvalidInput =>
+                if matches!(runs, Runs::Condition(_)) && error.kind() == io::ErrorKind::InvalidInput =>
             {
                 break;
             }
@@ -334,7 +347,7 @@ mod tests {
 
     fn looked(mutant: Fails, clean: Fails, most: u64, left: u64) -> (Option<u64>, u64) {
         let mut spent = RunBudget { runs: 0, left };
-        let caught = find_failure(&mutant, &clean, Runs::Dense, most, &mut spent).unwrap();
+        let caught = find_failure(&mutant, &clean, Runs::Dense, 0..most, &mut spent).unwrap();
         assert_eq!(spent.runs + spent.left, left);
         (caught.map(|failure| failure.seed), spent.runs)
     }

@@ -2,6 +2,9 @@
 
 use super::weave::SWITCH;
 use serde_json::Value;
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -103,6 +106,28 @@ impl Sweeper for Simulator {
         let text = std::fs::read_to_string(&self.report)
             .map_err(|error| io::Error::other(format!("{command:?} left no report ({status}): {error}")))?;
         parse(&text).map_err(|what| io::Error::other(format!("the report of {command:?}: {what}")))
+    }
+}
+
+/// Runs each sweep only once. Many mutants fail at the same seed, which must then pass without them.
+#[derive(Debug)]
+pub struct Remembering {
+    pub simulator: Simulator,
+    results: RefCell<BTreeMap<String, Found>>,
+}
+
+impl Remembering {
+    pub fn new(simulator: Simulator) -> Self {
+        Remembering { simulator, results: RefCell::default() }
+    }
+}
+
+impl Sweeper for Remembering {
+    fn sweep(&self, sweep: Sweep<'_>) -> io::Result<Found> {
+        Ok(match self.results.borrow_mut().entry(format!("{sweep:?}")) {
+            Entry::Occupied(known) => known.get().clone(),
+            Entry::Vacant(new) => new.insert(self.simulator.sweep(sweep)?).clone(),
+        })
     }
 }
 

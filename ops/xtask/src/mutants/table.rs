@@ -9,9 +9,10 @@ const HEAD: &str = "\
 Bugs planted on purpose ([sim/mutants](mutants/README.md)) and what caught each of them. `cargo xtask mutants` writes this page.
 
 *In* is the scenario, or \"free\" for exploration with `--dense`, and the seed that failed; the same seed passes without the mutant.
-\"exploring\" is the usual exploration from seed 0 on. For a mutant that names a condition, only the seeds that draw it were run.
+\"exploring\" is the usual exploration. For a mutant that names a condition, only the seeds that draw it were run.
 A time after the seed is the value of `--seconds`.
-*Runs* is the number of runs until then, scenarios first. *Patch* is a hash of the diff. *Commit* is the code that ran, or a
+*Runs* is the number of runs until then: first the one that caught it before, then scenarios.
+*Patch* is a hash of the diff. *Commit* is the code that ran, or a
 dash for older code. With another commit, the same seed may give another run.
 
 | Mutant | Hazard | Caught by | In | Runs | Patch | Commit |
@@ -71,6 +72,12 @@ impl Table {
     /// simulation may have changed.
     pub fn has_caught(&self, patch: &Patch) -> bool {
         self.0.get(&patch.name).is_some_and(|row| row.hash == patch.hash && row.caught_by.is_some())
+    }
+
+    /// The kind of run and the seed that last caught this mutant, in any form of its diff.
+    pub fn last_catch(&self, patch: &Patch) -> Option<(&str, u64)> {
+        let (place, rest) = self.0.get(&patch.name)?.run.split_once(", seed ")?;
+        Some((place, rest.split(',').next()?.parse().ok()?))
     }
 
     /// Whether this diff has to be tried: it was not caught, or the commit of that run is unknown.
@@ -135,6 +142,19 @@ mod tests {
         table.insert("37-a", row(Some("I1-durability")));
         table.insert("37-b", Row { commit: "-".to_owned(), ..row(Some("I1-durability")) });
         assert_eq!(["37-a", "37-b", "37-c"].map(|name| table.is_due(&patch(name))), [false, true, true]);
+    }
+
+    #[test]
+    fn the_last_catch_is_read_from_its_row() {
+        for (run, last) in [
+            ("free, seed 7", Some(("free", 7))),
+            ("exploring, seed 9, 20 s", Some(("exploring", 9))),
+            ("-", None),
+        ] {
+            let mut table = Table::default();
+            table.insert("37-a", Row { run: run.to_owned(), ..row(None) });
+            assert_eq!(table.last_catch(&patch("37-a")), last);
+        }
     }
 
     #[test]
