@@ -178,7 +178,9 @@ class Cluster:
         """The output of the project's command line, which reads the same data without Kafka's protocol."""
         done = subprocess.run([*self.command, *words], input=stdin, env=environment(), capture_output=True, text=True, timeout=180)
         if done.returncode:
-            raise RuntimeError(f"strandline {' '.join(words)}: {done.stderr.strip()}")
+            failure = RuntimeError(f"strandline {' '.join(words)}: {done.stderr.strip()}")
+            failure.add_note(done.stdout[-10_000:])
+            raise failure
         return done.stdout
 
     @property
