@@ -79,6 +79,60 @@ fn double_failover(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     Ok(three && harness.world.now_us() - began <= 1_000_000)
 }
 
+pub const LOST_EPOCH: Scenario = Scenario {
+    name: "lost-epoch",
+    hazard: 2,
+    about: "a former leader returns with an epoch that no other replica has, and must truncate all of it",
+    setup: |plan| small_cluster(plan, 5, 1),
+    script: |harness| harness.provoke(6, "a follower asked for an epoch that its leader lacks", lost_epoch),
+};
+
+/// The second replica leads one epoch without replicating any of it. The last replica writes the next epoch at
+/// the same offsets. The second must then truncate exactly at the start of its epoch, and forget that epoch.
+fn lost_epoch(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+    let tp = first_partition();
+    let (leader, second, last) = get_trio(harness, &tp)?;
+    if controller_except(harness, &[leader, second, last])?.is_none() {
+        return Ok(false);
+    }
+    let flushed =
+        |harness: &Harness<'_>, node: u64| harness.replica(node, &tp).map_or(0, |at| at.flushed_end);
+    // With equal logs, both new epochs start at the same offset.
+    let paused = harness.pause("producer-0");
+    harness.run_for(ms(200))?;
+    let start = harness.replica(leader, &tp).map_or(0, |at| at.log_end);
+    if flushed(harness, second) != start || flushed(harness, last) != start {
+        return Ok(false);
+    }
+    let has_written = |harness: &Harness<'_>, node: u64| {
+        harness.leader_of(&tp) == Some(node) && flushed(harness, node) > start
+    };
+    let held = harness.hold(&host(second), &host(last));
+    harness.crash(leader);
+    harness.repair(paused);
+    if !harness.wait(seconds(5), |harness| has_written(harness, second))? {
+        return Ok(false);
+    }
+    harness.crash(second);
+    if !harness.wait(seconds(5), |harness| harness.leader_of(&tp) == Some(last))? {
+        return Ok(false);
+    }
+    harness.repair(held);
+    // The last replica needs another one in sync before it accepts records.
+    harness.start(leader);
+    if !harness.wait(seconds(10), |harness| has_written(harness, last))? {
+        return Ok(false);
+    }
+    harness.start(second);
+    harness.until(seconds(15), "a replica with a lost epoch did not follow its leader", |harness| {
+        match harness.replica(second, &tp) {
+            Some(at) if at.high_watermark > start => Ok(()),
+            at => Err(format!("the epoch starts at {start}, and node {second} has {at:?}")),
+        }
+    })?;
+    Ok(true)
+}
+
 pub const UNCLEAN_ELECTION: Scenario = Scenario {
     name: "unclean-election",
     hazard: 3,

@@ -49,13 +49,19 @@ fn zombie_leader(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     harness.cut_one_way(&hosts([leader]), &others);
     harness.run_for(ms(500))?;
     harness.cut_one_way(&others, &hosts([leader]));
+    harness.until(seconds(15), "an isolated leader was not replaced", |harness| {
+        match harness.partition(&tp).leader {
+            Some(id) if id != leader => Ok(()),
+            agreed => Err(format!("node {leader} is isolated, and the leader of {tp} is {agreed:?}")),
+        }
+    })?;
     let deposed = |harness: &Harness<'_>| {
         let epoch = harness.partition(&tp).leader_epoch;
         harness
             .replica(leader, &tp)
             .is_some_and(|at| matches!(at.role, Role::Leader { epoch: own } if own < epoch))
     };
-    if !harness.wait(seconds(15), deposed)? {
+    if !deposed(harness) {
         return Ok(false);
     }
     let end = |harness: &Harness<'_>| harness.replica(leader, &tp).map_or(0, |at| at.log_end);

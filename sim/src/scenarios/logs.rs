@@ -1,4 +1,4 @@
-//! Scenarios with truncated logs: late flushes, epochs after a truncation, and replicas that move.
+//! Scenarios with truncated logs: late flushes, epochs and retries after a truncation, and replicas that move.
 
 use super::Scenario;
 use super::common::{
@@ -168,6 +168,92 @@ fn epoch_cache(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         harness.run_for(ms(200))?;
     }
     harness.wait(seconds(15), |harness| harness.leader_of(&tp) == Some(leader))
+}
+
+pub const TRUNCATED_RETRY: Scenario = Scenario {
+    name: "truncated-retry",
+    hazard: 32,
+    about: "an idempotent producer repeats a batch to a leader that has truncated the first copy",
+    setup: |plan| {
+        short_sessions(plan);
+        plan.producers = 1;
+        plan.overrides.producer = |_, plan| {
+            (plan.acks, plan.idempotent, plan.pause) = (Acks::All, true, ms(8));
+        };
+    },
+    script: |harness| {
+        harness.provoke(6, "a leader received a batch that it had truncated", |harness| {
+            retry_after_truncation(harness, &first_partition(), "producer-0")
+        })
+    },
+};
+
+pub const TRUNCATED_KEYS: Scenario = Scenario {
+    name: "truncated-keys",
+    hazard: 32,
+    about: "a producer repeats an idempotency key to a leader that has truncated the first record with it",
+    setup: |plan| {
+        short_sessions(plan);
+        plan.producers = 1;
+        plan.keyed_topic();
+    },
+    script: |harness| {
+        harness.provoke(6, "a leader received a key that it had truncated", |harness| {
+            retry_after_truncation(harness, &Tp::new("payments", 0), "producer-payments")
+        })
+    },
+};
+
+/// A leader appends records, truncates them as a follower, and leads again, all without a restart. The
+/// partition's only producer is paused meanwhile: if the other leader took its retry, replicating that copy would
+/// hide any state left by the first one.
+fn retry_after_truncation(harness: &mut Harness<'_>, tp: &Tp, producer: &str) -> Result<bool, Failure> {
+    let Some(leader) = elect_preferred(harness, tp)? else { return Ok(false) };
+    let end = |harness: &Harness<'_>| harness.replica(leader, tp).map_or(0, |at| at.log_end);
+    let visible = |harness: &Harness<'_>| harness.replica(leader, tp).map_or(0, |at| at.high_watermark);
+    // A producer that waits for acknowledgements may send nothing more.
+    harness.wait(seconds(1), |harness| visible(harness) == end(harness))?;
+    let replicated = end(harness);
+    let others = hosts(nodes_except(harness, &[leader]));
+    let held: Vec<FaultId> = others.iter().map(|other| harness.hold(&host(leader), other)).collect();
+    if !harness.wait(seconds(3), |harness| end(harness) > replicated)? {
+        return Ok(false);
+    }
+    let paused = harness.pause(producer);
+    if !harness.wait(seconds(15), |harness| harness.leader_of(tp).is_some_and(|id| id != leader))? {
+        return Ok(false);
+    }
+    let appended = end(harness);
+    for fault in held {
+        harness.repair(fault);
+    }
+    let truncated = harness.wait(seconds(5), |harness| end(harness) < appended)?;
+    if !truncated || elect_preferred(harness, tp)?.is_none() {
+        return Ok(false);
+    }
+    harness.repair(paused);
+    // A retry mistaken for a duplicate waits for offsets that the log lacks. The limit is below the delivery
+    // timeout, after which the producer would give the records up and continue.
+    harness.until(seconds(12), "a producer did not continue after a truncation", |harness| match visible(
+        harness,
+    ) {
+        high if high > appended => Ok(()),
+        high => Err(format!("{tp} ended at {appended} before, and its high watermark is {high}")),
+    })?;
+    Ok(true)
+}
+
+/// Makes the preferred replica the leader once all replicas are in sync, and returns it. `None` if that fails.
+fn elect_preferred(harness: &mut Harness<'_>, tp: &Tp) -> Result<Option<u64>, Failure> {
+    let (leader, ..) = get_trio(harness, tp)?;
+    let preferred = harness.partition(tp).replicas[0];
+    if leader != preferred {
+        // The node that takes the command may not know the full ISR yet.
+        harness.run_for(ms(100))?;
+        harness.commands.submit(AdminCommand::ElectPreferred { tp: tp.clone() });
+    }
+    let leads = harness.wait(seconds(5), |harness| harness.leader_of(tp) == Some(preferred))?;
+    Ok(leads.then_some(preferred))
 }
 
 pub const REASSIGNMENT_FLAP: Scenario = Scenario {

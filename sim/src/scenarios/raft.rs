@@ -7,6 +7,7 @@ use super::common::{
     small_cluster,
 };
 use crate::faults::FaultKind;
+use crate::faults::links::FaultId;
 use crate::harness::Harness;
 use crate::harness::controls::{host, hosts};
 use crate::invariants::Violation;
@@ -57,6 +58,42 @@ fn raft_unsynced(harness: &mut Harness<'_>) -> Result<(), Failure> {
         return Err(not_provoked(&format!("only {hits} power losses came right after a vote")));
     }
     Ok(())
+}
+
+pub const UNSYNCED_ENTRIES: Scenario = Scenario {
+    name: "unsynced-entries",
+    hazard: 15,
+    about: "all voters have slow disks and lose power right after a commit; the followers return first",
+    setup: |plan| small_cluster(plan, 3, 1),
+    script: |harness| harness.provoke(4, "all voters lost power right after a commit", unsynced_entries),
+};
+
+fn unsynced_entries(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+    let leader = all_three(harness)?;
+    let stop = start_storm(harness);
+    harness.run_for(ms(100))?;
+    let ids = harness.world.node_ids();
+    let slow: Vec<FaultId> = ids.iter().map(|id| harness.slow_disk(*id, ms(150))).collect();
+    // Enough entries that the next leader's own first ones cannot hide their loss from I12.
+    let wanted = harness.world.views()[&leader].raft.last + 16;
+    let committed = harness.wait(seconds(15), |harness| {
+        harness.world.views().values().any(|view| view.raft.committed >= wanted)
+    })?;
+    stop.set();
+    if !committed {
+        return Ok(false);
+    }
+    for id in ids {
+        harness.lose_power(id, UnsyncedData::Lost);
+    }
+    for fault in slow {
+        harness.repair(fault);
+    }
+    // The old leader could continue in its term, and I12 checks a leader's log only in a new one.
+    for id in nodes_except(harness, &[leader]) {
+        harness.start_in(id, ms(100));
+    }
+    harness.wait(seconds(10), |harness| harness.controller().is_some())
 }
 
 pub const COMMITTED_AHEAD: Scenario = Scenario {
