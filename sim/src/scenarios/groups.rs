@@ -272,10 +272,13 @@ fn late_generation(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let is_in_time = generation(&harness.agreed()) == before;
     let held = harness.hold(&host(old), &host(controller));
     let went_on = harness.wait(seconds(6), |harness| generation(&harness.agreed()) > before)?;
-    let (next, size) = (generation(&harness.agreed()), members(&harness.agreed()));
+    let member_ids = |harness: &Harness<'_>| {
+        harness.agreed().groups.get(GROUP).map(|group| Vec::from_iter(group.members.keys().cloned()))
+    };
+    let (next, first) = (generation(&harness.agreed()), member_ids(harness));
     harness.repair(held);
     let is_replaced =
-        |harness: &Harness<'_>| generation(&harness.agreed()) == next && members(&harness.agreed()) != size;
+        |harness: &Harness<'_>| generation(&harness.agreed()) == next && member_ids(harness) != first;
     if harness.wait(seconds(2), is_replaced)? {
         let what = format!("generation {next:?} of group {GROUP} was agreed twice, with different members");
         return Err(Failure::Safety(Violation { invariant: "I15-groups", what }));
