@@ -29,7 +29,7 @@ var (
 // mechanism returns how to log in, nil if the cluster does not want it.
 func mechanism(login *driver.Login) (sasl.Mechanism, error) {
 	switch {
-	case login == nil || login.Mechanism == "":
+	case login == nil || login.Certificate != "":
 		return nil, nil
 	case login.Mechanism == "PLAIN":
 		return plain.Mechanism{Username: login.User, Password: login.Password}, nil
