@@ -37,11 +37,12 @@ def latency(ms: float) -> str:
 
 
 def times(ratio: Spread) -> str:
-    return f"**{number(ratio.median)} ×** ({number(ratio.low)} to {number(ratio.high)})"
+    return f"**{number(ratio.median)} ×**" + (f" ({number(ratio.low)} to {number(ratio.high)})" if ratio.low < ratio.high else "")
 
 
 def percent(share: Spread) -> str:
-    return f"**{share.median:.0%}** ({share.low:.0%} to {share.high:.0%})".replace("%", " %")
+    bounds = f" ({share.low:.0%} to {share.high:.0%})" if share.low < share.high else ""
+    return f"**{share.median:.0%}**{bounds}".replace("%", " %")
 
 
 def tables(found: Results) -> str:
@@ -174,7 +175,8 @@ def headline(found: Results) -> str:
              ["On disk when acknowledged", *("yes" if system in SYNCING else "no" for system in systems)],
              *(row for row in rows if sum(map(bool, row[1:])) > 1)]
     table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    return f"{table}\nMedians of {len(found.rounds)} rounds on {found.machine}.\n\n"
+    rounds = f"Medians of {len(found.rounds)} rounds" if len(found.rounds) > 1 else "One round"
+    return f"{table}\n{rounds} on {found.machine}.\n\n"
 
 
 def replace(page: Path, text: str) -> None:
@@ -196,11 +198,12 @@ def write(found: Results) -> None:
     others = "".join(f"{name} {versions[system]}, " for system, name in (("krabka", "Krabka"), ("nats", "NATS")) if system in measured)
     compiling = max(map(compiling_share, found.rounds))
     warm = f"Kafka was warm: its JVMs' compilers took at most {100 * compiling:.0f} % of its processor time in a round. " if compiling else ""
+    rounds = "The results are those of one round." if len(found.rounds) == 1 else (
+        f"Each result is the median of {len(found.rounds)} rounds. A ratio is taken within each round, so its median may differ from "
+        "the ratio of the medians; the lowest and the highest are in parentheses. "
+        f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out.")
     setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {others}"
-               f"librdkafka {versions['librdkafka']}. Each result is the median of {len(found.rounds)} rounds. {warm}"
-               "A ratio is taken within each round, so its median may differ from the ratio of the medians; the lowest and the highest "
-               "are in parentheses. A ratio above 1 means that Strandline is better. "
-               f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out. "
+               f"librdkafka {versions['librdkafka']}. {rounds} {warm}A ratio above 1 means that Strandline is better. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has the results of all rounds.")
     replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}"
                   f"{crowd_section(found.crowd)}{sick_section(found.sick)}{steady_section(found.steady)}")
