@@ -1,6 +1,5 @@
 """The share consumer's tests of franz-go and librdkafka, unchanged. A test that skips itself counts as failed."""
 import re
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor, wait
 
 from .. import kafka
@@ -19,30 +18,9 @@ BUSY_TEST = "0174"
 RACY_CASE = "test_share_consumer_fetch_conn_idle_after_drain"
 
 
-def has_run_out_of_deliveries(bed: Bed, output: str) -> bool:
-    """Whether only TestShareGroupETL has failed, and each record that it misses has died after its last delivery."""
-    accepted = re.search(r"timed out: .* level 2 accepted (\d+)", output)
-    if not accepted or re.findall(r"--- FAIL: (\w+)", output) != ["TestShareGroupETL"]:
-        return False
-    groups, dead = re.findall(r'unable to delete share group ("\w+")', output), 0.0
-    for node in bed.cluster.nodes:
-        with urllib.request.urlopen(f"http://{bed.cluster.address('http', node)}/metrics", timeout=30) as response:
-            series = re.findall(r'^strandline_queue_events_total(\S*event="dead"\S*) (\S+)$', response.read().decode(), re.MULTILINE)
-        dead += sum(float(count) for labels, count in series if any(group in labels for group in groups))
-    # The records that the test rejects on purpose are dead too.
-    return int(accepted[1]) + dead >= bed.records
-
-
-def franz_go(bed: Bed, attempts: int = 3) -> str:
+def franz_go(bed: Bed) -> str:
     command = ["go", "test", "-count=1", "-v", "-vet=off", "-timeout=10m", f"-run=^({'|'.join(FRANZ_GO_TESTS)})$", "github.com/twmb/franz-go/pkg/kgo"]
-    name = f"franz-go-{attempts}"
-    try:
-        output = bed.run(name, command, 900, cwd=home("go"), KGO_SEEDS=bed.cluster.bootstrap, KGO_TEST_RF="3", KGO_TEST_RECORDS=str(bed.records))
-    except ClientFailed:
-        if attempts == 1 or not has_run_out_of_deliveries(bed, (bed.directory / f"{name}.txt").read_text(errors="replace")):
-            raise
-        bed.say("  the tests are repeated: their consumers released a record five times")
-        return franz_go(bed, attempts - 1)
+    output = bed.run("franz-go", command, 900, cwd=home("go"), KGO_SEEDS=bed.cluster.bootstrap, KGO_TEST_RF="3", KGO_TEST_RECORDS=str(bed.records))
     passed = sorted(re.findall(r"--- PASS: (\w+) ", output))
     require(passed == FRANZ_GO_TESTS and "--- SKIP" not in output, f"passed: {passed}; skipped: {re.findall('--- SKIP: (.*) ', output)}")
     return f"{len(passed)} tests, with {bed.records} records"
