@@ -71,6 +71,27 @@ fn one_failed_read_does_not_remove_the_last_copy() {
 }
 
 #[test]
+fn the_next_start_finishes_a_repair_that_a_failed_read_cut_short() {
+    for reads in 0.. {
+        let node = written();
+        let before = see(&node.log(0));
+        flip(&node.disk, 0);
+        flip(&node.disk, 4);
+        let path = repair_from_memory(&node);
+        let disk = node.kill();
+        disk.inject(SimFault::eio(SimOp::Read).on(path.to_str().unwrap()).after(reads));
+        let node = Node::open(&disk);
+        if disk.faults_hit() == 0 {
+            return assert!(reads > 1);
+        }
+        node.checkpoint();
+        let node = Node::open(&node.kill());
+        assert_eq!(find_damage(&node.log(0)), [], "after {reads} reads");
+        assert_eq!(see(&node.log(0)), before, "after {reads} reads");
+    }
+}
+
+#[test]
 fn records_are_not_given_up_while_an_unlisted_file_has_them() {
     let node = written();
     flip(&node.disk, 0);
@@ -98,7 +119,7 @@ fn a_truncation_inside_a_repaired_range_keeps_the_batches_before_it() {
 }
 
 #[test]
-fn a_compacted_file_of_the_same_size_revives_no_key() {
+fn a_compacted_file_of_the_same_size_revives_no_key_and_is_kept() {
     let mut it = Transactional::open(1, LogConfig { segment_bytes: 160, ..log_config() });
     for put in [(0, false), (1, false), (0, true), (2, false), (3, false)] {
         it.write(None, &[put]);
@@ -115,6 +136,8 @@ fn a_compacted_file_of_the_same_size_revives_no_key() {
     disk.write_file_atomically(&beside(&path, 2, 50_000_100), &output).unwrap();
     disk.erase(&path).unwrap();
     assert_eq!(find_damage(&Node::open(&disk).log(0)), [(2, 3)], "the tombstone is still missing");
+    let kept = disk.files().into_iter().filter(|(path, _)| path.starts_with("/data/orphaned"));
+    assert_eq!(kept.map(|(path, _)| disk.peek(&path).unwrap()).collect::<Vec<_>>(), [output]);
 }
 
 #[test]

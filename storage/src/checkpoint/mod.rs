@@ -385,7 +385,7 @@ pub fn quarantine(shared: &Shared, name: &str) -> io::Result<()> {
     shared.disk.sync_dir(&shared.root.join(LOGS))
 }
 
-/// Moves segments that a log with a lost end no longer lists to the orphaned directories.
+/// Moves segments that a damaged log does not list to the orphaned directories.
 pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> io::Result<()> {
     let _directories = shared.directories.lock();
     let from = log_dir(&shared.root, tp);
@@ -403,7 +403,7 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
         ignore_missing(shared.disk.rename(&from.join(&name), &to.join(&name)))?;
         shared.files.forget(&(tp, segment.number));
     }
-    tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "the segments after the damage are kept here");
+    tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "segments that the damaged log cannot use are kept here");
     [&to, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
 }
 

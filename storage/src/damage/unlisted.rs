@@ -3,22 +3,39 @@
 
 use super::repair::RangeRepair;
 use super::{Boundary, Hole, Piece, lacks_records};
+use crate::checkpoint::set_aside;
 use crate::disk::OpenMode;
 use crate::error::RepairError;
 use crate::log::{PartitionLog, segment_path};
 use crate::segment::{Scanner, Segment};
+use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use strandline_record::BatchHeader;
 
+/// What an unlisted file is worth after a repair from it.
+pub(crate) enum Unlisted {
+    Useless,
+    /// Its segment is still damaged, perhaps because its batches could revive a record.
+    MayHaveMore,
+}
+
 impl PartitionLog {
-    /// Takes what the log lacks from an unlisted file, and removes it. After a failure the file stays for
-    /// [`examine_holes`](Self::examine_holes).
+    /// Takes what the log lacks from an unlisted file, and removes it. It moves to `orphaned/` if the log did not take all
+    /// that it may need. After a failure the file stays for [`examine_holes`](Self::examine_holes).
     pub(crate) fn use_up(self: &Arc<Self>, unlisted: Segment) {
-        let path = segment_path(&self.shared, self.topic_partition(), &unlisted);
+        let (shared, tp) = (&self.shared, self.topic_partition());
+        let path = segment_path(shared, tp, &unlisted);
         match self.repair_from_unlisted(&unlisted) {
             // If this fails, the next start removes it.
-            Ok(()) => drop(self.shared.disk.remove_file(&path)),
+            Ok(Unlisted::Useless) => drop(shared.disk.remove_file(&path)),
+            Ok(Unlisted::MayHaveMore) => match set_aside(shared, tp, &[unlisted]) {
+                Ok(()) => {}
+                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::NotFound) => {
+                    self.lock().unlisted.push(unlisted);
+                }
+                Err(error) => shared.write_failed(tp, error),
+            },
             Err(error) => {
                 tracing::warn!(file = %path.display(), %error, "cannot repair a segment from this file now");
                 self.lock().unlisted.push(unlisted);
@@ -27,19 +44,24 @@ impl PartitionLog {
     }
 
     /// Repairs the segment that `unlisted` was about to replace.
-    pub(crate) fn repair_from_unlisted(self: &Arc<Self>, unlisted: &Segment) -> Result<(), RepairError> {
+    pub(crate) fn repair_from_unlisted(
+        self: &Arc<Self>,
+        unlisted: &Segment,
+    ) -> Result<Unlisted, RepairError> {
         let (shared, tp) = (&self.shared, self.topic_partition());
         let view = self.lock().view(tp);
         // A shorter file is unfinished or compacted, and not worth delaying the start.
         let is_replaced = |old: &Segment| old.base == unlisted.base && old.bytes <= unlisted.bytes;
-        let Some(old) = view.segment_of(unlisted.base).filter(is_replaced) else { return Ok(()) };
+        let Some(old) = view.segment_of(unlisted.base).filter(is_replaced) else {
+            return Ok(Unlisted::Useless);
+        };
         let walk = view.walk(shared, old).giving_up(true);
         walk.run(Boundary::start_of(&old), |_| ControlFlow::Continue(()))?;
         let mut inner = self.lock();
         inner.note_findings(shared, tp, &view);
         let holes = inner.damage.of(&old).to_vec();
         drop(inner);
-        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(()) };
+        let Some(mut repair) = self.begin_repair(old.base, false)? else { return Ok(Unlisted::Useless) };
         let file = shared.disk.open_without_spares(&segment_path(shared, tp, unlisted), OpenMode::Read)?;
         let walk = view.walk(shared, old).through_holes().giving_up(false).in_file(Some(file.clone()));
         let read = holes.into_iter().try_for_each(|Hole { mut from, to, .. }| {
@@ -57,7 +79,9 @@ impl PartitionLog {
             });
             walked.map(drop)
         });
-        repair.finish().and(read)
+        repair.finish().and(read)?;
+        let has_holes = self.damaged_ranges().iter().any(|left| left.start < old.end && old.base < left.end);
+        Ok(if has_holes { Unlisted::MayHaveMore } else { Unlisted::Useless })
     }
 }
 
