@@ -205,3 +205,45 @@ fn a_marker_from_an_unlisted_file_ends_its_transaction() {
     assert_eq!(committed(&it.log()), [2]);
     assert_eq!(read_committed(&it.log(), 4, 1), read_committed(&source.log(), 4, 1));
 }
+
+#[test]
+fn a_start_succeeds_if_a_file_cannot_be_set_aside_yet() {
+    for fault in [SimFault::enospc, SimFault::enomem] {
+        let node = written();
+        flip(&node.disk, 0);
+        let disk = node.kill();
+        let path = place_of(&disk, 0).0;
+        let output = beside(&path, 0, 50_000_100);
+        disk.write_file_atomically(&output, &disk.peek(&path).unwrap()).unwrap();
+        disk.inject(fault(SimOp::Create).on("orphaned"));
+        let node = Node::open(&disk);
+        assert!(disk.exists(&output).unwrap(), "the file waits");
+        node.log(0).accept_loss(ALL).unwrap();
+        let is_kept = |path: &Path| path != output && path.file_name() == output.file_name();
+        assert!(disk.files().iter().any(|(path, _)| is_kept(path)));
+    }
+}
+
+#[test]
+fn an_output_from_before_a_loss_revives_no_aborted_record() {
+    let mut it = Transactional::open(1, log_config());
+    it.write(Some(1), &[(0, false)]);
+    it.write(Some(2), &[(1, false)]);
+    it.end(1, Aborted, false);
+    let mut it = with_damage(it, 2, u64::MAX);
+    let path = place_of(&it.node.disk, 0).0;
+    let older = it.node.disk.peek(&path).unwrap();
+    assert_eq!(it.log().accept_loss(ALL).unwrap().aborted.len(), 2, "their batches become fillers");
+    it.write(Some(1), &[(2, false)]);
+    it.end(1, Committed, false);
+    assert_eq!(committed(&it.log()), [3]);
+    flip(&it.node.disk, 1);
+    let it = with_damage(it, 0, 0);
+    it.node.checkpoint();
+    let disk = it.node.kill();
+    disk.write_file_atomically(&beside(&path, 0, 50_000_000), &older).unwrap();
+    let node = Node::open(&disk);
+    let left = find_damage(&node.log(0));
+    node.log(0).accept_loss(ALL).unwrap();
+    assert_eq!((left, committed(&node.log(0))), (vec![(0, 2)], vec![3]));
+}

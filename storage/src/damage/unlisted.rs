@@ -4,11 +4,10 @@
 use super::repair::RangeRepair;
 use super::{Boundary, Hole, Piece, lacks_records};
 use crate::checkpoint::set_aside;
-use crate::disk::OpenMode;
+use crate::disk::{OpenMode, is_device_error};
 use crate::error::RepairError;
 use crate::log::{PartitionLog, segment_path};
 use crate::segment::{Scanner, Segment};
-use std::io::ErrorKind;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 use strandline_record::BatchHeader;
@@ -31,7 +30,8 @@ impl PartitionLog {
             Ok(Unlisted::Useless) => drop(shared.disk.remove_file(&path)),
             Ok(Unlisted::MayHaveMore) => match set_aside(shared, tp, &[unlisted]) {
                 Ok(()) => {}
-                Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::NotFound) => {
+                Err(error) if !is_device_error(&error) => {
+                    tracing::warn!(file = %path.display(), %error, "cannot set this file aside now");
                     self.lock().unlisted.push(unlisted);
                 }
                 Err(error) => shared.write_failed(tp, error),

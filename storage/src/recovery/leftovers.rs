@@ -90,11 +90,12 @@ impl Replay<'_> {
         let mut sources = Vec::new();
         for file in files {
             let listed = inner.segment_of(file.base);
-            // A later output with holes may be a repair from this file that a failed read cut short.
+            // A later output with holes may be a repair from this file that a failed read cut short. After an
+            // accepted loss, though, this file may have the batches of transactions that the loss has aborted.
             let is_outdated = listed.is_some_and(|it| {
                 numbers::is_compacted(it.number)
                     && it.number >= file.number
-                    && inner.damage.of(&it).is_empty()
+                    && (inner.damage.of(&it).is_empty() || it.base < inner.damage.lost_to)
             });
             if is_outdated || file.number > inner.next_compacted + OUTPUTS_MAX {
                 self.remove(tp, &segment_name(file.base, file.number))?;
