@@ -264,7 +264,7 @@ test("older records are found behind thousands that compaction has removed", { t
   for (let batch = 0; batch < 5; batch += 1) await fill();
   // These close the last segment that has repeated keys.
   for (const key of ["a", "b"]) await write("compacted", [{ key, value: { order: -1, text: "x".repeat(8_000) } }]);
-  while ((await call("GET", `${http}/v1/topics/compacted/records?max=84`)).events.length > 83) await page.waitForTimeout(200);
+  while (!(await call("POST", `${http}/v1/topics/compacted/search`, { max: 84 })).complete) await page.waitForTimeout(200);
   await go("topics/compacted");
   await rows(50);
   await progress(/up to [\d,]+ more/);
