@@ -228,10 +228,21 @@ impl Inner {
         &'a self,
         request: &'a v1::MetadataRequest,
     ) -> BoxFuture<'a, Result<v1::MetadataResponse>> {
+        self.fetch_metadata_avoiding(None, request)
+    }
+
+    /// Does the same as [`fetch_metadata`](Self::fetch_metadata), but asks the broker at `avoided` last.
+    pub(crate) fn fetch_metadata_avoiding<'a>(
+        &'a self,
+        avoided: Option<&'a str>,
+        request: &'a v1::MetadataRequest,
+    ) -> BoxFuture<'a, Result<v1::MetadataResponse>> {
         Box::pin(async move {
             let mut last = Error::connection("no broker is known");
             let began = Instant::now();
-            for (asked_before, address) in self.candidates().into_iter().enumerate() {
+            let mut candidates = self.candidates();
+            candidates.sort_by_key(|address| avoided == Some(&**address));
+            for (asked_before, address) in candidates.into_iter().enumerate() {
                 // If the first broker was late, the cause may be a slow majority, for which the next one waits too.
                 let is_slow = request.confirmed && began.elapsed() >= METADATA_TIMEOUT;
                 let timeout = if is_slow { SLOW_MAJORITY_TIMEOUT } else { METADATA_TIMEOUT };

@@ -351,7 +351,9 @@ impl<K: Kind> BrokerStream<K> {
 async fn probe(inner: Arc<Inner>, address: Arc<str>, has_requests: bool) -> Option<u64> {
     inner.doubt(&address);
     // A request without topics adds next to no load to a cluster that is only slow.
-    let answer = inner.fetch_metadata(&v1::MetadataRequest::default()).await;
+    let request = v1::MetadataRequest::default();
+    // The doubt alone does not put this broker last: leaders that wait for a frozen follower are doubted, too.
+    let answer = inner.fetch_metadata_avoiding(Some(&address), &request).await;
     let answer = answer.inspect_err(|error| inner.note_retry(error)).ok()?;
     let broker = answer.brokers.iter().find(|broker| broker.fenced && *broker.grpc == *address)?.id;
     let leads = inner.metadata.lock().is_leader(broker);

@@ -2,6 +2,7 @@
 
 use super::*;
 use futures::StreamExt;
+use futures::future::try_join_all;
 use std::path::Path;
 use strandline_node::config::{ClientAuthentication, Principals};
 use strandline_storage::disk::Disk;
@@ -161,6 +162,34 @@ fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
         let (elected, read) = tokio::join!(elected, written);
         let late = read? - elected;
         assert!(late <= ms(500), "{late:?}");
+        Ok(())
+    }
+    let nodes = cluster(3, |_| ());
+    block_on(test(&nodes)).unwrap();
+}
+
+/// The healthy leaders wait for their frozen follower, so a producer doubts all three brokers.
+#[test]
+fn a_producer_leaves_a_frozen_leader_in_time_when_all_its_streams_are_silent() {
+    /// Returns the time between the first and the last acknowledgement of one write to each partition.
+    async fn spread(producer: &Producer) -> Result<Duration> {
+        let write = async |partition| {
+            producer.send_and_wait(Record::to("t").partition(partition)).await.map(|_| Instant::now())
+        };
+        let mut times = try_join_all((0..3).map(write)).await?;
+        times.sort();
+        Ok(times[2] - times[0])
+    }
+    async fn test(nodes: &[Node]) -> Result<()> {
+        create(&nodes[0], "t", 3, 0).await?;
+        // The seed decides the order in which a client asks the brokers.
+        let producers = (0..16).map(|seed| builder(&nodes[0]).seed(seed).build()?.producer().build());
+        let producers = producers.collect::<Result<Vec<_>>>()?;
+        try_join_all(producers.iter().map(spread)).await?;
+        let leader = client(&nodes[0]).admin().cluster_status().await?.raft_leader.unwrap();
+        nodes[leader as usize - 1].hang(ms(60_000));
+        let spreads = try_join_all(producers.iter().map(spread)).await?;
+        assert!(spreads.iter().all(|spread| *spread <= ms(500)), "{spreads:?}");
         Ok(())
     }
     let nodes = cluster(3, |_| ());
