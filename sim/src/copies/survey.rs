@@ -3,7 +3,7 @@
 //! [`crate::invariants::batch`] shows the layout of a batch. Journal groups begin at multiples of 4096, little-endian:
 //!
 //! ```text
-//!  group  0 "SLJG" │ 4 CRC-32C from byte 8 to the table's end │ 12 entries u32 │ 64 table │ payloads
+//!  group  0 "SLJG" │ 4 CRC-32C from byte 8 to the table's end │ 12 entries u32 │ 16 generation u64 │ 64 table │ payloads
 //!  entry  0 kind, 1 for an append │ 4 partition i32 │ 8 topic id │ 56 payload bytes u32 │ 60 their CRC-32C
 //! ```
 
@@ -56,6 +56,14 @@ pub fn in_segments(
         }
     }
     found
+}
+
+/// The position and generation of each group in a journal file.
+pub fn groups(journal: &[u8]) -> Vec<(usize, u64)> {
+    let heads = journal.chunks(BLOCK).enumerate().filter(|(_, block)| block.starts_with(b"SLJG"));
+    heads
+        .filter_map(|(n, block)| Some((n * BLOCK, u64::from_le_bytes(*block.get(16..)?.first_chunk()?))))
+        .collect()
 }
 
 /// The batches of the journal's intact appends. Without the table of its group, nothing tells the log of a payload.

@@ -1,11 +1,13 @@
-//! Users and access rules that change while nodes are cut off or restart.
+//! Users and access rules that change while clients use them.
 
 use super::Scenario;
-use super::common::{nodes_except, not_provoked, seconds, small_cluster};
+use super::common::{first_partition, nodes_except, not_provoked, seconds, small_cluster};
 use crate::harness::Harness;
 use crate::harness::controls::hosts;
 use crate::run_plan::RunPlan;
-use crate::world::Failure;
+use crate::workload::Signal;
+use crate::workload::access::{Addresses, revoke};
+use crate::world::{Failure, software};
 
 pub const STALE_RIGHTS: Scenario = Scenario {
     name: "stale-rights",
@@ -35,4 +37,22 @@ fn stale_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
         true => Ok(()),
         false => Err(not_provoked(&format!("too few changes or requests: {work:?}"))),
     }
+}
+
+pub const REVOKED_RIGHTS: Scenario = Scenario {
+    name: "revoked-rights",
+    hazard: 49,
+    about: "a user with an open stream loses a right, and later gets a new password: its next write must be refused",
+    setup: STALE_RIGHTS.setup,
+    script: revoked_rights,
+};
+
+fn revoked_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    let bootstrap = Addresses { grpc: harness.world.bootstrap(), kafka: harness.world.kafka_bootstrap() };
+    let done = Signal::default();
+    let signal = done.clone();
+    let code =
+        async move |world| revoke(world, bootstrap.clone(), first_partition().topic, signal.clone()).await;
+    harness.world.add_client("revoker", software(code));
+    harness.require(seconds(30), "all changes of the user", |_| done.is_set())
 }

@@ -92,7 +92,7 @@ fn small_segments(plan: &mut RunPlan, nodes: usize) {
 }
 
 /// Waits for this many further acknowledgements.
-fn acknowledge(harness: &mut Harness<'_>, records: u64) -> Result<(), Failure> {
+pub(super) fn acknowledge(harness: &mut Harness<'_>, records: u64) -> Result<(), Failure> {
     let wanted = harness.work.acknowledged + records;
     harness.until(seconds(20), "writes did not go on", |harness| match harness.work.acknowledged {
         done if done >= wanted => Ok(()),
@@ -101,13 +101,13 @@ fn acknowledge(harness: &mut Harness<'_>, records: u64) -> Result<(), Failure> {
 }
 
 /// Flips a bit in the `nth` batch of a node's only log.
-fn flip_batch(harness: &mut Harness<'_>, id: u64, nth: usize) -> Result<(), Failure> {
+pub(super) fn flip_batch(harness: &mut Harness<'_>, id: u64, nth: usize) -> Result<(), Failure> {
     let batches = survey::in_segments(&harness.world.node(id).machine().disk, |_| true);
     let (_, path, bytes) = batches.into_iter().nth(nth).ok_or_else(|| not_provoked("enough batches"))?;
     damage(harness, id, &FileDamage { path, change: Change::Flip { at: bytes.end - 1, bit: 0 } });
     Ok(())
 }
 
-fn damage(harness: &mut Harness<'_>, id: u64, damage: &FileDamage) {
+pub(super) fn damage(harness: &mut Harness<'_>, id: u64, damage: &FileDamage) {
     harness.injector.damage_file(&mut harness.world, id, damage);
 }

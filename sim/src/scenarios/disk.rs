@@ -5,6 +5,7 @@ use super::common::{
     files, first_partition, get_trio, incompressible_values, is_back, ms, not_provoked, seconds, set,
     short_replica_lag, small_cluster,
 };
+use crate::copies::survey;
 use crate::faults::FaultKind;
 use crate::harness::Harness;
 use crate::history::Acks;
@@ -215,10 +216,15 @@ pub const CHECKPOINT_FULL: Scenario = Scenario {
     about: "checkpoints find no space while the journal grows by several files, and recovery from a power \
         loss needs all of them",
     setup: |plan: &mut RunPlan| {
-        small_cluster(plan, 3, 2);
+        small_cluster(plan, 3, 3);
         plan.producers = 3;
+        plan.overrides.node = |config| {
+            super::common::no_auto_rebalance(config);
+            config.journal_file_bytes = 1 << 20;
+        };
         plan.overrides.producer = |_, plan| {
-            plan.acks = Acks::All;
+            // The third log stays idle, so only a journal without gaps proves that it is complete.
+            (plan.acks, plan.partitions) = (Acks::All, 2);
             incompressible_values(plan, 9_000);
         };
     },
@@ -230,19 +236,28 @@ fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
     let full = SimFault::enospc(SimOp::Create).on("/checkpoint").always();
     harness.fail_disk(leader, FaultKind::DiskFull, full);
-    // The last of them may only be prepared.
-    let mut files = std::collections::BTreeSet::new();
-    let has_gone_on = |harness: &Harness<'_>| {
-        let now = harness.world.node(leader).machine().disk.last_write(".journal").map(|(path, _)| path);
-        files.extend(now.filter(|_| hit_of(harness, leader) > before));
-        files.len() > 3
-    };
-    harness.require(seconds(60), "the journal continued without a checkpoint", has_gone_on)?;
+    harness
+        .require(seconds(30), "a checkpoint found no space", |harness| hit_of(harness, leader) > before)?;
+    // Counts generations instead of files, because a journal that is reused too early gets no new files.
+    let (wanted, until_us) = (journal_generation(harness, leader) + 3, harness.world.now_us() + 30_000_000);
+    while journal_generation(harness, leader) < wanted {
+        if harness.world.now_us() > until_us {
+            return Err(not_provoked("the journal did not continue without a checkpoint"));
+        }
+        harness.run_for(ms(200))?;
+    }
     still_there(harness, leader, life)?;
     harness.lose_power(leader, UnsyncedData::Lost);
     harness.world.node(leader).machine().disk.clear_faults();
     harness.start_in(leader, ms(200));
     is_back(harness, leader, "a node whose checkpoints had found no space did not come back")
+}
+
+/// The newest generation in a node's journal. It rises whenever the writer begins a file.
+fn journal_generation(harness: &Harness<'_>, id: u64) -> u64 {
+    let disk = &harness.world.node(id).machine().disk;
+    let journals = files(harness, id, "journal").into_iter().filter_map(|path| disk.peek(&path));
+    journals.flat_map(|journal| survey::groups(&journal)).map(|(_, generation)| generation).max().unwrap_or(0)
 }
 
 pub const PARTITION_EXPLOSION: Scenario = Scenario {

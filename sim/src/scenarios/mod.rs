@@ -14,6 +14,7 @@ mod links;
 mod logs;
 mod metadata;
 mod network;
+mod outcomes;
 mod raft;
 mod registry;
 mod replicas;
@@ -107,10 +108,14 @@ static SCENARIOS: &[Scenario] = &[
     logs::TRUNCATED_KEYS,
     transactions::LATE_TRANSACTION,
     groups::UNKNOWN_OUTCOME,
+    outcomes::DEPOSED_LEADER,
+    outcomes::EXPIRED_IN_FLIGHT,
     disk::TORN_WRITE,
     disk::TORN_SEGMENT,
     rot::BIT_ROT,
+    rot::ROTTEN_READ,
     rot::JOURNAL_ROT,
+    rot::SILENT_LOSS,
     disk::FSYNC_ERROR,
     disk::UNSYNCED_SEGMENT,
     disk::DISK_FULL,
@@ -130,6 +135,7 @@ static SCENARIOS: &[Scenario] = &[
     invalid_batches::LYING_CLIENT,
     disk::PARTITION_EXPLOSION,
     access::STALE_RIGHTS,
+    access::REVOKED_RIGHTS,
     registry::STALE_SCHEMAS,
     transactions::TORN_TRANSACTION,
     transactions::HANGING_TRANSACTION,

@@ -5,15 +5,20 @@ use super::common::{
     files, first_partition, get_trio, incompressible_values, ms, nodes_except, not_provoked, seconds,
     small_cluster,
 };
+use super::copies::{acknowledge, damage, flip_batch};
 use super::raft::start_storm;
+use crate::copies::survey;
+use crate::faults::damage::{Change, FileDamage};
 use crate::harness::Harness;
 use crate::harness::controls::host;
-use crate::history::Acks;
+use crate::history::{Acks, Tp};
+use crate::invariants::Violation;
 use crate::run_plan::RunPlan;
 use crate::workload::admin::AdminCommand;
 use crate::world::Failure;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use strandline_storage::disk::Disk;
 use strandline_storage::disk::sim::UnsyncedData;
@@ -54,6 +59,30 @@ fn bit_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     stop.set();
     slow.into_iter().for_each(|slow| harness.repair(slow));
     Ok(true)
+}
+
+pub const ROTTEN_READ: Scenario = Scenario {
+    name: "rotten-read",
+    hazard: 36,
+    about: "a consumer asks for a damaged batch before the scrub has found it",
+    setup: |plan: &mut RunPlan| {
+        small_cluster(plan, 3, 1);
+        plan.overrides.node = |config| {
+            super::common::no_auto_rebalance(config);
+            (config.scrub_bytes_per_second, config.tail_cache_bytes) = (1 << 10, 1 << 10);
+        };
+    },
+    script: rotten_read,
+};
+
+fn rotten_read(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    acknowledge(harness, 200)?;
+    let (leader, ..) = get_trio(harness, &first_partition())?;
+    flip_batch(harness, leader, 3)?;
+    // After a restart, the reader begins at the log start.
+    let down = harness.crash_client("reader-0");
+    harness.repair_in(down, ms(10));
+    harness.await_repairs()
 }
 
 pub const JOURNAL_ROT: Scenario = Scenario {
@@ -112,6 +141,64 @@ fn journal_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
         harness.start(id);
     }
     Ok(is_found)
+}
+
+pub const SILENT_LOSS: Scenario = Scenario {
+    name: "silent-loss",
+    hazard: 36,
+    about: "a single node loses power, and the last batch of a log is damaged in the middle of the journal: no \
+        other replica can reveal the loss, so recovery must report it",
+    setup: |plan| small_cluster(plan, 1, 4),
+    script: |harness| {
+        [GroupPart::Payload, GroupPart::Header].into_iter().try_for_each(|part| {
+            harness.provoke(4, "a log lost its last batch", |harness| silent_loss(harness, part))
+        })
+    },
+};
+
+/// The part of a journal group that is damaged.
+#[derive(Clone, Copy, Debug)]
+enum GroupPart {
+    Header,
+    Payload,
+}
+
+fn silent_loss(harness: &mut Harness<'_>, part: GroupPart) -> Result<bool, Failure> {
+    acknowledge(harness, 50)?;
+    harness.lose_power(1, UnsyncedData::Lost);
+    let Some((tp, flip)) = aim_at_last_batch(harness, part) else { return Ok(false) };
+    damage(harness, 1, &flip);
+    harness.start(1);
+    if harness.wait(seconds(5), |harness| harness.replica(1, &tp).is_some_and(|at| at.reports_damage()))? {
+        return Ok(true);
+    }
+    let what = format!("{tp} has lost its last batch ({part:?}, {flip}), but node 1 reports no damage");
+    Err(Failure::Safety(Violation { invariant: "I1-durability", what }))
+}
+
+/// Chooses a log of node 1 whose last batch is only in the journal, and a bit whose flip destroys that batch.
+fn aim_at_last_batch(harness: &Harness<'_>, part: GroupPart) -> Option<(Tp, FileDamage)> {
+    let disk = &harness.world.node(1).machine().disk;
+    let mut last: BTreeMap<_, _> = survey::in_journal(disk).into_iter().map(|it| (it.log, it)).collect();
+    let synced = survey::in_segments(disk, |_| true);
+    last.retain(|log, batch| synced.iter().all(|(it, ..)| it.log != *log || it.end <= batch.base));
+    files(harness, 1, "journal").into_iter().find_map(|path| {
+        let journal = disk.peek(&path)?;
+        let groups = survey::groups(&journal);
+        let stored = last
+            .values()
+            .filter_map(|batch| survey::batches(batch.log, &journal).into_iter().find(|(it, _)| it == batch));
+        let (batch, bytes) = stored.min_by_key(|(_, bytes)| bytes.start)?;
+        let (start, generation) = *groups.iter().rfind(|(start, _)| *start < bytes.start)?;
+        // Without later groups, the damage would rightly pass for a torn write.
+        groups.iter().filter(|later| later.0 > start && later.1 == generation).nth(1)?;
+        let at = match part {
+            GroupPart::Header => start + 4,
+            GroupPart::Payload => bytes.end - 1,
+        };
+        let flip = FileDamage { path, change: Change::Flip { at, bit: 0 } };
+        Some((harness.world.copies().name(batch.log)?, flip))
+    })
 }
 
 pub const INDEX_LOST: Scenario = Scenario {

@@ -4,7 +4,7 @@
 //! later change, and the oracle could not tell that from a lost one. Passwords and rules are therefore set
 //! with Kafka's requests; the SDK repeats its own.
 
-use super::directory::{Directory, GuestChange, password};
+use super::directory::{GuestChange, password};
 use super::{Common, GUEST, administrator, ordinary_client};
 use crate::history::{AccessRule, AccessSetting, EventKind, Outcome, Right, Session};
 use crate::seeds::Seed;
@@ -31,7 +31,7 @@ const DEADLINE: Duration = Duration::from_secs(15);
 const RETRY: Duration = Duration::from_millis(200);
 
 /// Sends Kafka's administrative requests.
-struct KafkaAdmin {
+pub struct KafkaAdmin {
     world: ClientWorld,
     addresses: Vec<String>,
     connection: Option<Connection>,
@@ -39,7 +39,7 @@ struct KafkaAdmin {
 }
 
 impl KafkaAdmin {
-    fn new(world: &ClientWorld, bootstrap: &str) -> KafkaAdmin {
+    pub fn new(world: &ClientWorld, bootstrap: &str) -> KafkaAdmin {
         KafkaAdmin {
             world: world.logged_in_as(administrator()),
             addresses: bootstrap.split(',').map(str::to_owned).collect(),
@@ -165,7 +165,9 @@ pub async fn administer(world: ClientWorld, common: Common, stop: Signal) {
     let sdk = sdk.expect("the options are usable");
     let mut kafka = KafkaAdmin::new(&world, &bootstrap.kafka);
     while !stop.is_set() {
-        change_guest(&world, session, &sdk, &mut kafka, &topic, &directory, &mut rng).await;
+        let next = directory.next_change(&mut rng);
+        let outcome = change_guest(&world, session, &sdk, &mut kafka, &topic, next.clone()).await;
+        directory.changed(&next, &outcome);
         if rng.random_bool(0.2) {
             list(&world, session, &sdk).await;
         }
@@ -177,17 +179,15 @@ pub async fn administer(world: ClientWorld, common: Common, stop: Signal) {
     world.recorder.record(&world.name, EventKind::Gone { session });
 }
 
-async fn change_guest(
+/// Sends a change once, and records it and its outcome.
+pub async fn change_guest(
     world: &ClientWorld,
     session: Session,
     sdk: &Client,
     kafka: &mut KafkaAdmin,
     topic: &str,
-    directory: &Directory,
-    rng: &mut StdRng,
-) {
-    let next = directory.next_change(rng);
-    let GuestChange { user, settings } = next.clone();
+    GuestChange { user, settings }: GuestChange,
+) -> Outcome<()> {
     let change = world.recorder.new_call();
     let kind = EventKind::AccessChange { session, change, user: user.clone(), settings: settings.clone() };
     world.recorder.record(&world.name, kind);
@@ -204,8 +204,10 @@ async fn change_guest(
         AccessSetting::Rule(rule, true) => kafka.add_rule(guest_rule(&user, topic, rule)).await,
         AccessSetting::Rule(rule, false) => kafka.remove_rule(guest_rule(&user, topic, rule)).await,
     };
-    directory.changed(&next, &outcome);
-    world.recorder.record(&world.name, EventKind::AccessChanged { session, change, outcome });
+    world
+        .recorder
+        .record(&world.name, EventKind::AccessChanged { session, change, outcome: outcome.clone() });
+    outcome
 }
 
 /// Lists all guests and their rules. Returns `false` if the cluster does not answer.

@@ -11,7 +11,10 @@
 
 mod administrator;
 mod directory;
+mod revocation;
 mod visitor;
+
+pub use revocation::revoke;
 
 use super::Signal;
 use crate::seeds::Seed;

@@ -14,6 +14,7 @@ use kafka_protocol::error::ResponseError::TopicAuthorizationFailed;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{
     AutoOffsetReset, Client, Consumer, Error, ErrorCode, ErrorKind, OffsetSpec, Producer, Record,
@@ -32,10 +33,10 @@ const PARTITION: i32 = 0;
 
 /// A guest, as which the visitor has logged in.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Guest {
-    login: Login,
+pub struct Guest {
+    pub login: Login,
     /// Number of the password.
-    password: u32,
+    pub password: u32,
 }
 
 struct SdkClient {
@@ -51,7 +52,7 @@ struct KafkaClient {
     connection: Connection,
 }
 
-struct Visitor {
+pub struct Visitor {
     world: ClientWorld,
     session: Session,
     bootstrap: Addresses,
@@ -64,15 +65,7 @@ struct Visitor {
 
 pub async fn visit(world: ClientWorld, common: Common, stop: Signal) {
     let Common { bootstrap, topic, directory, pause } = common;
-    let mut visitor = Visitor {
-        session: world.recorder.new_session(),
-        bootstrap,
-        tp: Tp::new(topic, PARTITION),
-        rng: world.seed.fork("visitor").rng(),
-        sdk: VecDeque::new(),
-        kafka: None,
-        world,
-    };
+    let mut visitor = Visitor::new(world, bootstrap, topic);
     while !stop.is_set() {
         tokio::time::sleep(pause.mul_f64(visitor.rng.random_range(0.0..2.0))).await;
         let Some((login, password)) = directory.pick(&mut visitor.rng) else { continue };
@@ -83,15 +76,32 @@ pub async fn visit(world: ClientWorld, common: Common, stop: Signal) {
             false => visitor.ask_kafka(guest, right).await,
         }
     }
-    for sdk in std::mem::take(&mut visitor.sdk) {
-        if let Err(error) = sdk.producer.close().await {
-            visitor.world.recorder.note(&visitor.world.name, format_args!("close: {error}"));
-        }
-    }
-    visitor.record(EventKind::Gone { session: visitor.session });
+    visitor.leave().await;
 }
 
 impl Visitor {
+    pub fn new(world: ClientWorld, bootstrap: Addresses, topic: Arc<str>) -> Visitor {
+        Visitor {
+            session: world.recorder.new_session(),
+            bootstrap,
+            tp: Tp::new(topic, PARTITION),
+            rng: world.seed.fork("visitor").rng(),
+            sdk: VecDeque::new(),
+            kafka: None,
+            world,
+        }
+    }
+
+    /// Closes the producers and ends the session.
+    pub async fn leave(&mut self) {
+        for sdk in std::mem::take(&mut self.sdk) {
+            if let Err(error) = sdk.producer.close().await {
+                self.world.recorder.note(&self.world.name, format_args!("close: {error}"));
+            }
+        }
+        self.record(EventKind::Gone { session: self.session });
+    }
+
     fn record(&self, kind: EventKind) {
         self.world.recorder.record(&self.world.name, kind);
     }
@@ -108,7 +118,7 @@ impl Visitor {
         self.record(EventKind::AccessAnswer { session: self.session, request, answer });
     }
 
-    async fn ask_sdk(&mut self, guest: Guest, right: Right) {
+    pub async fn ask_sdk(&mut self, guest: Guest, right: Right) {
         let known = self.sdk.iter().position(|known| known.guest == guest);
         let known = known.and_then(|known| self.sdk.remove(known));
         let is_reused = known.is_some();
