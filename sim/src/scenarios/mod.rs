@@ -17,6 +17,7 @@ mod network;
 mod outcomes;
 mod raft;
 mod registry;
+mod rejoin;
 mod replicas;
 mod retention;
 mod rot;
@@ -76,6 +77,7 @@ static SCENARIOS: &[Scenario] = &[
     isr::FOLLOWER_READ,
     logs::EPOCH_CACHE,
     logs::REASSIGNMENT_FLAP,
+    rejoin::EMPTY_RETURN,
     raft::RAFT_UNSYNCED,
     raft::UNSYNCED_ENTRIES,
     raft::COMMITTED_AHEAD,
@@ -116,6 +118,7 @@ static SCENARIOS: &[Scenario] = &[
     rot::ROTTEN_READ,
     rot::JOURNAL_ROT,
     rot::SILENT_LOSS,
+    walks::DAMAGE_WALKS,
     disk::FSYNC_ERROR,
     disk::UNSYNCED_SEGMENT,
     disk::DISK_FULL,

@@ -7,7 +7,7 @@ use crate::harness::Harness;
 use crate::invariants::{self, Violation, i19_liveness};
 use crate::world::Failure;
 use rand::RngExt;
-use strandline_walks::{FailedWalk, PROFILES, explore};
+use strandline_walks::{FailedWalk, PROFILES, Profile, explore};
 
 /// Walks per profile in one run.
 const WALKS: u64 = 3_000;
@@ -18,12 +18,21 @@ pub const REPLICATION_WALKS: Scenario = Scenario {
     about: "leaders and followers of one partition without the rest of the cluster: their messages are \
         lost, repeated and reordered in thousands of short histories",
     setup: |plan| small_cluster(plan, 3, 1),
-    script: replication_walks,
+    script: |harness| walk(harness, |_| true),
 };
 
-fn replication_walks(harness: &mut Harness<'_>) -> Result<(), Failure> {
+pub const DAMAGE_WALKS: Scenario = Scenario {
+    name: "damage-walks",
+    hazard: 36,
+    about: "only the replication walks with damage: an in-sync follower truncates its damaged log, which a node \
+        does only beside replicas of an older release",
+    setup: REPLICATION_WALKS.setup,
+    script: |harness| walk(harness, |profile| profile.weights.damage > 0),
+};
+
+fn walk(harness: &mut Harness<'_>, is_wanted: fn(&Profile) -> bool) -> Result<(), Failure> {
     let first = harness.world.seed().fork("walks").rng().random::<u64>() >> 20;
-    for profile in PROFILES {
+    for profile in PROFILES.iter().filter(|profile| is_wanted(profile)) {
         explore(profile, first..first + WALKS).map_err(|broken| failure(&broken))?;
     }
     Ok(())
