@@ -12,7 +12,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use strandline_record::BatchHeader;
 
-/// What an unlisted file is worth after a repair from it.
+/// The remaining use of an unlisted file after a repair from it.
 pub(crate) enum Unlisted {
     Useless,
     /// Its segment is still damaged, perhaps because its batches could revive a record.

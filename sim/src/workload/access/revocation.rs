@@ -1,5 +1,5 @@
-//! A client that uses each right of a guest just before and after it is revoked. The administrator and the visitors
-//! seldom draw this order.
+//! A client that writes just before and after a guest loses that right, or its password. The administrator and the
+//! visitors seldom draw this order.
 
 use super::administrator::{KafkaAdmin, change_guest};
 use super::directory::{GuestChange, password};
