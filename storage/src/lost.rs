@@ -11,7 +11,7 @@
 //! Each file holds about [`FILE_BYTES`] of batches, as a segment does, without markers and aborted records. The directory
 //! gets its name when all files are durable, so it is complete or missing.
 
-use crate::checkpoint::orphaned_root;
+use crate::checkpoint::{orphaned_root, sync_dir_or_end};
 use crate::disk::{Disk, OpenMode, TEMPORARY_SUFFIX};
 use crate::error::ReadError;
 use crate::log::PartitionLog;
@@ -178,7 +178,7 @@ impl PartitionLog {
         let orphaned = orphaned_root(&self.shared).map_err(failed)?;
         let (kept, temporary) = (orphaned.join(&name), orphaned.join(name + TEMPORARY_SUFFIX));
         if disk.exists(&kept).map_err(failed)? {
-            return disk.sync_dir(&orphaned).map(|()| None).map_err(failed);
+            return sync_dir_or_end(&self.shared, &orphaned).map(|()| None).map_err(failed);
         }
         if disk.exists(&temporary).map_err(failed)? {
             disk.remove_dir_all(&temporary).map_err(failed)?;
@@ -260,12 +260,10 @@ impl LostCopy {
         if !self.has_records {
             return Ok(());
         }
-        let disk = &*self.shared.disk;
-        disk.sync_dir(&self.temporary)
-            .and_then(|()| disk.rename(&self.temporary, &self.kept))
-            .map_err(failed)?;
+        sync_dir_or_end(&self.shared, &self.temporary).map_err(failed)?;
+        self.shared.disk.rename(&self.temporary, &self.kept).map_err(failed)?;
         self.is_kept = true;
-        disk.sync_dir(&self.orphaned).map_err(failed)
+        sync_dir_or_end(&self.shared, &self.orphaned).map_err(failed)
     }
 }
 

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_record::{CommittedBatches, LeaderEpoch, LogConfig, Offset, Record, committed_in_log};
 use strandline_storage::disk::SimDisk;
+use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_storage::{AppendError, PartitionLog, Store};
 
 /// Batches of two records at these offsets, as the other cluster's producer 5 wrote them.
@@ -151,4 +152,14 @@ fn a_cut_without_records_leaves_nothing_and_only_listed_ids_are_read() {
     for id in ["", ".", "../logs", "/data/logs"] {
         assert_eq!(node.store.read_lost(id, Offset(0)).unwrap_err().kind(), ErrorKind::NotFound);
     }
+}
+
+#[test]
+fn a_failed_sync_of_the_name_of_cut_records_is_fatal() {
+    let node = Node::open(&SimDisk::new(1));
+    append(&node, 0, 0, 2);
+    node.checkpoint();
+    node.disk.inject(SimFault::eio(SimOp::SyncDir).on("orphaned"));
+    assert!(node.log(0).keep_lost(Offset(0), LeaderEpoch(2)).is_err());
+    assert!(node.store.is_failed());
 }

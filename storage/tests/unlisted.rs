@@ -206,15 +206,30 @@ fn a_marker_from_an_unlisted_file_ends_its_transaction() {
     assert_eq!(read_committed(&it.log(), 4, 1), read_committed(&source.log(), 4, 1));
 }
 
+/// Returns a disk and its unlisted file, which has the same damage as the segment.
+fn with_damaged_output() -> (SimDisk, PathBuf) {
+    let node = written();
+    flip(&node.disk, 0);
+    let disk = node.kill();
+    let path = place_of(&disk, 0).0;
+    let output = beside(&path, 0, 50_000_100);
+    disk.write_file_atomically(&output, &disk.peek(&path).unwrap()).unwrap();
+    (disk, output)
+}
+
+#[test]
+fn a_failed_sync_while_a_file_is_set_aside_is_fatal() {
+    for fault in [SimFault::enospc, SimFault::enomem] {
+        let (disk, _) = with_damaged_output();
+        disk.inject(fault(SimOp::SyncDir).on("orphaned"));
+        assert!(Node::try_open(&disk).ok().is_none_or(|node| node.store.is_failed()));
+    }
+}
+
 #[test]
 fn a_start_succeeds_if_a_file_cannot_be_set_aside_yet() {
     for fault in [SimFault::enospc, SimFault::enomem] {
-        let node = written();
-        flip(&node.disk, 0);
-        let disk = node.kill();
-        let path = place_of(&disk, 0).0;
-        let output = beside(&path, 0, 50_000_100);
-        disk.write_file_atomically(&output, &disk.peek(&path).unwrap()).unwrap();
+        let (disk, output) = with_damaged_output();
         disk.inject(fault(SimOp::Create).on("orphaned"));
         let node = Node::open(&disk);
         assert!(disk.exists(&output).unwrap(), "the file waits");

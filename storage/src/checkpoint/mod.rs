@@ -24,7 +24,7 @@ pub use manifest::{FILES, Manifest, VERSION, read};
 pub use pauses::Pauses;
 
 use crate::ballast;
-use crate::disk::{DiskFile, OpenMode};
+use crate::disk::{DiskFile, OpenMode, is_out_of_descriptors};
 use crate::files::{Written, check_kept};
 use crate::journal::JournalPosition;
 use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_path};
@@ -38,7 +38,7 @@ use crate::small_files::Fingerprint;
 use crate::worker::Worker;
 use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -392,7 +392,7 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
     let (orphaned, to) = orphaned_dir(shared, &log_dir_name(tp))?;
     shared.disk.create_dir_all(&to)?;
     // Otherwise a power loss could keep a move, and lose its target.
-    shared.disk.sync_dir(&orphaned)?;
+    sync_dir_or_end(shared, &orphaned)?;
     for segment in segments {
         let name = segment_name(segment.base, segment.number);
         if let Err(error) = open_segment(shared, tp, segment).and_then(|file| file.sync_data())
@@ -404,7 +404,17 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
         shared.files.forget(&(tp, segment.number));
     }
     tracing::warn!(log = %tp, to = %to.display(), segments = segments.len(), "segments that the damaged log cannot use are kept here");
-    [&to, &from].into_iter().try_for_each(|dir| shared.disk.sync_dir(dir))
+    [&to, &from].into_iter().try_for_each(|dir| sync_dir_or_end(shared, dir))
+}
+
+/// Syncs a directory for callers that retry after other errors. A second sync could succeed without writing anything.
+pub fn sync_dir_or_end(shared: &Shared, dir: &Path) -> io::Result<()> {
+    shared.disk.sync_dir(dir).inspect_err(|error| {
+        // Without a descriptor, no sync has begun.
+        if !is_out_of_descriptors(error) {
+            shared.end_process(io::Error::new(error.kind(), error.to_string()));
+        }
+    })
 }
 
 /// Returns the directory for orphaned logs, which is created durably if it is missing.
@@ -417,7 +427,7 @@ pub fn orphaned_root(shared: &Shared) -> io::Result<PathBuf> {
     };
     let orphaned = parent.join(ORPHANED);
     shared.disk.create_dir_all(&orphaned)?;
-    shared.disk.sync_dir(&parent)?;
+    sync_dir_or_end(shared, &parent)?;
     Ok(orphaned)
 }
 
