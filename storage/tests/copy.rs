@@ -7,8 +7,8 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use strandline_record::TransactionOutcome::{Aborted, Committed};
 use strandline_record::{CommittedBatches, LeaderEpoch, LogConfig, Offset, Record, committed_in_log};
-use strandline_storage::disk::SimDisk;
 use strandline_storage::disk::sim::{SimFault, SimOp};
+use strandline_storage::disk::{Disk, SimDisk};
 use strandline_storage::{AppendError, PartitionLog, Store};
 
 /// Batches of two records at these offsets, as the other cluster's producer 5 wrote them.
@@ -162,4 +162,19 @@ fn a_failed_sync_of_the_name_of_cut_records_is_fatal() {
     node.disk.inject(SimFault::eio(SimOp::SyncDir).on("orphaned"));
     assert!(node.log(0).keep_lost(Offset(0), LeaderEpoch(2)).is_err());
     assert!(node.store.is_failed());
+}
+
+#[test]
+fn the_store_continues_if_an_unfinished_copy_of_cut_records_is_removed() {
+    let node = Node::open(&SimDisk::new(1));
+    append(&node, 0, 0, 2);
+    node.checkpoint();
+    let log = node.log(0);
+    let mut copy = log.begin_lost(LeaderEpoch(2), None, &(Offset(0)..Offset(2)), 0).unwrap().unwrap();
+    copy.add(Offset(0), &log.read(Offset(0), 1 << 20, true, Offset(2)).unwrap().bytes, &[]).unwrap();
+    let files = node.disk.files();
+    let orphaned = files.iter().flat_map(|(path, _)| path.ancestors()).find(|dir| dir.ends_with("orphaned"));
+    node.disk.remove_dir_all(orphaned.unwrap()).unwrap();
+    assert!(copy.finish().is_err());
+    assert!(!node.store.is_failed());
 }

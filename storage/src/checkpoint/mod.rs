@@ -381,8 +381,8 @@ pub fn quarantine(shared: &Shared, name: &str) -> io::Result<()> {
     }
     let (orphaned, to) = orphaned_dir(shared, name)?;
     shared.disk.rename(&from, &to)?;
-    shared.disk.sync_dir(&orphaned)?;
-    shared.disk.sync_dir(&shared.root.join(LOGS))
+    sync_dir_or_end(shared, &orphaned)?;
+    sync_dir_or_end(shared, &shared.root.join(LOGS))
 }
 
 /// Moves segments that a damaged log does not list to the orphaned directories.
@@ -410,8 +410,8 @@ pub fn set_aside(shared: &Shared, tp: TopicPartition, segments: &[Segment]) -> i
 /// Syncs a directory for callers that retry after other errors. A second sync could succeed without writing anything.
 pub fn sync_dir_or_end(shared: &Shared, dir: &Path) -> io::Result<()> {
     shared.disk.sync_dir(dir).inspect_err(|error| {
-        // Without a descriptor, no sync has begun.
-        if !is_out_of_descriptors(error) {
+        // Otherwise no sync has begun. Operators may move `orphaned/` at any time.
+        if !is_out_of_descriptors(error) && error.kind() != io::ErrorKind::NotFound {
             shared.end_process(io::Error::new(error.kind(), error.to_string()));
         }
     })
