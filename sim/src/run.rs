@@ -347,6 +347,7 @@ fn finish(harness: &mut Harness<'_>, checks: Vec<PendingCheck>) -> Result<(), Fa
     if harness.plan.has_applications && harness.plan.tiering.is_some() {
         conditions::tiering::await_uploads(harness)?;
     }
+    (harness.final_check)(harness)?;
     harness.world.finish()
 }
 

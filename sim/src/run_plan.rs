@@ -244,6 +244,11 @@ impl RunPlan {
         self.registry = Some(RegistryPlan::new(self.seed.fork("registry")));
     }
 
+    /// Gives the nodes a bucket, and makes the topics tiered.
+    pub(crate) fn use_tiering(&mut self) {
+        self.tiering = Some(TierPlan(self.seed.fork("tiering")));
+    }
+
     /// Leaves out the drawn clients, and replaces their topics by those of applications.
     pub fn use_applications(&mut self, topics: Vec<TopicPlan>) {
         (self.kafka, self.http, self.access, self.registry) = (None, None, None, None);

@@ -38,7 +38,7 @@ pub const BACKUP: Condition = Condition {
 };
 
 /// A backup that reported success.
-pub(super) struct Backup {
+pub(crate) struct Backup {
     pub(super) begun_us: u64,
     directory: MemoryDirectory,
     manifest: Manifest,
@@ -192,14 +192,7 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let backups = harness.of_condition.take().and_then(|kept| kept.downcast::<Vec<Backup>>().ok());
     let mut backups = *backups.expect("the script has left them");
     let shell = Shell::open(harness, "restore");
-    let mut states = States::default();
-    states.see(harness.world.views());
-    let calm = calmly(harness, "no backup has all partitions", |harness| {
-        Ok(back_up(harness, &shell, Terms::CALM, &mut states)?
-            .filter(Backup::is_whole)
-            .ok_or_else(String::new))
-    })?;
-    backups.push(calm);
+    backups.push(back_up_calmly(harness, &shell)?);
     let originals = originals(harness, &shell)?;
     for (backup, original) in backups.iter().flat_map(|one| originals.iter().map(move |other| (one, other))) {
         if let Some(bounds) = backup.bounds(&original.tp) {
@@ -216,8 +209,19 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     compare(harness, &shell, &backup, &originals)
 }
 
+/// Takes a backup of all partitions from a cluster without faults.
+pub(crate) fn back_up_calmly(harness: &mut Harness<'_>, shell: &Shell) -> Result<Backup, Failure> {
+    let mut states = States::default();
+    states.see(harness.world.views());
+    calmly(harness, "no backup has all partitions", |harness| {
+        Ok(back_up(harness, shell, Terms::CALM, &mut states)?
+            .filter(Backup::is_whole)
+            .ok_or_else(String::new))
+    })
+}
+
 /// The partitions of the first cluster that have had no unclean election.
-fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, Failure> {
+pub(crate) fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, Failure> {
     let logs = read_logs(harness, shell)?;
     let (mut promises, topics) = (promises(&harness.history), harness.plan.all_topics());
     let original = |(tp, log): (Tp, Log)| {
@@ -233,7 +237,7 @@ fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, 
 }
 
 /// Replaces all disks. Some nodes of the new cluster may be down until the next [`Harness::heal`].
-pub(super) fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
+pub(crate) fn form_new_cluster(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
     // A client that has ended could still be restarted by a fault.
     for name in harness.world.client_names().iter().filter(|name| &***name != "restore") {
         harness.world.crash_client(name);
@@ -269,37 +273,6 @@ pub(super) fn restore(
     seed: Seed,
     rng: &mut StdRng,
 ) -> Result<(), Failure> {
-    let attempt = |harness: &mut Harness<'_>, terms: Terms| -> Result<Result<(), String>, Failure> {
-        let (files, bucket) = (backup.directory.clone(), backup.bucket.clone());
-        let command = async move |client: Client| {
-            let options = &Options::default();
-            match &bucket {
-                Some(bucket) => {
-                    strandline_backup::restore_with_bucket(
-                        &client,
-                        &files,
-                        bucket,
-                        options,
-                        terms.patience,
-                        &|_| {},
-                    )
-                    .await
-                }
-                None => strandline_backup::restore(&client, &files, options, &|_| {}).await,
-            }
-        };
-        harness.world.trace().note("restore", format_args!("a restore begins: {terms:?}"));
-        let result = match shell.run(harness, terms, |_| {}, command)? {
-            Some(Ok(report)) if !report.lacking.is_empty() => {
-                Err(format!("incomplete: {:?}", report.warnings))
-            }
-            Some(result) => result.map(|report| report.warnings).map_err(|failure| failure.message),
-            None => Err("interrupted".to_owned()),
-        };
-        harness.injector.record_condition(&harness.world, FaultKind::Restore, &format!("{result:?}"));
-        settle(harness)?;
-        Ok(result.map(drop))
-    };
     for round in 0..2 {
         // Without the deletion, the restore must either refuse or complete what is there.
         if round > 0 && rng.random_bool(0.5) {
@@ -318,17 +291,54 @@ pub(super) fn restore(
             harness.schedule = Schedule::new(harness.world.now_us(), faults);
             harness.run_for(Duration::from_millis(rng.random_range(0..2_000)))?;
         }
-        if attempt(harness, Terms::draw(rng))?.is_ok() {
+        if try_restore(harness, shell, backup, Terms::draw(rng))?.is_ok() {
             return Ok(());
         }
     }
     calmly(harness, "no restore succeeds", |harness| match run_calm(harness, shell, shell::delete_topics)? {
-        Ok(()) => attempt(harness, Terms::CALM),
+        Ok(()) => try_restore(harness, shell, backup, Terms::CALM),
         failed => Ok(failed),
     })
 }
 
-fn compare(
+/// Runs one restore, then ends all faults and waits for the cluster to recover.
+pub(crate) fn try_restore(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    backup: &Backup,
+    terms: Terms,
+) -> Result<Result<(), String>, Failure> {
+    let (files, bucket) = (backup.directory.clone(), backup.bucket.clone());
+    let command = async move |client: Client| {
+        let options = &Options::default();
+        match &bucket {
+            Some(bucket) => {
+                strandline_backup::restore_with_bucket(
+                    &client,
+                    &files,
+                    bucket,
+                    options,
+                    terms.patience,
+                    &|_| {},
+                )
+                .await
+            }
+            None => strandline_backup::restore(&client, &files, options, &|_| {}).await,
+        }
+    };
+    harness.world.trace().note("restore", format_args!("a restore begins: {terms:?}"));
+    let result = match shell.run(harness, terms, |_| {}, command)? {
+        Some(Ok(report)) if !report.lacking.is_empty() => Err(format!("incomplete: {:?}", report.warnings)),
+        Some(result) => result.map(|report| report.warnings).map_err(|failure| failure.message),
+        None => Err("interrupted".to_owned()),
+    };
+    harness.injector.record_condition(&harness.world, FaultKind::Restore, &format!("{result:?}"));
+    settle(harness)?;
+    Ok(result.map(drop))
+}
+
+/// Compares the restored cluster with the backup and with the first cluster (I28).
+pub(crate) fn compare(
     harness: &mut Harness<'_>,
     shell: &Shell,
     backup: &Backup,

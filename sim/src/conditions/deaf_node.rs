@@ -60,7 +60,7 @@ fn deafen(harness: &mut Harness<'_>, rng: &mut StdRng) -> (u64, FaultId) {
 }
 
 /// Checks that the other nodes stay in the cluster, and that every partition that is written to takes records.
-fn others_serve(harness: &mut Harness<'_>, deaf: u64) -> Result<(), Failure> {
+pub(crate) fn others_serve(harness: &mut Harness<'_>, deaf: u64) -> Result<(), Failure> {
     harness.wait(NOTICED_WITHIN, |harness| harness.agreed().brokers.get(&deaf).is_none_or(|it| it.fenced))?;
     harness.run_for(CLIENTS_MOVE)?;
     harness.served_for(CHECKED_FOR, &format!("nobody can connect to node {deaf}"), |harness| {

@@ -6,13 +6,13 @@
 //! clients that the seed drew, and draws its own targets and times.
 
 mod applications;
-mod backup;
+pub(crate) mod backup;
 mod backup_bucket;
-mod bounded;
-mod command_effects;
-mod commanding;
+pub(crate) mod bounded;
+pub(crate) mod command_effects;
+pub(crate) mod commanding;
 pub(crate) mod common;
-mod deaf_node;
+pub(crate) mod deaf_node;
 mod linked;
 mod lost_majority;
 mod missing_volume;
@@ -23,14 +23,14 @@ mod recovering_connections;
 mod restart_alone;
 mod restored_application;
 pub(crate) mod shell;
-mod sick_minority;
+pub(crate) mod sick_minority;
 mod slow_cluster;
-mod slow_disks;
+pub(crate) mod slow_disks;
 mod small_disks;
 pub(crate) mod tiering;
 mod topics_while_away;
 mod unreadable;
-mod version_skew;
+pub(crate) mod version_skew;
 mod wrong_clock;
 
 use crate::harness::Harness;

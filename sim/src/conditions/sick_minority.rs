@@ -27,12 +27,13 @@ pub const SICK_MINORITY: Condition = Condition {
 };
 
 /// Time in which the cluster notices a sick node, and clients give up their requests to it.
-const NOTICED_WITHIN: Duration = Duration::from_secs(20);
-const CHECKED_FOR: Duration = Duration::from_secs(15);
+pub(crate) const NOTICED_WITHIN: Duration = Duration::from_secs(20);
+pub(crate) const CHECKED_FOR: Duration = Duration::from_secs(15);
 /// Time with the usual faults after that.
 const FAULTY: Duration = Duration::from_secs(12);
 /// A healthy write takes about 50 ms at this pace, and one that waits for a sick node at least 200 ms.
-const BOUNDS: Bounds = Bounds { usual: Duration::from_millis(150), longest: Duration::from_secs(6) };
+pub(crate) const BOUNDS: Bounds =
+    Bounds { usual: Duration::from_millis(150), longest: Duration::from_secs(6) };
 const LONGER_THAN_A_RUN: Duration = Duration::from_secs(3_600);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -80,7 +80,8 @@ fn slow_nodes(harness: &Harness<'_>, rng: &mut StdRng) -> Vec<u64> {
     nodes
 }
 
-fn keeps_controller(harness: &mut Harness<'_>) -> Result<(), Failure> {
+/// Checks that the controller hardly changes while only disks are slow.
+pub(crate) fn keeps_controller(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let mut controllers: Vec<u64> = harness.controller().into_iter().collect();
     let mut vacant = Duration::ZERO;
     let until_us = harness.world.now_us() + CALM.as_micros() as u64;

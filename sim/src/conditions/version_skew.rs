@@ -155,7 +155,7 @@ fn install(harness: &mut Harness<'_>, node: u64, release: u32, rng: &mut StdRng)
 }
 
 /// Checks that a cluster at version `used` has its features, and refuses later ones with the advice to upgrade.
-fn expect_answers(harness: &mut Harness<'_>, used: u32) -> Result<(), Failure> {
+pub(crate) fn expect_answers(harness: &mut Harness<'_>, used: u32) -> Result<(), Failure> {
     for (since, command) in features(harness) {
         if since <= used {
             harness.carry_out(command)?;

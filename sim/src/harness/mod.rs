@@ -68,6 +68,8 @@ pub struct Harness<'a> {
     pub recovery: Recovery,
     /// State that the script of a condition leaves for its check.
     pub of_condition: Option<Box<dyn std::any::Any>>,
+    /// A scenario's last step. It runs after the usual checks, so it may end the cluster.
+    pub(crate) final_check: fn(&mut Harness<'_>) -> Result<(), Failure>,
     recovers_within: Duration,
     /// Service that SDK clients received since the cluster last converged.
     serving: Option<Serving>,
@@ -117,6 +119,7 @@ impl Harness<'_> {
             history: Vec::new(),
             recovery: Recovery::default(),
             of_condition: None,
+            final_check: |_| Ok(()),
             recovers_within,
             serving: None,
             front_serving: None,

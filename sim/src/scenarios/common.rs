@@ -5,11 +5,12 @@ use crate::harness::Harness;
 use crate::history::{Acks, TopicSettings, Tp};
 use crate::run_plan::{RunPlan, TopicPlan};
 use crate::workload::admin::AdminCommand;
+use crate::workload::offsets::delete_before;
 use crate::workload::produce::ProducerPlan;
-use crate::world::Failure;
+use crate::world::{ClientWorld, Failure, software};
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::Compression;
+use strandline_client::{Compression, TopicPartition};
 use strandline_node::config::NodeConfig;
 
 pub const SECOND: Duration = Duration::from_secs(1);
@@ -37,6 +38,13 @@ pub fn small_cluster(plan: &mut RunPlan, nodes: usize, partitions: i32) {
     plan.static_members = false;
     plan.overrides.node = no_auto_rebalance;
     plan.overrides.producer = |_, plan| (plan.acks, plan.pause) = (Acks::All, ms(8));
+}
+
+/// Plans a [`small_cluster`] of three nodes with only a slow producer, so that a long run costs little.
+pub fn quiet_cluster(plan: &mut RunPlan, partitions: i32) {
+    small_cluster(plan, 3, partitions);
+    (plan.readers, plan.members) = (0, 0);
+    plan.overrides.producer = |_, plan| plan.pause = ms(200);
 }
 
 /// Makes a producer send a record every few milliseconds, of up to `value_bytes` uncompressed. The usual
@@ -117,6 +125,23 @@ pub fn transfer_raft_leadership(harness: &mut Harness<'_>, to: u64) -> Result<()
         harness.wait(seconds(3), |harness| harness.controller() == Some(to))?;
     }
     Ok(())
+}
+
+/// Lets a new client delete the records below an offset, and waits for its end.
+pub fn delete_records(harness: &mut Harness<'_>, tp: &Tp, before: i64) -> Result<(), Failure> {
+    let (bootstrap, tp) = (harness.world.bootstrap(), TopicPartition::new(&*tp.topic, tp.partition));
+    let code = async move |world: ClientWorld| {
+        let client = world.sdk(&bootstrap).build().expect("the options are usable");
+        delete_before(&world, world.recorder.new_session(), &client, &tp, before).await;
+    };
+    let name = format!("deleter-{}", harness.world.now_us());
+    harness.world.add_client(&name, software(code));
+    harness.until(seconds(20), "the deletion did not end", |harness| {
+        match harness.world.client_is_running(&name) {
+            true => Err(format!("{name} still runs")),
+            false => Ok(()),
+        }
+    })
 }
 
 /// All nodes except these.

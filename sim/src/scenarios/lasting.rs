@@ -1,9 +1,14 @@
-//! A lasting fault of one node out of three: the others must make up for it, and the node's data must stay
-//! complete.
+//! Lasting faults in a cluster of three nodes, which must keep serving its clients.
 
 use super::Scenario;
-use super::common::{first_partition, get_trio, ms, no_auto_rebalance, not_provoked, seconds, small_cluster};
+use super::common::{
+    controller_except, first_partition, get_trio, ms, no_auto_rebalance, nodes_except, not_provoked,
+    quiet_cluster, seconds, small_cluster,
+};
+use crate::conditions::sick_minority::{BOUNDS, CHECKED_FOR, NOTICED_WITHIN};
+use crate::conditions::{bounded, deaf_node, slow_disks};
 use crate::harness::Harness;
+use crate::harness::controls::{host, hosts};
 use crate::run_plan::RunPlan;
 use crate::world::Failure;
 
@@ -41,4 +46,63 @@ fn slow_reads(harness: &mut Harness<'_>) -> Result<(), Failure> {
         0..5 => Err(not_provoked("hardly anything was read from the slow disk")),
         _ => Ok(()),
     }
+}
+
+pub const CUT_OFF_LEADER: Scenario = Scenario {
+    name: "cut-off-leader",
+    hazard: 4,
+    about: "a leader stays cut off from the other nodes, and must send away the Kafka producers that still reach it",
+    setup: |plan: &mut RunPlan| {
+        small_cluster(plan, 3, 1);
+        plan.members = 0;
+        bounded::use_defaults(plan);
+        plan.kafka_invalid_producers(0);
+        let kafka = plan.kafka.as_mut().expect("it was just added");
+        (kafka.producers, kafka.sticky_producers, kafka.readers, kafka.members) = (2, true, 0, 0);
+    },
+    script: cut_off_leader,
+};
+
+fn cut_off_leader(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    let (leader, second, last) = get_trio(harness, &first_partition())?;
+    harness.cut(&hosts([leader]), &hosts([second, last]));
+    harness.run_for(NOTICED_WITHIN)?;
+    let since_us = harness.world.now_us();
+    harness.run_for(CHECKED_FOR)?;
+    bounded::check_since(harness, since_us, BOUNDS, &format!("node {leader} is cut off"))
+}
+
+pub const SLOW_MAJORITY: Scenario = Scenario {
+    name: "slow-majority",
+    hazard: 43,
+    about: "the disks of the controller and of a second voter stay slow, and the cluster must keep its controller",
+    setup: |plan| quiet_cluster(plan, 1),
+    script: slow_majority,
+};
+
+/// The third disk stays fast, because a disk counts as slow only in comparison with another one.
+fn slow_majority(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    controller_except(harness, &[3])?.ok_or_else(|| not_provoked("a controller on node 1 or 2"))?;
+    bounded::warm_up(harness)?;
+    for id in [1, 2] {
+        harness.slow_disk(id, ms(250));
+    }
+    slow_disks::keeps_controller(harness)
+}
+
+pub const DEAF_LEADER: Scenario = Scenario {
+    name: "deaf-leader",
+    hazard: 44,
+    about: "no other node can connect to a leader, which sends heartbeats but receives no metadata",
+    setup: |plan| quiet_cluster(plan, 1),
+    script: deaf_leader,
+};
+
+fn deaf_leader(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    let (leader, ..) = get_trio(harness, &first_partition())?;
+    controller_except(harness, &[leader])?.ok_or_else(|| not_provoked("a controller on a follower"))?;
+    // The leader's heartbeats must have reached the new controller.
+    harness.run_for(seconds(2))?;
+    harness.filter(&hosts(nodes_except(harness, &[leader])), &host(leader));
+    deaf_node::others_serve(harness, leader)
 }

@@ -11,9 +11,11 @@ mod invalid_batches;
 mod isr;
 mod lasting;
 mod links;
+mod log_start;
 mod logs;
 mod metadata;
 mod network;
+mod operations;
 mod outcomes;
 mod raft;
 mod registry;
@@ -21,6 +23,7 @@ mod rejoin;
 mod replicas;
 mod retention;
 mod rot;
+mod tiers;
 mod transactions;
 mod walks;
 
@@ -64,6 +67,7 @@ static SCENARIOS: &[Scenario] = &[
     failover::LOST_EPOCH,
     failover::UNCLEAN_ELECTION,
     isr::ZOMBIE_LEADER,
+    lasting::CUT_OFF_LEADER,
     isr::LOCAL_ISR_SHRINK,
     isr::STALE_FOLLOWER_IN_ISR,
     isr::LATE_FETCH,
@@ -78,6 +82,7 @@ static SCENARIOS: &[Scenario] = &[
     logs::EPOCH_CACHE,
     logs::REASSIGNMENT_FLAP,
     rejoin::EMPTY_RETURN,
+    operations::FEWER_REPLICAS,
     raft::RAFT_UNSYNCED,
     raft::UNSYNCED_ENTRIES,
     raft::COMMITTED_AHEAD,
@@ -89,6 +94,8 @@ static SCENARIOS: &[Scenario] = &[
     metadata::WIPED_NODE,
     replicas::LOST_NODE,
     replicas::REPLACED_DISK,
+    operations::REPLACED_AT_MINIMUM,
+    operations::DEGRADED_RESTORE,
     metadata::HALF_JOINED,
     metadata::FORMER_MAJORITY,
     raft::MEMBERSHIP_IN_PARTITION,
@@ -125,18 +132,22 @@ static SCENARIOS: &[Scenario] = &[
     rot::INDEX_LOST,
     disk::CHECKPOINT_FULL,
     disk::CRASH_POINTS,
+    log_start::KILLED_AFTER_DELETION,
     retention::RETENTION_UNDER_READER,
     retention::RETENTION_AHEAD,
     retention::BAD_TIMESTAMPS,
     disk::SLOW_DISK,
     disk::SLOW_FOLLOWER,
     lasting::SLOW_READS,
+    lasting::SLOW_MAJORITY,
     network::MESSY_NETWORK,
     network::LOST_ANSWER,
     network::DEAF_NODE,
+    lasting::DEAF_LEADER,
     walks::REPLICATION_WALKS,
     invalid_batches::LYING_CLIENT,
     disk::PARTITION_EXPLOSION,
+    operations::VERSION_SKEW,
     access::STALE_RIGHTS,
     access::REVOKED_RIGHTS,
     registry::STALE_SCHEMAS,
@@ -149,6 +160,8 @@ static SCENARIOS: &[Scenario] = &[
     links::INTERRUPTED_REWIND,
     links::MOVED_GROUP,
     links::LOST_PRIMARY,
+    tiers::LOST_BETWEEN_TIERS,
+    tiers::REPLACED_OBJECT,
     copies::SHORT_REPLICA,
     copies::SCATTERED_DAMAGE,
     copies::ONLY_COPY,
@@ -198,15 +211,12 @@ pub fn not_yet() -> &'static [NotYet] {
             "the simulation cannot tell the memory of one node from another's; node/src/front/kafka/frame.rs \
              tests a connection that is not read",
         ),
-        it(48, "version-skew", "explorations cover it, with the condition of this name"),
         it(60, "repeated-job", IN_QUEUES),
         it(61, "two-workers", IN_QUEUES),
         it(62, "lost-job", IN_QUEUES),
         it(63, "endless-job", IN_QUEUES),
         it(64, "overtaken-job", IN_QUEUES),
         it(65, "early-job", IN_QUEUES),
-        it(66, "lost-between-tiers", IN_TIERING),
-        it(67, "replaced-object", IN_TIERING),
         it(68, "wrong-remote-answer", IN_TIERING),
         it(69, "incomplete-bucket", IN_TIERING),
         it(70, "endless-backlog", IN_TIERING),

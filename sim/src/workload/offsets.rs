@@ -94,10 +94,21 @@ pub(super) async fn delete_some(
         }
     }
     let before = places[0] + (places[1] - places[0]).max(0) * rng.random_range(percent) / 100;
+    delete_before(world, session, client, tp, before).await;
+}
+
+/// Deletes the records below an offset, and records the call in the history.
+pub(crate) async fn delete_before(
+    world: &ClientWorld,
+    session: crate::history::Session,
+    client: &strandline_client::Client,
+    tp: &TopicPartition,
+    before: i64,
+) {
     let delete = world.recorder.new_call();
     let tp_named: Tp = tp_of(tp);
     world.recorder.record(&world.name, EventKind::DeleteRecords { session, delete, tp: tp_named, before });
-    let outcome = match admin.delete_records(tp, Some(before)).await {
+    let outcome = match client.admin().delete_records(tp, Some(before)).await {
         Ok(start) => Outcome::Acknowledged(start),
         Err(error) => outcome_of(&error),
     };
