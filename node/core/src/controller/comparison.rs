@@ -58,11 +58,11 @@ impl Comparison<'_> {
         if visible.is_some_and(|visible| self.reports[&best].log.end < visible) {
             return (have_all_responded || accepts_loss && has_waited).then_some(Winner::Short(best));
         }
-        // An operator gives up nodes that are down by `cluster recover`, or by removing them.
-        let is_removed = |id| self.image.broker(id).is_none_or(|broker| broker.fenced && broker.draining);
-        let are_given_up = unclean_epoch == leader_epoch || silent().all(is_removed);
+        // `cluster recover` gives up the nodes that are down. A drain does not: its node may have the only good copy.
+        let are_given_up =
+            unclean_epoch == leader_epoch || silent().all(|id| self.image.broker(id).is_none());
         let witnesses = self.reports.keys().filter(|id| self.is_witness(**id, member)).count();
-        let may_lead_alone = has_waited && (accepts_loss || !self.reports[&best].is_older_copy);
+        let may_lead_alone = has_waited && (accepts_loss || !self.reports[&member].is_older_copy);
         let runs = |id| self.image.broker(id).is_some_and(|broker| !broker.fenced);
         let suffices = (witnesses >= 2 || are_given_up) && (waited_ms >= GRACE_MS || !silent().any(runs));
         (have_all_responded || suffices || may_lead_alone).then_some(Winner::Complete(best))

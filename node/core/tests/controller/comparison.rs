@@ -67,12 +67,14 @@ fn one_member_leads_after_the_wait_unless_a_high_watermark_shows_that_it_is_shor
 }
 
 #[test]
-fn a_member_that_is_down_and_being_removed_is_not_waited_for() {
+fn a_member_that_is_being_drained_is_waited_for_like_any_other() {
     let mut led = all_down(MetadataVersion::V12);
     led.restart(1, 1, 100);
     led.restart(3, 1, 50);
     led.cluster.drain(2);
-    assert_eq!(led.leader_after(300), Some((1, true)));
+    assert_eq!(led.leader_after(29_000), None);
+    led.restart(2, 1, 200);
+    assert_eq!(led.leader_after(300), Some((2, true)));
 }
 
 #[test]
@@ -80,6 +82,8 @@ fn a_known_older_copy_does_not_lead_alone() {
     let mut led = all_down(MetadataVersion::V12);
     led.restart(1, 1, 100).is_older_copy = true;
     assert_eq!(led.leader_after(60_000), None);
+    led.restart(3, 1, 150);
+    assert_eq!(led.leader_after(60_000), None, "3 has more, but was out of sync");
     led.restart(2, 1, 200);
     assert_eq!(led.leader_after(300), Some((2, true)));
 }
