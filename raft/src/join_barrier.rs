@@ -24,6 +24,8 @@ use tokio::sync::watch;
 #[derive(Debug, Default)]
 pub struct JoinBarrier {
     min_term: AtomicU64,
+    /// The lowest term while this node merges damaged logs, otherwise 0.
+    merge_min_term: AtomicU64,
     /// Index after the last entry that was committed when the node was allowed to join.
     min_log_end: AtomicU64,
     /// Own position and that of the recovered copy, once recovered metadata was refused.
@@ -40,9 +42,15 @@ impl JoinBarrier {
         self.min_log_end.fetch_max(committed.saturating_add(1), Ordering::AcqRel);
     }
 
-    /// Refuses leaders and candidates of earlier terms.
-    pub fn refuse_before(&self, term: u64) {
-        self.min_term.fetch_max(term, Ordering::AcqRel);
+    /// Refuses leaders and candidates of terms before `next_term`, until [`JoinBarrier::end_merge`].
+    pub fn begin_merge(&self, next_term: u64) {
+        self.merge_min_term.store(next_term, Ordering::Release);
+    }
+
+    /// Leaves earlier terms to Raft again. The other voters may have elected a leader in one of them, and only Raft's
+    /// refusal makes that leader step down.
+    pub fn end_merge(&self) {
+        self.merge_min_term.store(0, Ordering::Release);
     }
 
     /// Notes the last entry of this node's log. Leaders from before the latest recovery in it are refused.
@@ -96,6 +104,9 @@ impl JoinBarrier {
     /// The reason for refusing them.
     pub fn check_leader(&self, vote: &Vote) -> Result<(), String> {
         let (term, min_term) = (vote.leader_id.term, self.min_term.load(Ordering::Acquire));
+        if term < self.merge_min_term.load(Ordering::Acquire) {
+            return Err(format!("this node refuses term {term} while it merges damaged logs"));
+        }
         match term < min_term {
             true => Err(format!("term {term} was over when this node joined, in term {min_term}")),
             false => Ok(()),

@@ -242,6 +242,27 @@ fn a_lagging_voter_and_the_end_of_a_damaged_log_add_up() {
 }
 
 #[test]
+fn a_voter_that_has_merged_logs_rejoins_a_majority_with_an_earlier_term() {
+    let mut cluster = filled(5, 10, |_| {});
+    cluster.node(5).kill();
+    cluster.leader();
+    assert!((11..=30).all(|number| cluster.register(1, number)));
+    assert_complete(&cluster, 30);
+    (1..=4).for_each(|id| cluster.node(id).kill());
+    destroy_entry(&disk(&cluster, 4), 5);
+    (4..=5).for_each(|id| cluster.node(id).start());
+    run_for(Duration::from_secs(1));
+    let merged_term = cluster.handle(5).metrics().term;
+    cluster.node(4).kill();
+    cluster.node(5).process().hang(LONG);
+    (1..=3).for_each(|id| cluster.node(id).start());
+    let leader = cluster.eventually("a leader", || (1..=3).find(|id| cluster.handle(*id).is_leader()));
+    assert!(cluster.handle(leader).metrics().term < merged_term);
+    run_for(LONG);
+    assert_complete(&cluster, 30);
+}
+
+#[test]
 fn nobody_leads_without_a_committed_entry_that_no_log_has() {
     for voters in [1, 3] {
         let mut cluster = filled(voters, 30, |_| {});

@@ -39,19 +39,23 @@ pub async fn accept(inner: &Inner, mut fragments: Fragments) {
         return;
     }
     let term = next_term - 1;
-    inner.join_barrier.refuse_before(next_term);
+    let vote = Vote::new_committed(term, NOBODY);
+    inner.join_barrier.begin_merge(next_term);
     // A leader may have appended entries until its term was closed.
     if close_term(inner, term).await
         && inner.log.vote() == Some(Vote::new(term, NOBODY))
         && inner.log.last() == before
     {
-        let vote = Vote::new_committed(term, NOBODY);
         let request = AppendEntriesRequest { vote, prev_log_id, entries, leader_commit: None };
         if matches!(inner.raft.append_entries(request).await, Ok(Ok(_))) {
             tracing::info!("took the metadata up to {} (term/index) from damaged logs", Position::of(last));
         }
     }
     close_term(inner, next_term).await;
+    // A real leader of `term` must never meet this vote.
+    if inner.log.vote() != Some(vote) {
+        inner.join_barrier.end_merge();
+    }
 }
 
 fn own_fragments(inner: &Inner, after: Option<LogId>) -> Fragments {
