@@ -225,7 +225,7 @@ pub struct DrainProgress {
     pub replicas_left: u32,
     /// Number of these replicas that no other node can take now.
     pub stuck: u32,
-    /// Number of partitions without a leader that only this node may lead.
+    /// Number of partitions without a leader that wait for this node.
     pub orphaned: u32,
 }
 

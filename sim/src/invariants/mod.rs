@@ -66,7 +66,7 @@ pub mod link_ledger;
 pub mod link_oracle;
 pub(crate) mod linked_queue_oracle;
 mod member_epochs;
-mod partition_ledger;
+pub(crate) mod partition_ledger;
 mod queue_ledger;
 pub mod queue_oracle;
 #[cfg(test)]

@@ -29,7 +29,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// `crash.election.wait.ms`: after this time, a replica leads although no other log was compared with its own.
-const CRASH_WAIT_US: u64 = 30_000_000;
+pub(crate) const CRASH_WAIT_US: u64 = 30_000_000;
 
 /// First record seen at an offset.
 #[derive(Clone, Debug)]

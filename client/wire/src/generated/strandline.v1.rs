@@ -1764,7 +1764,7 @@ pub struct DrainProgressResponse {
     /// replicas that no other node can take now
     #[prost(uint32, tag = "4")]
     pub stuck: u32,
-    /// partitions without a leader that only this node may lead
+    /// partitions without a leader that wait for this node
     #[prost(uint32, tag = "5")]
     pub orphaned: u32,
 }

@@ -42,8 +42,8 @@ pub struct DrainProgress {
     pub stuck: usize,
     /// Those of them that another broker would take if its disk had room.
     pub without_room: usize,
-    /// Partitions without a leader that only this broker may lead. Either it comes back, or an unclean
-    /// election gives up its records.
+    /// Partitions without a leader that wait for this broker: only it may lead, or the other members have crashed and
+    /// wait to compare their logs with its own.
     pub orphaned: usize,
 }
 
@@ -58,12 +58,14 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
     let placer = Placer::new(image, fitness);
     // Nothing is stuck on a broker that may keep its replicas.
     let drains = image.broker(id).is_some_and(|broker| broker.draining);
+    let is_down = image.broker(id).is_some_and(|broker| broker.fenced);
     for (&tp, partition) in image.partitions.iter() {
         progress.leads += usize::from(partition.leader == Some(id));
         if partition.replicas.contains(&id) || target_replicas(partition).contains(&id) {
             progress.replicas_left += 1;
-            let mut eligible = partition.isr.iter().chain(&partition.elr);
-            progress.orphaned += usize::from(partition.leader.is_none() && eligible.all(|e| *e == id));
+            let mut others = partition.isr.iter().chain(&partition.elr).filter(|other| **other != id);
+            let is_awaited = others.all(|other| is_down && image.needs_comparison(tp, *other));
+            progress.orphaned += usize::from(partition.leader.is_none() && is_awaited);
             let stays = target_replicas(partition).contains(&id) && placer.target(tp, partition).is_none();
             progress.stuck += usize::from(drains && stays);
             let others: Vec<BrokerId> =

@@ -2,6 +2,7 @@
 
 use super::{Led, led};
 use crate::common::{Cluster, id, tp};
+use strandline_core::controller::reassignment::drain_progress;
 use strandline_core::controller::{LogEnd, LogEndReport};
 use strandline_metadata::{Command, MetadataVersion};
 use strandline_record::{BrokerEpoch, LeaderEpoch, Offset, PartitionEpoch};
@@ -73,6 +74,7 @@ fn a_member_that_is_being_drained_is_waited_for_like_any_other() {
     led.restart(3, 1, 50);
     led.cluster.drain(2);
     assert_eq!(led.leader_after(29_000), None);
+    assert_eq!(drain_progress(&led.cluster.image, id(2)).orphaned, 1, "the drain says why it waits");
     led.restart(2, 1, 200);
     assert_eq!(led.leader_after(300), Some((2, true)));
 }

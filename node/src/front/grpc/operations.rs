@@ -365,9 +365,9 @@ async fn remove(
             }
             (0, stuck) => format!("{stuck} replicas cannot move until another node is started"),
             (orphaned, _) => format!(
-                "only node {id} may lead {orphaned} partitions: start it. If its data is lost, accept the loss of \
-                 records that no other node has (strandline topic elect-leader TOPIC --unclean, for each topic \
-                 without a leader)"
+                "{orphaned} partitions have no leader and wait for node {id}: start it. If its data is lost, accept the \
+                 loss of records that no other node has (strandline topic elect-leader TOPIC --unclean, for each topic \
+                 that still has no leader after crash.election.wait.ms)"
             ),
         };
         let awaited = awaited(&context.image(), id).filter(|_| progress.orphaned == 0);

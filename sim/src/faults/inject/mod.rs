@@ -204,7 +204,7 @@ impl Injector {
     }
 
     /// Partitions that have no leader because they lost more copies than their topic tolerates, and that wait
-    /// for the operator to accept the loss.
+    /// for the operator to accept the loss; or that wait, for a limited time, for the log of a lost disk.
     pub fn awaiting_operator(&self, world: &World) -> BTreeSet<Tp> {
         self.operator.awaited_partitions(world)
     }

@@ -10,6 +10,7 @@ use super::targets::name;
 use crate::faults::FaultKind;
 use crate::faults::links::FaultId;
 use crate::history::Tp;
+use crate::invariants::partition_ledger::CRASH_WAIT_US;
 use crate::observe::Role;
 use crate::workload::admin::{AdminCommand, AdminCommands};
 use crate::world::{PEER_PORT, World};
@@ -29,6 +30,8 @@ pub(super) struct Operator {
     next_look_us: Option<u64>,
     /// The last command that accepts a loss.
     accepting: Option<u64>,
+    /// Time at which all faults ended.
+    healed_us: u64,
 }
 
 #[derive(Debug)]
@@ -92,15 +95,19 @@ impl Operator {
     }
 
     pub(super) fn faults_ended(&mut self, now_us: u64) {
+        self.healed_us = now_us;
         self.next_look_us = Some(now_us + PATIENCE_US);
     }
 
     /// Partitions that stay leaderless until the operator accepts the loss of what only a lost or damaged
-    /// copy had.
+    /// copy had; and, for [`CRASH_WAIT_US`], those that wait to compare their logs with a lost one.
     pub(super) fn awaited_partitions(&self, world: &World) -> BTreeSet<Tp> {
         let back = self.readmission.as_ref().filter(|back| back.replaced.is_none());
         let mut awaited = back.map(|back| partitions_to_give_up(world, back.node)).unwrap_or_default();
         awaited.extend(leaderless_after_loss(world));
+        if let Some(back) = back.filter(|_| world.now_us() < self.healed_us + CRASH_WAIT_US) {
+            awaited.extend(awaiting_comparison(world, back.node));
+        }
         awaited
     }
 
@@ -132,6 +139,14 @@ fn has_hole(world: &World, tp: &Tp, lost: &BTreeSet<i64>) -> bool {
         .filter(|(_, replica)| matches!(replica.role, Role::Leader { .. }))
         .flat_map(|(id, leader)| world.copies().missing(&[id], tp, leader.log_start..leader.log_end))
         .any(|hole| lost.range(hole).next().is_some())
+}
+
+/// Partitions with an empty ISR and a replica on the `lost` disk. The controller cannot know that it will not return.
+fn awaiting_comparison(world: &World, lost: u64) -> Vec<Tp> {
+    let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else { return Vec::new() };
+    let waiting =
+        newest.image.partitions.iter().filter(|(_, it)| it.isr.is_empty() && it.replicas.contains(&lost));
+    waiting.map(|(tp, _)| tp.clone()).collect()
 }
 
 /// Partitions that have lost records and have no leader, although all their replicas run and one is damaged.

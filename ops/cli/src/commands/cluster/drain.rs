@@ -262,8 +262,8 @@ async fn useless_to_wait(args: &DrainArgs, admin: &Admin) -> Result<Option<Failu
 fn describe(node: u64, progress: &DrainProgress) -> String {
     match progress {
         DrainProgress { orphaned: 1.., .. } => format!(
-            "only node {node} may lead {}: start it. If its data is lost, `strandline topic elect-leader TOPIC --unclean` \
-             shows what can be saved",
+            "node {node} is needed to elect a leader for {}: start it. If its data is lost and this lasts longer than \
+             crash.election.wait.ms, `strandline topic elect-leader TOPIC --unclean` shows what can be saved",
             count(progress.orphaned as usize, "partition")
         ),
         DrainProgress { stuck: 1.., .. } => {
