@@ -6,6 +6,7 @@ use crate::copies::survey;
 use crate::faults::damage::{Change, FileDamage};
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
+use crate::workload::admin::AdminCommand;
 use crate::world::Failure;
 use strandline_storage::disk::sim::UnsyncedData;
 
@@ -20,9 +21,21 @@ pub const SHORT_REPLICA: Scenario = Scenario {
 fn short_replica(harness: &mut Harness<'_>, place: usize) -> Result<(), Failure> {
     harness.settle()?;
     let (short, ..) = get_trio(harness, &first_partition())?;
+    shorten_in_outage(harness, short, harness.world.node_ids())?;
+    let mut order = nodes_except(harness, &[short]);
+    order.insert(place, short);
+    for id in order {
+        harness.start(id);
+        harness.run_for(ms(700))?;
+    }
+    Ok(())
+}
+
+/// Lets `nodes` lose power, and `short` its last acknowledged records.
+fn shorten_in_outage(harness: &mut Harness<'_>, short: u64, nodes: Vec<u64>) -> Result<(), Failure> {
     let earlier = harness.world.node(short).machine().disk.fork(0);
     acknowledge(harness, 20)?;
-    for id in harness.world.node_ids() {
+    for id in nodes {
         harness.lose_power(id, UnsyncedData::Lost);
     }
     for (path, _) in harness.world.node(short).machine().disk.files() {
@@ -32,12 +45,33 @@ fn short_replica(harness: &mut Harness<'_>, place: usize) -> Result<(), Failure>
             damage(harness, short, &FileDamage { path, change: Change::Revert(older) });
         }
     }
-    let mut order = nodes_except(harness, &[short]);
-    order.insert(place, short);
-    for id in order {
-        harness.start(id);
-        harness.run_for(ms(700))?;
-    }
+    Ok(())
+}
+
+pub const DRAINED_COPY: Scenario = Scenario {
+    name: "drained-copy",
+    hazard: 71,
+    about: "two in-sync replicas lose power, one is short, and the other is drained before it returns",
+    setup: |plan| small_cluster(plan, 4, 1),
+    script: drained_copy,
+};
+
+fn drained_copy(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    let tp = first_partition();
+    let (short, good, stale) = get_trio(harness, &tp)?;
+    harness.crash(stale);
+    harness.require(seconds(20), "a smaller ISR", |harness| harness.partition(&tp).isr.len() == 2)?;
+    shorten_in_outage(harness, short, vec![short, good])?;
+    harness.start(short);
+    harness.start(stale);
+    harness.require(seconds(20), "an empty ISR", |harness| harness.partition(&tp).isr.is_empty())?;
+    let drain = harness.commands.submit(AdminCommand::Drain { node: good, leaders_only: false });
+    harness.require(seconds(15), "the drain", |harness| {
+        matches!(harness.commands.result(drain), Some(Ok(())))
+    })?;
+    harness.run_for(seconds(3))?;
+    harness.start(good);
+    harness.commands.submit(AdminCommand::Undrain { node: good });
     Ok(())
 }
 

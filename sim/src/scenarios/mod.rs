@@ -163,6 +163,7 @@ static SCENARIOS: &[Scenario] = &[
     tiers::LOST_BETWEEN_TIERS,
     tiers::REPLACED_OBJECT,
     copies::SHORT_REPLICA,
+    copies::DRAINED_COPY,
     copies::SCATTERED_DAMAGE,
     copies::ONLY_COPY,
     copies::BAD_JOURNAL_COPY,
