@@ -5,6 +5,8 @@
 mod env;
 pub mod linked;
 pub mod strangers;
+// The fuzz targets include this directory too, and do not depend on the SDK.
+#[cfg(test)]
 pub mod tiered;
 pub mod transactional;
 pub mod wire;
