@@ -301,6 +301,33 @@ fn a_consumer_is_sent_to_its_rack_only_for_local_records() {
 }
 
 #[test]
+fn a_follower_that_knows_of_no_upload_reports_the_agreed_log_start() {
+    // Only the followers apply retention before tiering begins, so their local start is ahead of their image.
+    let change = |node: &mut Node| {
+        node.config.broker_rack = Some(node.config.node_id.to_string());
+        if node.config.node_id.0 == 1 {
+            node.config.log_retention_check_interval = 3600 * SECOND;
+        }
+    };
+    on_tiered_cluster_with(3, change, async |side, _| {
+        side.create_topic("t", 1, &[("segment.bytes", "4096"), ("retention.bytes", "6000")]).await;
+        for replicas in [vec![1], vec![1, 2, 3]] {
+            side.sdk().admin().reassign(&TopicPartition::new("t", 0), replicas).await.unwrap();
+            sleep(5 * SECOND).await;
+        }
+        side.fill("t", 0, 20).await;
+        sleep(2 * SECOND).await;
+        let near = fetch("t", 0, 19).with_rack_id(text("2"));
+        assert!(ask(&side.nodes[1], &near).await.log_start_offset > 0);
+        side.nodes[0].bucket().set_delay(3 * SECOND);
+        side.alter("t", &[("remote.storage.enable", "true"), ("retention.bytes", "-1")]).await.unwrap();
+        sleep(SECOND).await;
+        assert_eq!((side.offset("t", 0, LOG_START).await, side.offset("t", 0, LAST_UPLOADED).await), (0, -1));
+        assert_eq!(ask(&side.nodes[1], &near).await.log_start_offset, 0);
+    });
+}
+
+#[test]
 fn kafka_clients_get_the_next_record_after_remote_fillers() {
     let side = &long_after(async |side| {
         side.create_topic("t", 1, TIERED).await;

@@ -23,7 +23,7 @@ impl Partition {
     pub(super) fn remote_part(&self, state: &State) -> Option<RemotePart<'_>> {
         let log = state.remote.as_ref().filter(|_| !matches!(state.role, RoleState::Follower(_)))?;
         let (remote, local_start) = (&self.context.remote, self.log.log_start());
-        (state.log_start(local_start) < local_start).then(|| {
+        (state.log_start_as_leader(local_start) < local_start).then(|| {
             let dir = remote.dir(&self.context.image(), self.tp, log.tier);
             RemotePart { remote, dir, log: log.clone(), local_start }
         })

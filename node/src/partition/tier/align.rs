@@ -93,7 +93,7 @@ impl Partition {
     async fn keep_cut_records(&self, remote: &RemoteLog, rewind: Rewind) -> Result<Offset, ReadError> {
         let (offset, local_start) = (rewind.offset, self.log.log_start());
         let is_remote = offset < remote.end();
-        let log_start = self.state.lock().log_start(local_start);
+        let log_start = self.state.lock().log_start_as_leader(local_start);
         let from = offset.max(if is_remote { log_start } else { local_start });
         let cut_runs = remote.runs.iter().filter(|run| run.name.base >= from && run.end <= local_start);
         let remote_bytes = cut_runs.map(|run| run.bytes).sum();

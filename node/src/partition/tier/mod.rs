@@ -168,6 +168,15 @@ impl State {
     /// The log start that clients see, given the start of the local log.
     pub(super) fn log_start(&self, local_start: Offset) -> Offset {
         match &self.remote {
+            // The local start comes from a leader, and may have passed uploads that this image still lacks.
+            Some(remote) if !matches!(self.role, RoleState::Leader(_)) => remote.log_start,
+            _ => self.log_start_as_leader(local_start),
+        }
+    }
+
+    /// The log start of a replica that leads or is about to. Its image has every run below its local start.
+    pub(super) fn log_start_as_leader(&self, local_start: Offset) -> Offset {
+        match &self.remote {
             Some(remote) if remote.runs.is_empty() => remote.log_start.max(local_start),
             Some(remote) => remote.log_start,
             None => local_start,
