@@ -150,6 +150,9 @@ impl ConsumerHandle {
 
     /// Moves the position of a partition. Reading also resumes if an error had stopped it.
     ///
+    /// With [`acknowledge_records`](super::ConsumerBuilder::acknowledge_records), commits still wait for the records
+    /// before the new position that were handed out. Acknowledge those that you want to skip.
+    ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the partition is not assigned or the
     /// offset is negative.

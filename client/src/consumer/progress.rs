@@ -72,6 +72,18 @@ impl Progress {
         })
     }
 
+    /// Returns the progress for reading on at `offset`. Unacknowledged records before it are not handed out again, so
+    /// they still hold back commits.
+    pub(super) fn moved_to(&self, offset: i64, epoch: i32) -> Arc<Self> {
+        let Some(unacknowledged) = &self.unacknowledged else { return Progress::new(offset, epoch, false) };
+        let unacknowledged = unacknowledged.lock();
+        let pending = unacknowledged.range(self.consumed().0.min(offset)..offset);
+        let moved = Progress::new(pending.clone().next().copied().unwrap_or(offset), epoch, true);
+        moved.unacknowledged.as_ref().expect("created above").lock().extend(pending);
+        moved.hand_out(offset, epoch);
+        moved
+    }
+
     /// Returns a copy in which only the processed or committed records count as handed out.
     pub(super) fn at_consumed(&self) -> Arc<Self> {
         let (position, epoch) = self.handed_out();

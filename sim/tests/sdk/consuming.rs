@@ -54,6 +54,26 @@ fn commit_and_close_include_a_seek() {
 }
 
 #[test]
+fn a_commit_after_a_seek_waits_for_earlier_records_that_are_not_acknowledged() {
+    for (to, offset) in [(OffsetSpec::Offset(3), 3), (OffsetSpec::Latest, 10), (OffsetSpec::Earliest, 0)] {
+        with_topic(1, 10, async move |_, own| {
+            let mut consumer = member(reader(&own).acknowledge_records(true))?;
+            let records = consumer.poll(5, ms(20_000)).await?;
+            consumer.acknowledge(&records[0]);
+            consumer.seek(&tp(0), to)?;
+            for record in &records[1..] {
+                consumer.commit().await?;
+                assert_eq!(committed(&own).await?, [record.offset.min(offset)], "{to:?}");
+                consumer.acknowledge(record);
+            }
+            consumer.commit().await?;
+            assert_eq!(committed(&own).await?, [offset], "{to:?}");
+            Ok(())
+        });
+    }
+}
+
+#[test]
 fn commit_includes_a_partition_that_an_error_has_stopped() {
     with_topic(1, 10, async |_, own| {
         let mut consumer =

@@ -292,7 +292,7 @@ impl Positions {
     /// Drops the buffered chunks and continues at `offset`.
     fn start_at(&mut self, tp: &TopicPartition, offset: i64, epoch: i32) {
         self.drop_chunks(tp);
-        let (incarnation, acknowledged_singly) = (self.incarnation(), self.acknowledged_singly);
+        let incarnation = self.incarnation();
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.incarnation = incarnation;
         slot.state = ReadState::Reading;
@@ -300,7 +300,7 @@ impl Positions {
         slot.retry_at = None;
         slot.failures = 0;
         slot.is_seeking = false;
-        slot.progress = Progress::new(offset, epoch, acknowledged_singly);
+        slot.progress = slot.progress.moved_to(offset, epoch);
         (slot.fetch_offset, slot.fetch_epoch) = (offset, epoch);
         slot.epochs.retain(|(_, from)| *from < offset);
     }
