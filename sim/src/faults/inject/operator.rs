@@ -141,11 +141,14 @@ fn has_hole(world: &World, tp: &Tp, lost: &BTreeSet<i64>) -> bool {
         .any(|hole| lost.range(hole).next().is_some())
 }
 
-/// Partitions with an empty ISR and a replica on the `lost` disk. The controller cannot know that it will not return.
+/// Partitions whose only remaining member waits for the `lost` disk. The controller cannot know that it will not return.
 fn awaiting_comparison(world: &World, lost: u64) -> Vec<Tp> {
     let Some(newest) = world.views().values().max_by_key(|view| view.image.index) else { return Vec::new() };
-    let waiting =
-        newest.image.partitions.iter().filter(|(_, it)| it.isr.is_empty() && it.replicas.contains(&lost));
+    let waiting = newest.image.partitions.iter().filter(|(_, it)| {
+        it.isr.is_empty()
+            && it.replicas.contains(&lost)
+            && it.elr.iter().filter(|id| **id != lost).count() == 1
+    });
     waiting.map(|(tp, _)| tp.clone()).collect()
 }
 
