@@ -158,7 +158,13 @@ impl Progress {
     pub(crate) fn consume(&self) {
         let unacknowledged = self.unacknowledged.as_ref().map(Mutex::lock);
         let (next, epoch) = self.handed_out();
-        let first = unacknowledged.and_then(|offsets| offsets.first().copied());
+        let first = unacknowledged.and_then(|mut offsets| {
+            // The application has skipped these records by committing a later offset.
+            while offsets.first().is_some_and(|first| *first < self.consumed().0) {
+                offsets.pop_first();
+            }
+            offsets.first().copied()
+        });
         self.consume_to(first.unwrap_or(next), epoch);
     }
 

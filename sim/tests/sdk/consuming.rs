@@ -74,6 +74,23 @@ fn a_commit_after_a_seek_waits_for_earlier_records_that_are_not_acknowledged() {
 }
 
 #[test]
+fn records_that_a_seek_and_a_chosen_offset_skip_do_not_hold_back_commits() {
+    with_topic(1, 10, async |_, own| {
+        let mut consumer = member(reader(&own).acknowledge_records(true))?;
+        consumer.poll(5, ms(20_000)).await?;
+        consumer.seek(&tp(0), OffsetSpec::Offset(3))?;
+        let next =
+            strandline_client::OffsetAndMetadata { offset: 3, leader_epoch: None, metadata: String::new() };
+        consumer.commit_offsets(&BTreeMap::from([(tp(0), next)])).await?;
+        let records = consumer.poll(1, ms(20_000)).await?;
+        consumer.acknowledge(&records[0]);
+        consumer.commit().await?;
+        assert_eq!(committed(&own).await?, [4]);
+        Ok(())
+    });
+}
+
+#[test]
 fn commit_includes_a_partition_that_an_error_has_stopped() {
     with_topic(1, 10, async |_, own| {
         let mut consumer =
