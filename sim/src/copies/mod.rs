@@ -18,6 +18,7 @@ use crate::history::Tp;
 use crate::observe::ImageView;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use stranded::Stranded;
 use strandline_storage::disk::SimDisk;
@@ -52,8 +53,12 @@ impl Copies {
         }
     }
 
-    pub fn note_power_loss(&mut self, node: u64) {
-        self.stranded.entry(node).or_default().has_lost_power = true;
+    /// Takes note of a power loss. `before`: the node's files just before it.
+    pub fn note_power_loss(&mut self, node: u64, before: &[(PathBuf, u64)]) {
+        let stranded = self.stranded.entry(node).or_default();
+        stranded.has_lost_power = true;
+        let files = self.disks.get(&node).into_iter().flat_map(SimDisk::files).map(|(path, _)| path);
+        stranded.undeleted.extend(files.filter(|path| before.iter().all(|(had, _)| had != path)));
     }
 
     /// Takes note that a node runs, and so has recovered its logs in this life.
@@ -202,14 +207,25 @@ impl Copies {
     }
 
     fn usable(&self, node: u64, log: LogId) -> BTreeSet<StoredBatch> {
-        let mut stored = self.stored(node, log);
-        stored.retain(|batch| self.stranded.get(&node).is_none_or(|stranded| !stranded.contains(batch)));
-        stored
+        let stranded = self.stranded.get(&node);
+        self.stored_if(node, log, |batch, path| stranded.is_none_or(|it| !it.contains(batch, path)))
     }
 
     fn stored(&self, node: u64, log: LogId) -> BTreeSet<StoredBatch> {
+        self.stored_if(node, log, |_, _| true)
+    }
+
+    fn stored_if(
+        &self,
+        node: u64,
+        log: LogId,
+        counts: impl Fn(&StoredBatch, &Path) -> bool,
+    ) -> BTreeSet<StoredBatch> {
         let found =
             self.disks.get(&node).into_iter().flat_map(|disk| survey::in_segments(disk, |it| it == log));
-        found.map(|(batch, ..)| batch).filter(|batch| !self.forged.contains(batch)).collect()
+        found
+            .filter(|(batch, path, _)| !self.forged.contains(batch) && counts(batch, path))
+            .map(|(batch, ..)| batch)
+            .collect()
     }
 }

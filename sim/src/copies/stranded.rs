@@ -4,6 +4,7 @@
 //! * Behind a destroyed header, nothing proves where the next batch of that segment begins.
 //! * A log may end at an append that is neither in the journal nor in its segment.
 //! * After a power loss, a damaged end of the journal passes for a torn write, whatever the segments have kept.
+//! * A power loss may bring back a deleted segment, which recovery deletes again. It counts only if recovery keeps it.
 
 use super::survey::{self, BATCH_HEADER, StoredBatch};
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,16 +22,19 @@ pub(super) struct Stranded {
     unjournaled: BTreeSet<StoredBatch>,
     /// The machine has lost power since the last recovery.
     pub has_lost_power: bool,
+    /// Deleted files that a power loss has brought back since the last recovery.
+    pub undeleted: BTreeSet<PathBuf>,
 }
 
 impl Stranded {
-    pub fn contains(&self, batch: &StoredBatch) -> bool {
-        self.batches.contains(batch)
+    pub fn contains(&self, batch: &StoredBatch, path: &Path) -> bool {
+        self.batches.contains(batch) || self.undeleted.contains(path)
     }
 
     pub fn note_life(&mut self, life: u64) {
         if std::mem::replace(&mut self.life, life) != life {
             self.unjournaled.clear();
+            self.undeleted.clear();
             self.has_lost_power = false;
         }
     }

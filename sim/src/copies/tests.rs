@@ -3,6 +3,7 @@ use crate::invariants::batch::{crc32c, made};
 use crate::observe::{PartitionView, TopicView};
 use std::path::Path;
 use strandline_storage::disk::Disk;
+use strandline_storage::disk::sim::UnsyncedData;
 
 const SEGMENT: &str = "/data/logs/07-0/0-1.log";
 const JOURNAL: &str = "/data/journal/1.journal";
@@ -90,6 +91,32 @@ fn a_batch_that_turns_up_again_is_not_lost() {
     assert_eq!(damage(&mut copies, 2, SimDisk::erase), [0, 1, 2, 3]);
     copies.disks[&1].restore(&snapshot);
     assert!(copies.review() && copies.lost().is_empty());
+}
+
+#[test]
+fn a_deleted_segment_that_a_power_loss_brings_back_counts_only_if_recovery_keeps_it() {
+    const REPLACED: &str = "/data/logs/07-0/0-0.log";
+    for (is_kept, lost) in [(false, &[1][..]), (true, &[])] {
+        let mut copies = two_replicas();
+        let disk = copies.disks[&2].clone();
+        write(&disk, REPLACED, &disk.peek(Path::new(SEGMENT)).unwrap());
+        Path::new(REPLACED).ancestors().skip(1).for_each(|dir| disk.sync_dir(dir).unwrap());
+        disk.remove_file(Path::new(REPLACED)).unwrap();
+        damage(&mut copies, 1, SimDisk::erase);
+        assert_eq!(damage(&mut copies, 2, |disk, path| disk.flip_bit(path, byte(1, 65), 1)), [1]);
+
+        let files = disk.files();
+        disk.power_loss_with(UnsyncedData::Lost);
+        copies.note_power_loss(2, &files);
+        assert!(!copies.review());
+
+        if !is_kept {
+            disk.erase(Path::new(REPLACED)).unwrap();
+        }
+        copies.note_life(2, 1);
+        copies.review();
+        assert_eq!(Vec::from_iter(copies.lost().into_values().flatten()), lost);
+    }
 }
 
 #[test]

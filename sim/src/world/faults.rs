@@ -29,8 +29,9 @@ impl World {
         self.node(id).machine().interface.forget_connections();
         // After damage, a record's last good copy may be in the page cache.
         let before = self.copies.has_damage().then(|| self.node(id).machine().disk.fork(0));
+        let files = self.node(id).machine().disk.files();
         self.kill(id, |disk| disk.power_loss_with(unsynced));
-        self.copies.note_power_loss(id);
+        self.copies.note_power_loss(id, &files);
         if let Some(before) = before {
             self.compare_disk(id, &before);
         }
