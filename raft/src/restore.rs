@@ -128,7 +128,7 @@ fn find_damage(
     let term = log.vote.map_or(0, |vote| vote.leader_id.term);
     // Other members apply entries that still wait for their disk.
     let is_only_voter = base.last_membership.voter_ids().eq([config.id]);
-    if log.is_corrected {
+    if log.has_flipped_bit() {
         Some("a bit has flipped in the raft log")
     } else if !log.unreadable.is_empty() {
         Some("the disk does not return a part of the raft log")

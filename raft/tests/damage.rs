@@ -307,6 +307,35 @@ fn a_single_voter_survives_any_flipped_bit_of_its_log() {
 }
 
 #[test]
+fn a_last_frame_that_lacks_one_bit_is_kept_and_is_damage_only_if_known_as_durable() {
+    for is_noted in [false, true] {
+        let mut cluster = filled(1, 3, |_| {});
+        let disk = disk(&cluster, 1);
+        let (log, note) = (&files(&disk, ".raftlog")[0], &files(&disk, "end")[0]);
+        let older_note = disk.read_file(note, u64::MAX).unwrap();
+        let start = used_bytes(&disk, log) as usize;
+        assert!(cluster.register(1, 4));
+        cluster.node(1).kill();
+        let mut bytes = disk.read_file(log, u64::MAX).unwrap();
+        let frames = bytes[start..].windows(4).filter(|magic| magic == b"SLFR").count();
+        assert_eq!(frames, 1, "the entry is in the last frame");
+        let last = bytes.iter_mut().rfind(|byte| **byte != 0).unwrap();
+        *last &= *last - 1;
+        disk.write_file_atomically(log, &bytes).unwrap();
+        if !is_noted {
+            disk.write_file_atomically(note, &older_note).unwrap();
+        }
+        // The second start shows that the correction is durable.
+        for _ in 0..2 {
+            cluster.node(1).start();
+            assert_complete(&cluster, 4);
+            assert_eq!(disk.exists(&Path::new(RAFT).join("damaged-1")).unwrap(), is_noted);
+            cluster.node(1).power_loss();
+        }
+    }
+}
+
+#[test]
 fn a_disk_that_reads_nothing_for_a_while_costs_no_file() {
     for count in [5, 110] {
         let mut cluster = filled(1, count, eager_snapshots);

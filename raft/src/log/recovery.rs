@@ -2,6 +2,8 @@
 //!
 //! * A torn tail (the last frame of the last segment, or a last segment without a complete first frame) was
 //!   never acknowledged, so it is cut.
+//! * A last frame with one wrong bit is corrected in place. It may be a torn write that lacks only this bit, or an
+//!   acknowledged one in which the bit has flipped. Keeping it is safe in both cases.
 //! * Zeros up to the end of a segment were written ahead, and stay: cutting them would release the reserved space. If
 //!   they have replaced a frame, the next segment begins with another LSN than expected.
 //! * Earlier releases could leave a part of a frame at the end of a segment: a full disk interrupted the write,
@@ -11,6 +13,7 @@
 //!   log is refused without any change, and `restore` replaces it.
 
 use super::frame::{self, FIRST_BLOCK_BYTES, Record, SEGMENT_HEADER_BYTES, SegmentHeader};
+use super::salvage::records_of;
 use super::state::{Location, LogState};
 use crate::io::create_dir_durably;
 use std::io;
@@ -157,6 +160,12 @@ impl Recovered {
                     let what = "an unreadable frame is followed by another segment".to_owned();
                     self.unreadable_end = Some(damaged(at, what));
                     break;
+                }
+                let tail = &mut bytes[at..];
+                if frame::correct_frame(header.salt, tail) && records_of(header.salt, tail).is_some() {
+                    // As the newest frame, it is written again below.
+                    tracing::warn!(path = %path.display(), at, "raft log: corrected one bit of the last frame");
+                    continue;
                 }
                 tracing::warn!(path = %path.display(), at, bytes = bytes.len() - at, "raft log: cut a torn tail");
                 file.set_len(at as u64)?;

@@ -31,8 +31,8 @@ pub struct Salvage {
     pub is_vote_current: bool,
     /// Whether the last segment ends with a good frame.
     pub is_tail_readable: bool,
-    /// Whether a bit was corrected.
-    pub is_corrected: bool,
+    /// LSN of the first frame in which a bit was corrected.
+    first_corrected: Option<u64>,
     /// Segments of which the disk has not returned a part.
     pub unreadable: Vec<PathBuf>,
 }
@@ -74,6 +74,14 @@ impl Salvage {
         self.note.is_some_and(|note| note.next_lsn > self.next_lsn)
     }
 
+    /// Whether a bit was corrected in a frame that is known to have been durable. Any other may be a torn write.
+    pub fn has_flipped_bit(&self) -> bool {
+        self.first_corrected.is_some_and(|lsn| {
+            let is_last = self.is_tail_readable && lsn.saturating_add(1) == self.next_lsn;
+            !is_last || self.note.is_some_and(|note| note.next_lsn > lsn)
+        })
+    }
+
     /// The newest readable entry, purged or not.
     pub fn newest(&self) -> Option<LogId> {
         self.entries.values().next_back().map(|fragment| fragment.entry.log_id).max(self.purged)
@@ -91,7 +99,7 @@ impl Salvage {
             let mut found = records_of(salt, &bytes[at..]);
             if found.is_none() && frame::correct_frame(salt, &mut bytes[at..]) {
                 found = records_of(salt, &bytes[at..]);
-                self.is_corrected |= found.is_some();
+                self.first_corrected = self.first_corrected.or(found.as_ref().map(|(lsn, ..)| *lsn));
             }
             let Some((lsn, records, length)) = found.filter(|(lsn, ..)| *lsn >= self.next_lsn) else {
                 let Some(next) = frame::find_frame(salt, &bytes[at + 1..], self.next_lsn) else {
@@ -144,7 +152,7 @@ impl Salvage {
 }
 
 /// Returns the LSN, the records and the length of the frame at the start of `bytes`.
-fn records_of(salt: u64, bytes: &[u8]) -> Option<(u64, Vec<Record>, usize)> {
+pub(super) fn records_of(salt: u64, bytes: &[u8]) -> Option<(u64, Vec<Record>, usize)> {
     let (lsn, payload) = frame::decode_frame(salt, bytes)?;
     let (mut records, mut at) = (Vec::new(), 0);
     while at < payload.len() {

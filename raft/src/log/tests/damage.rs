@@ -118,7 +118,7 @@ fn a_stored_command_that_looks_like_a_frame_is_not_taken_for_one() {
     });
     let mut bytes = disk.read_file(&path, 1 << 20).unwrap();
     let frame = bytes.windows(4).enumerate().skip(513).find(|(_, w)| *w == &bytes[32..36]).unwrap().0;
-    bytes[frame + 30] ^= 1;
+    bytes[frame + 30] ^= 3;
     let len = bytes.len();
     disk.write_file_atomically(&path, &bytes[..len]).unwrap();
     // The frame with the command is the last one, so this is a torn tail and not damage.
