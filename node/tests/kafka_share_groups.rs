@@ -178,6 +178,30 @@ fn silent_members_expire_also_at_a_new_coordinator_that_none_of_them_asks() {
 }
 
 #[test]
+fn silent_members_expire_after_their_coordinator_was_cut_off_but_not_replaced() {
+    let mut nodes = steady_cluster(3, 63);
+    nodes.iter_mut().for_each(|node| node.start());
+    block_on(async {
+        client(&nodes[0], 3).await;
+        let first = coordinator(&mut Wire::introduced(&nodes[0]).await).await;
+        let wire = &mut Wire::introduced(&nodes[first]).await;
+        assert_eq!(configure(wire, &[("share.session.timeout.ms", "20000")]).await, 0);
+        assert_eq!(beat(wire, "a", 0, Some(&["t"])).await.error_code, 0);
+        for step in [1, 2] {
+            nodes[(first + step) % 3].hang(Duration::from_secs(10));
+        }
+        sleep(Duration::from_secs(8)).await;
+        let wire = &mut Wire::introduced(&nodes[first]).await;
+        assert_eq!(beat(wire, "a", 1, None).await.error_code, NotCoordinator.code());
+        sleep(Duration::from_secs(17)).await;
+        let wire = &mut Wire::introduced(&nodes[first]).await;
+        assert_eq!(members(wire).await, ["a"], "a whole session begins when the coordinator is back");
+        sleep(Duration::from_secs(15)).await;
+        assert_eq!(&*describe(wire).await.group_state, "Empty");
+    });
+}
+
+#[test]
 fn a_group_id_has_one_type_until_it_is_deleted() {
     on_one_node(async |node| {
         let wire = &mut Wire::introduced(node).await;

@@ -191,7 +191,7 @@ impl ShareMembers {
     pub(super) fn apply(&self, image: &Image, delta: &Delta) {
         let adopt = |name: &Arc<str>| {
             let has_members = image.share_group(name).is_some_and(|group| !group.members.is_empty());
-            if has_members && self.check_coordinator(image, name).is_ok() {
+            if has_members && coordinator(image, name) == Some(self.context.id) {
                 self.groups.lock().entry(name.clone()).or_default();
             }
         };
@@ -207,12 +207,20 @@ impl ShareMembers {
         let mut groups = self.groups.lock();
         // Read under the lock, so that it is no older than the image from which a group was adopted.
         let (image, now_ms) = (self.context.image(), self.context.now_ms());
+        let is_left_behind = self.context.contacts.left_behind().is_some();
         groups.retain(|name, sessions| {
-            let group = image.share_group(name).filter(|_| self.check_coordinator(&image, name).is_ok());
+            let group =
+                image.share_group(name).filter(|_| coordinator(&image, name) == Some(self.context.id));
             let Some(group) = group.filter(|group| !group.members.is_empty()) else {
                 sessions.heard_ms.clear();
                 return Arc::strong_count(&sessions.changing) > 1;
             };
+            if is_left_behind {
+                // Heartbeats are refused, so silence does not count. The group stays: if this node is back
+                // before it is replaced, no metadata change would adopt the group again.
+                sessions.heard_ms.clear();
+                return true;
+            }
             sessions.heard_ms.retain(|id, _| group.members.contains_key(id));
             sessions.leaders.retain(|id, _| group.members.contains_key(id));
             let timeout_ms = u64::from(image.share_settings(name).session_timeout_ms);
