@@ -153,6 +153,14 @@ impl Plan<'_> {
                         "the bucket's later records of {tp} are of another history, and left out"
                     ));
                 } else if !tail.offsets.is_empty() {
+                    if partition.end < tail.offsets.start {
+                        self.remarks.push(format!(
+                            "the old cluster has deleted the offsets {} to {} of {tp}, which are newer than the \
+                             backup; consumers skip them",
+                            partition.end,
+                            tail.offsets.start - 1
+                        ));
+                    }
                     (later, partition.end) = (later + (end - tail.offsets.start), end);
                     parts.push(tail);
                 }

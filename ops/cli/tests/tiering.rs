@@ -298,6 +298,24 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_restore_warns_of_deleted_offsets_between_a_backup_and_its_bucket() {
+    let source = Source::start().await;
+    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    let first = source.upload("a", 1).await;
+    let backup = source.dev.dir.path().join("backup").display().to_string();
+    cli.ok(&["cluster", "backup", &backup]);
+    source.upload("b", 1).await;
+    source.upload("c", 1).await;
+    admin.delete_records(&tp(), Some(2)).await.unwrap();
+    wait_for("the new log start", || first.ancestors().nth(2).unwrap().join("1-2.start").exists());
+
+    let target = Single::start(&[]);
+    let report = target.cli.json(&source.restore(&[&backup])).to_string();
+    assert_eq!(records(&target.cli, "%o:%v"), "0:a 2:c ");
+    assert_says(&report, &["has deleted the offsets 1 to 1"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_lost_object_costs_a_backup_only_its_own_records() {
     let (source, mut files) = (Source::start().await, Vec::new());
     let cli = source.dev.cli();

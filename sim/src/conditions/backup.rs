@@ -367,6 +367,10 @@ pub(crate) fn compare(
             broken(format!("{tp} was restored with the offsets {:?} instead of {bounds:?}", log.bounds))
                 .map_err(Failure::Safety)?;
         }
+        // Records that were written after the backup's end and then deleted are in neither source.
+        let kept = backup.bucket.as_ref().map_or(0, |it| backup_bucket::log_start(it, &backup.manifest, tp));
+        original.check_records(kept.min(latest.start).max(bounds.end), log).map_err(Failure::Safety)?;
+        log.bounds.end = bounds.end;
         original.check_records(bounds.start, log).map_err(Failure::Safety)?;
     }
     let newest = harness.world.views().values().max_by_key(|view| view.image.index);

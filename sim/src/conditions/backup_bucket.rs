@@ -1,5 +1,6 @@
 //! The bucket that belongs to a backup in a run with tiered topics.
 
+use crate::history::Tp;
 use crate::invariants::Check;
 use crate::invariants::i28_backup::broken;
 use std::ops::Range;
@@ -24,6 +25,18 @@ pub(super) fn freeze(bucket: &SimBucket, manifest: &Manifest, live_dirs: &[Strin
 fn saved<'a>(manifest: &'a Manifest, dir: &PartitionDir) -> Option<&'a PartitionBackup> {
     let topic = manifest.topics.iter().find(|topic| topic.id == Some(dir.tp.topic.to_string()))?;
     topic.partitions.get(dir.tp.partition.get() as usize)
+}
+
+/// Returns the newest log start that the bucket has for a partition, or 0.
+pub(super) fn log_start(bucket: &SimBucket, manifest: &Manifest, tp: &Tp) -> i64 {
+    let id = manifest.topics.iter().find(|topic| *topic.name == *tp.topic).and_then(|topic| topic.id.clone());
+    let start = |path: &String| {
+        let dir = PartitionDir::of(path)?;
+        let Entry::Start(epoch, start) = dir.parse(path)? else { return None };
+        let is_own = dir.tp.partition.get() == tp.partition && id == Some(dir.tp.topic.to_string());
+        is_own.then_some((epoch, start))
+    };
+    bucket.paths().iter().filter_map(start).max().map_or(0, |(_, start)| start.get())
 }
 
 /// Checks that some object has each offset which the backup has left out, and which has not expired.

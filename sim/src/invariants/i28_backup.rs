@@ -13,7 +13,8 @@
 //!
 //! Exceptions that correct clusters need:
 //! * A partition that the backup names as missing may lack records and committed offsets.
-//! * The bucket may know a later start and a later end of a tiered partition.
+//! * The bucket may know a later start and a later end of a tiered partition. If that start is beyond the end of the
+//!   backup, the records between the two may be missing, provided that the first cluster has deleted them.
 //! * An unclean election, in either cluster, voids the promises about the records of its partition.
 //! * Retention may raise a log start in the first cluster, and a new leader may have a lower one.
 //! * The new cluster appends the letters of open jobs that are dead, or whose records were aborted or deleted.
