@@ -102,6 +102,16 @@ pub fn encode_first_block(header: SegmentHeader, lsn: u64, checkpoint: &Record) 
     block
 }
 
+/// Corrects one wrong bit in the header of a segment, and one in its first frame.
+pub fn correct_first_block(block: &mut [u8]) {
+    if let Ok(header) = SegmentHeader::decode(block)
+        && let Some(header) = header.or_else(|| SegmentHeader::correct(block))
+        && decode_frame(header.salt, &block[SEGMENT_HEADER_BYTES..]).is_none()
+    {
+        correct_frame(header.salt, &mut block[SEGMENT_HEADER_BYTES..]);
+    }
+}
+
 /// Encodes a record, preceded by its length and checksum.
 pub fn encode_record(record: &Record) -> Vec<u8> {
     seal(record)

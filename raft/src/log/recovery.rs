@@ -120,6 +120,10 @@ impl Recovered {
             return Err(damaged(gap.start as usize, "the disk does not return it".to_owned()));
         }
 
+        if last && bytes.len() == FIRST_BLOCK_BYTES {
+            // It may hold the only copy of the vote. As the newest frame, it is written again below.
+            frame::correct_first_block(&mut bytes);
+        }
         let header = SegmentHeader::decode(&bytes)
             .map_err(|version| LogError::Version { path: path.clone(), version })?
             .filter(|header| header.number == number);

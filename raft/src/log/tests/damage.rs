@@ -1,6 +1,7 @@
 //! The start of a log with torn, damaged, missing or unreadable segments.
 
 use super::*;
+use crate::log::frame;
 
 #[test]
 fn a_damaged_frame_before_another_one_and_zeros_is_refused() {
@@ -49,6 +50,22 @@ fn a_torn_tail_is_cut_wherever_it_was_torn() {
     torn[tail..].fill(0);
     copy.write_file_atomically(&path, &torn).unwrap();
     assert_eq!(block_on(async { content(&mut open(&copy).unwrap()).await }), before);
+}
+
+#[test]
+fn a_log_of_one_block_keeps_its_vote_after_a_flipped_bit() {
+    let vote = Some(Vote::new(3, 1));
+    let checkpoint = frame::Record::Checkpoint { vote, purged: None, committed: None };
+    let block = frame::encode_first_block(frame::SegmentHeader { number: 0, salt: 7 }, 0, &checkpoint);
+    let path = PathBuf::from(DIR).join(format!("{:020}.raftlog", 0));
+    for at in 0..=block.iter().rposition(|byte| *byte != 0).unwrap() {
+        let disk = disk(1);
+        disk.create_dir_all(Path::new(DIR)).unwrap();
+        disk.write_file_atomically(&path, &block).unwrap();
+        disk.flip_bit(&path, at as u64, (at % 8) as u8).unwrap();
+        assert_eq!(block_on(async { content(&mut open(&disk).unwrap()).await }).vote, vote, "byte {at}");
+        assert!(disk.read_file(&path, 1 << 20).unwrap().starts_with(&block), "byte {at}");
+    }
 }
 
 #[test]
