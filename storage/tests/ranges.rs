@@ -40,6 +40,25 @@ fn a_flipped_bit_in_any_field_costs_one_batch_even_without_an_index() {
 }
 
 #[test]
+fn wrong_base_offsets_after_a_damaged_batch_cost_no_intact_batch() {
+    let (disk, peer) = written();
+    remove_all(&disk, ".index");
+    for (bases, end) in [(&[2][..], 4), (&[2, 4], 6)] {
+        for (byte, bit) in [(0, 5), (0, 7), (7, 0), (7, 1), (7, 2)] {
+            let damaged = disk.fork(2);
+            flip(&damaged, 0);
+            for (path, bytes) in bases.iter().map(|base| place_of(&disk, *base)) {
+                damaged.flip_bit(&path, bytes.start + byte, bit).unwrap();
+            }
+            let node = Node::open(&damaged);
+            assert_eq!(find_damage(&node.log(0)), [(0, end)], "bit {bit} of byte {byte}");
+            mend(&node.log(0), &peer.log(0), false).unwrap();
+            assert_eq!(readable(&node.log(0)), readable(&peer.log(0)));
+        }
+    }
+}
+
+#[test]
 fn a_batch_inside_a_record_is_never_served() {
     // It ends where the outer batch ends, and has that one's last offset or the next.
     for forged_base in [1, 2] {

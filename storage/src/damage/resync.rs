@@ -4,7 +4,8 @@
 //! checksum. A boundary is accepted only on this evidence:
 //! 1. The checksum of the damaged batch matches up to it. The damage is in a field outside the checksum, such as the length.
 //! 2. The length of the damaged batch leads to it, and the count of offsets leads to the base offset found there. A
-//!    wrong count is recognized by the checksum matching the right one.
+//!    wrong count is recognized by the checksum matching the right one. If that base offset is wrong too, the lengths and
+//!    counts of the following batches are added until they agree with one.
 //! 3. Intact batches lead to it over more bytes than one batch may have, so they are not all inside a record.
 //!
 //! Otherwise the hole extends to the next boundary that is known: an entry of the index, or the end of the segment.
@@ -58,6 +59,13 @@ pub(super) fn is_same_batch(remains: &[u8], batch: &[u8]) -> bool {
     agree(0..CHECKED_FROM) || agree(CHECKED_FROM..batch.len())
 }
 
+/// The end of a hole, as its headers prove it.
+enum End {
+    OneBatch(Boundary),
+    /// Any of them may be a marker.
+    SeveralBatches(Boundary),
+}
+
 /// A search in `hole`, which begins with a damaged batch and ends at a known boundary.
 pub(super) struct Search<'a> {
     pub file: &'a dyn DiskFile,
@@ -72,8 +80,10 @@ impl Search<'_> {
         let in_file = self.file.len()?.saturating_sub(hole.from.position);
         let len = hole.bytes().min(in_file).min(self.batch_bytes_max() + HEADER_BYTES as u64);
         let mut bytes = read_remains(self.file, hole.from.position, len)?;
-        let Some(to) = self.end_of_first(&mut bytes) else {
-            return Ok(Hole { to: self.end_of_long_run()?.unwrap_or(hole.to), ..hole });
+        let to = match self.end_by_headers(&mut bytes) {
+            Some(End::OneBatch(to)) => to,
+            Some(End::SeveralBatches(to)) => return Ok(Hole { to, ..hole }),
+            None => return Ok(Hole { to: self.end_of_long_run()?.unwrap_or(hole.to), ..hole }),
         };
         let has_marker_size = to.offset == hole.from.offset.plus(1)
             && MARKER_BYTES.contains(&(to.position - hole.from.position));
@@ -89,8 +99,8 @@ impl Search<'_> {
         (self.view.max_message_bytes as u64).clamp(*BATCH_BYTES.start(), *BATCH_BYTES.end())
     }
 
-    /// Returns the end of the damaged batch at the start of `bytes`, if its header proves it.
-    fn end_of_first(&self, bytes: &mut [u8]) -> Option<Boundary> {
+    /// Returns the end of the damage at the start of `bytes`, if the headers prove it.
+    fn end_by_headers(&self, bytes: &mut [u8]) -> Option<End> {
         let field = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
         let (length, crc, delta) = (field(LENGTH_AT)?, field(CRC_AT)?, field(DELTA_AT)?);
         let base = self.hole.from.offset.get();
@@ -102,17 +112,38 @@ impl Search<'_> {
         if ends.len() == CANDIDATES_MAX {
             return None;
         } else if let Some((_, end)) = matching {
-            return Some(*end);
+            return Some(End::OneBatch(*end));
         }
         let size = LENGTH_PREFIX_BYTES + length as usize;
-        let end =
-            self.boundary(bytes, size).filter(|_| size >= HEADER_BYTES && bytes[MAGIC_AT] == MAGIC as u8)?;
+        if size < HEADER_BYTES || bytes[MAGIC_AT] != MAGIC as u8 {
+            return None;
+        }
+        let one = self.end_by_length(bytes, size, next, crc).map(End::OneBatch);
+        one.or_else(|| self.end_of_wrong_base_offsets(bytes, size, next).map(End::SeveralBatches))
+    }
+
+    /// Returns the boundary after `size` bytes, if it has the offset `next` or the checksum confirms another one.
+    fn end_by_length(&self, bytes: &mut [u8], size: usize, next: Offset, crc: u32) -> Option<Boundary> {
+        let end = self.boundary(bytes, size)?;
         if end.offset == next {
             return Some(end);
         }
-        let delta = i32::try_from(end.offset.get() - base - 1).ok()?;
+        let delta = i32::try_from(end.offset.get() - self.hole.from.offset.get() - 1).ok()?;
         bytes[DELTA_AT..DELTA_AT + 4].copy_from_slice(&delta.to_be_bytes());
         (crc32c(bytes.get(CHECKED_FROM..size)?) == crc).then_some(end)
+    }
+
+    /// Follows the headers from position `at`, where offset `next` should begin, to the first base offset that agrees.
+    fn end_of_wrong_base_offsets(&self, bytes: &[u8], mut at: usize, mut next: Offset) -> Option<Boundary> {
+        loop {
+            let mut header: [u8; HEADER_BYTES] = *bytes.get(at..)?.first_chunk()?;
+            header[..LENGTH_AT].copy_from_slice(&next.get().to_be_bytes());
+            let header = BatchHeader::parse(&header).ok()?;
+            (at, next) = (at + header.size_in_bytes(), header.next_offset());
+            if let Some(end) = self.boundary(bytes, at).filter(|end| end.offset == next) {
+                return Some(end);
+            }
+        }
     }
 
     /// Returns the boundary that seems to lie `size` bytes into the hole.
