@@ -52,12 +52,14 @@ serve({
       ? new Kafka({ ...settings(logLevel.WARN), requestTimeout: request.timeout_ms, enforceRequestTimeout: true }) : kafka
     const producer = client.producer({ idempotent: request.idempotent === true, maxInFlightRequests: 1, metadataMaxAge: request.timeout_ms,
       createPartitioner: Partitioners.DefaultPartitioner, retry: { retries: 50, initialRetryTime: 100, maxRetryTime: 1000 } })
+    let metadata_timeouts = 0
+    producer.on(producer.events.REQUEST_TIMEOUT, ({ payload }) => { metadata_timeouts += Number(payload.apiName === 'Metadata') })
     await producer.connect()
     const send = messages => producer.send({ topic: request.topic, acks: -1, compression: codecs[request.codec], messages })
     const careful = request.idempotent !== null
     const told = await produce(request, careful ? byPartition(request.partitions, send) : send)
     await producer.disconnect()
-    return careful ? { ...told, note: ONE_BY_ONE } : told
+    return careful ? { ...told, metadata_timeouts, note: ONE_BY_ONE } : told
   },
 
   async join(request) {
