@@ -88,6 +88,26 @@ fn a_batch_inside_a_record_is_never_served() {
 }
 
 #[test]
+fn a_wrong_length_after_a_damaged_batch_does_not_lead_into_a_record() {
+    let forged = stamped(&batch(666, 1, 10), 2, 1);
+    let mut outer = BatchBuilder::default();
+    outer.append(NOW, None, None, &[RecordHeader::new("h".to_owned(), Some(forged.clone()))]);
+    let (outer, node) = (outer.build(), Node::open(&SimDisk::new(1)));
+    append(&node, 0, 0, 1);
+    node.log(0).check_and_append(&outer, LeaderEpoch(1), NOW).unwrap();
+    append(&node, 0, 2, 1);
+    append(&node, 0, 3, 1);
+    let (disk, _) = stopped(node);
+    remove_all(&disk, ".index");
+    let (path, bytes) = place_of(&disk, 1);
+    flip(&disk, 0);
+    let prefix = [&[0xFF; 8][..], &((outer.len() - forged.len() - 12) as u32).to_be_bytes()].concat();
+    let file = disk.open(&path, OpenMode::ReadWrite).unwrap();
+    file.write_all_at(&[std::io::IoSlice::new(&prefix)], bytes.start).unwrap();
+    assert_eq!(find_damage(&Node::open(&disk).log(0)), [(0, 4)]);
+}
+
+#[test]
 fn without_header_and_index_a_range_ends_after_more_batches_than_a_record_can_hold() {
     let node = Node::open(&SimDisk::new(1));
     let log = node.store.open_log(tp(0), &LogConfig::default()).unwrap();

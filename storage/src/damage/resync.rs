@@ -5,7 +5,7 @@
 //! 1. The checksum of the damaged batch matches up to it. The damage is in a field outside the checksum, such as the length.
 //! 2. The length of the damaged batch leads to it, and the count of offsets leads to the base offset found there. A
 //!    wrong count is recognized by the checksum matching the right one. If that base offset is wrong too, the lengths and
-//!    counts of the following batches are added until they agree with one.
+//!    counts of a few following batches with correct checksums are added until they agree with one.
 //! 3. Intact batches lead to it over more bytes than one batch may have, so they are not all inside a record.
 //!
 //! Otherwise the hole extends to the next boundary that is known: an entry of the index, or the end of the segment.
@@ -30,6 +30,8 @@ const BATCH_BYTES: RangeInclusive<u64> = (1 << 20) + 12..=128 << 20;
 const MARKER_BYTES: RangeInclusive<u64> = 78..=96;
 /// Places that look like a boundary and are checked, for each kind of evidence.
 const CANDIDATES_MAX: usize = 64;
+/// Wrong base offsets in a row that are passed. Each is one more guess for a batch inside a record.
+const WRONG_BASES_MAX: usize = 2;
 /// Bytes that are searched at once.
 const SEARCH_BYTES: u64 = 256 << 10;
 /// Unreadable blocks after which one read gives up. A device may take seconds for each.
@@ -135,15 +137,20 @@ impl Search<'_> {
 
     /// Follows the headers from position `at`, where offset `next` should begin, to the first base offset that agrees.
     fn end_of_wrong_base_offsets(&self, bytes: &[u8], mut at: usize, mut next: Offset) -> Option<Boundary> {
-        loop {
+        for _ in 0..WRONG_BASES_MAX {
             let mut header: [u8; HEADER_BYTES] = *bytes.get(at..)?.first_chunk()?;
             header[..LENGTH_AT].copy_from_slice(&next.get().to_be_bytes());
             let header = BatchHeader::parse(&header).ok()?;
-            (at, next) = (at + header.size_in_bytes(), header.next_offset());
+            let batch = bytes.get(at..at + header.size_in_bytes())?;
+            if crc32c(&batch[CHECKED_FROM..]).to_be_bytes() != batch[CRC_AT..CHECKED_FROM] {
+                return None;
+            }
+            (at, next) = (at + batch.len(), header.next_offset());
             if let Some(end) = self.boundary(bytes, at).filter(|end| end.offset == next) {
                 return Some(end);
             }
         }
+        None
     }
 
     /// Returns the boundary that seems to lie `size` bytes into the hole.
