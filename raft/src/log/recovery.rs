@@ -12,6 +12,7 @@
 //! * Any other unreadable part had been durable, and may contain a granted vote or an acknowledged entry. The
 //!   log is refused without any change, and `restore` replaces it.
 
+use super::end_note::EndNote;
 use super::frame::{self, FIRST_BLOCK_BYTES, Record, SEGMENT_HEADER_BYTES, SegmentHeader};
 use super::salvage::records_of;
 use super::state::{Location, LogState};
@@ -136,8 +137,9 @@ impl Recovered {
             return Err(error);
         }
         let (Some(header), Some((first_lsn, _))) = (header, first) else {
-            // The first block is synced before anything is written after it.
-            if !last || bytes.len() > FIRST_BLOCK_BYTES {
+            // The first block is synced before anything is written after it, and a note proves a durable segment.
+            let is_noted = self.segments.is_empty() && EndNote::read(disk, dir).is_some();
+            if !last || bytes.len() > FIRST_BLOCK_BYTES || is_noted {
                 return Err(damaged(0, "the segment's header or first frame is unreadable".to_owned()));
             }
             tracing::info!(path = %path.display(), "raft log: removed an incomplete new segment");

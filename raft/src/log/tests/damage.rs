@@ -1,7 +1,8 @@
 //! The start of a log with torn, damaged, missing or unreadable segments.
 
 use super::*;
-use crate::log::frame;
+use crate::log::end_note::EndNote;
+use crate::log::{Salvage, frame};
 
 #[test]
 fn a_damaged_frame_before_another_one_and_zeros_is_refused() {
@@ -66,6 +67,21 @@ fn a_log_of_one_block_keeps_its_vote_after_a_flipped_bit() {
         assert_eq!(block_on(async { content(&mut open(&disk).unwrap()).await }).vote, vote, "byte {at}");
         assert!(disk.read_file(&path, 1 << 20).unwrap().starts_with(&block), "byte {at}");
     }
+}
+
+#[test]
+fn the_only_block_of_a_log_that_was_durable_is_not_removed_as_torn() {
+    let (disk, dir, vote) = (disk(1), Path::new(DIR), Some(Vote::new(3, 1)));
+    let checkpoint = frame::Record::Checkpoint { vote, purged: None, committed: None };
+    let mut block = frame::encode_first_block(frame::SegmentHeader { number: 0, salt: 7 }, 0, &checkpoint);
+    block[0] ^= 0b11;
+    disk.create_dir_all(dir).unwrap();
+    disk.write_file_atomically(&dir.join(format!("{:020}.raftlog", 0)), &block).unwrap();
+    let note = EndNote { next_lsn: 1, salt: 7, vote, last: None };
+    note.write(&*EndNote::open_file(&disk, dir).unwrap()).unwrap();
+
+    assert!(matches!(block_on(async { open(&disk).err() }), Some(LogError::Damaged { .. })));
+    assert_eq!(Salvage::read(&disk, dir).unwrap().vote, vote);
 }
 
 #[test]
