@@ -137,8 +137,8 @@ impl Recovered {
             return Err(error);
         }
         let (Some(header), Some((first_lsn, _))) = (header, first) else {
-            // The first block is synced before anything is written after it, and a note proves a durable segment.
-            let is_noted = self.segments.is_empty() && EndNote::read(disk, dir).is_some();
+            // The first block is synced before anything is written after it, and before the note names it.
+            let is_noted = EndNote::read(disk, dir).is_some_and(|note| note.next_lsn > self.next_lsn);
             if !last || bytes.len() > FIRST_BLOCK_BYTES || is_noted {
                 return Err(damaged(0, "the segment's header or first frame is unreadable".to_owned()));
             }

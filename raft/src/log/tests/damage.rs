@@ -70,18 +70,28 @@ fn a_log_of_one_block_keeps_its_vote_after_a_flipped_bit() {
 }
 
 #[test]
-fn the_only_block_of_a_log_that_was_durable_is_not_removed_as_torn() {
-    let (disk, dir, vote) = (disk(1), Path::new(DIR), Some(Vote::new(3, 1)));
-    let checkpoint = frame::Record::Checkpoint { vote, purged: None, committed: None };
-    let mut block = frame::encode_first_block(frame::SegmentHeader { number: 0, salt: 7 }, 0, &checkpoint);
-    block[0] ^= 0b11;
-    disk.create_dir_all(dir).unwrap();
-    disk.write_file_atomically(&dir.join(format!("{:020}.raftlog", 0)), &block).unwrap();
-    let note = EndNote { next_lsn: 1, salt: 7, vote, last: None };
-    note.write(&*EndNote::open_file(&disk, dir).unwrap()).unwrap();
+fn a_last_segment_of_one_block_that_was_durable_is_not_removed_as_torn() {
+    for last in [0, 1] {
+        let (disk, dir) = (disk(1), Path::new(DIR));
+        let vote_in = |number| Some(Vote::new(3 + number, 1));
+        disk.create_dir_all(dir).unwrap();
+        for number in 0..=last {
+            let checkpoint =
+                frame::Record::Checkpoint { vote: vote_in(number), purged: None, committed: None };
+            let header = frame::SegmentHeader { number, salt: frame::segment_salt(7, number) };
+            let mut block = frame::encode_first_block(header, number, &checkpoint);
+            if number == last {
+                block[0] ^= 0b11;
+            }
+            disk.write_file_atomically(&dir.join(format!("{number:020}.raftlog")), &block).unwrap();
+        }
+        let note = EndNote { next_lsn: last + 1, salt: 7, vote: vote_in(last), last: None };
+        note.write(&*EndNote::open_file(&disk, dir).unwrap()).unwrap();
 
-    assert!(matches!(block_on(async { open(&disk).err() }), Some(LogError::Damaged { .. })));
-    assert_eq!(Salvage::read(&disk, dir).unwrap().vote, vote);
+        let error = block_on(async { open(&disk).err() });
+        assert!(matches!(error, Some(LogError::Damaged { .. })), "segment {last}: {error:?}");
+        assert_eq!(Salvage::read(&disk, dir).unwrap().vote, vote_in(last));
+    }
 }
 
 #[test]
