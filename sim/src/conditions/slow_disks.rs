@@ -25,7 +25,7 @@ pub const SLOW_DISKS: Condition = Condition {
     ..Condition::NONE
 };
 
-/// Time without faults of nodes and links. A disk counts as slow after 40 s.
+/// Time without faults of nodes and links. A disk that is much slower than the others counts as slow after about 5 s.
 const CALM: Duration = Duration::from_secs(65);
 /// Time with all faults after that.
 const FAULTY: Duration = Duration::from_secs(20);

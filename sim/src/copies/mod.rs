@@ -58,7 +58,8 @@ impl Copies {
         let stranded = self.stranded.entry(node).or_default();
         stranded.has_lost_power = true;
         let files = self.disks.get(&node).into_iter().flat_map(SimDisk::files).map(|(path, _)| path);
-        stranded.undeleted.extend(files.filter(|path| before.iter().all(|(had, _)| had != path)));
+        let undeleted = files.filter(|path| before.iter().all(|(had, _)| had != path));
+        stranded.undeleted.extend(undeleted.filter(|path| survey::is_appended(path)));
     }
 
     /// Takes note that a node runs, and so has recovered its logs in this life.

@@ -4,7 +4,8 @@
 //! * Behind a destroyed header, nothing proves where the next batch of that segment begins.
 //! * A log may end at an append that is neither in the journal nor in its segment.
 //! * After a power loss, a damaged end of the journal passes for a torn write, whatever the segments have kept.
-//! * A power loss may bring back a deleted segment, which recovery deletes again. It counts only if recovery keeps it.
+//! * A power loss may bring back a deleted segment. Unless a repair or compaction wrote it, it counts only if recovery
+//!   keeps it.
 
 use super::survey::{self, BATCH_HEADER, StoredBatch};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ pub(super) struct Stranded {
     unjournaled: BTreeSet<StoredBatch>,
     /// The machine has lost power since the last recovery.
     pub has_lost_power: bool,
-    /// Deleted files that a power loss has brought back since the last recovery.
+    /// Deleted segments, written by appends, that a power loss has brought back since the last recovery.
     pub undeleted: BTreeSet<PathBuf>,
 }
 

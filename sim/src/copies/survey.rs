@@ -16,6 +16,8 @@ pub(super) const BATCH_HEADER: usize = 61;
 const BLOCK: usize = 4096;
 /// Size of a group's header, and of each entry.
 const ROW: usize = 64;
+/// Numbers of the segments that appends write (`storage/src/numbers.rs`).
+const APPENDED_NUMBERS: [Range<u64>; 2] = [0..50_000_000, 100_000_000..1 << 55];
 
 /// Topic id and partition.
 pub type LogId = (u128, i32);
@@ -41,6 +43,12 @@ pub fn log_of(path: &Path) -> Option<LogId> {
     let (directory, _) = path.to_str()?.strip_prefix("/data/logs/")?.strip_suffix(".log")?.split_once('/')?;
     let (topic, partition) = directory.split_once('-')?;
     Some((u128::from_str_radix(topic, 16).ok()?, partition.parse().ok()?))
+}
+
+/// Whether appends wrote this segment, `<base>-<number>.log`, and not a repair or compaction.
+pub(super) fn is_appended(path: &Path) -> bool {
+    let number = || path.to_str()?.strip_suffix(".log")?.rsplit_once('-')?.1.parse::<u64>().ok();
+    number().is_some_and(|number| APPENDED_NUMBERS.iter().any(|range| range.contains(&number)))
 }
 
 /// The batches in the segments of the `wanted` logs, each with its file and position.

@@ -93,25 +93,37 @@ fn a_batch_that_turns_up_again_is_not_lost() {
     assert!(copies.review() && copies.lost().is_empty());
 }
 
+/// Offset 1 is lost, and then a power loss brings back a deleted file of node 2 that has it.
+fn with_undeleted(file: &str) -> Copies {
+    let mut copies = two_replicas();
+    let disk = copies.disks[&2].clone();
+    write(&disk, file, &disk.peek(Path::new(SEGMENT)).unwrap());
+    Path::new(file).ancestors().skip(1).for_each(|dir| disk.sync_dir(dir).unwrap());
+    disk.remove_file(Path::new(file)).unwrap();
+    damage(&mut copies, 1, SimDisk::erase);
+    assert_eq!(damage(&mut copies, 2, |disk, path| disk.flip_bit(path, byte(1, 65), 1)), [1]);
+
+    let files = disk.files();
+    disk.power_loss_with(UnsyncedData::Lost);
+    copies.note_power_loss(2, &files);
+    copies
+}
+
+#[test]
+fn a_deleted_output_of_repair_or_compaction_that_a_power_loss_brings_back_is_a_good_copy() {
+    let mut copies = with_undeleted("/data/logs/07-0/0-50000000.log");
+    assert!(copies.review() && copies.lost().is_empty());
+}
+
 #[test]
 fn a_deleted_segment_that_a_power_loss_brings_back_counts_only_if_recovery_keeps_it() {
     const REPLACED: &str = "/data/logs/07-0/0-0.log";
     for (is_kept, lost) in [(false, &[1][..]), (true, &[])] {
-        let mut copies = two_replicas();
-        let disk = copies.disks[&2].clone();
-        write(&disk, REPLACED, &disk.peek(Path::new(SEGMENT)).unwrap());
-        Path::new(REPLACED).ancestors().skip(1).for_each(|dir| disk.sync_dir(dir).unwrap());
-        disk.remove_file(Path::new(REPLACED)).unwrap();
-        damage(&mut copies, 1, SimDisk::erase);
-        assert_eq!(damage(&mut copies, 2, |disk, path| disk.flip_bit(path, byte(1, 65), 1)), [1]);
-
-        let files = disk.files();
-        disk.power_loss_with(UnsyncedData::Lost);
-        copies.note_power_loss(2, &files);
+        let mut copies = with_undeleted(REPLACED);
         assert!(!copies.review());
 
         if !is_kept {
-            disk.erase(Path::new(REPLACED)).unwrap();
+            copies.disks[&2].erase(Path::new(REPLACED)).unwrap();
         }
         copies.note_life(2, 1);
         copies.review();
