@@ -52,8 +52,10 @@ serve({
       ? new Kafka({ ...settings(logLevel.WARN), requestTimeout: request.timeout_ms, enforceRequestTimeout: true }) : kafka
     const producer = client.producer({ idempotent: request.idempotent === true, maxInFlightRequests: 1, metadataMaxAge: request.timeout_ms,
       createPartitioner: Partitioners.DefaultPartitioner, retry: { retries: 50, initialRetryTime: 100, maxRetryTime: 1000 } })
-    let metadata_timeouts = 0
-    producer.on(producer.events.REQUEST_TIMEOUT, ({ payload }) => { metadata_timeouts += Number(payload.apiName === 'Metadata') })
+    const metadata_timeouts = []
+    producer.on(producer.events.REQUEST_TIMEOUT, ({ payload }) => {
+      if (payload.apiName === 'Metadata') metadata_timeouts.push(payload.broker)
+    })
     await producer.connect()
     const send = messages => producer.send({ topic: request.topic, acks: -1, compression: codecs[request.codec], messages })
     const careful = request.idempotent !== null
