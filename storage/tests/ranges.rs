@@ -59,6 +59,28 @@ fn wrong_base_offsets_after_a_damaged_batch_cost_no_intact_batch() {
 }
 
 #[test]
+fn the_third_wrong_base_offset_in_a_row_counts_as_a_destroyed_header() {
+    let node = Node::open(&SimDisk::new(1));
+    for id in 0..6 {
+        append(&node, 0, id, 1);
+    }
+    let (disk, peer) = stopped(node);
+    remove_all(&disk, ".index");
+    // With three, the range includes the intact batches 4 and 5, and ends with the segment.
+    for (wrong, end) in [(2, 3), (3, 6)] {
+        let damaged = disk.fork(2);
+        flip(&damaged, 0);
+        for (path, bytes) in (1..=wrong).map(|base| place_of(&disk, base)) {
+            damaged.flip_bit(&path, bytes.start, 5).unwrap();
+        }
+        let node = Node::open(&damaged);
+        assert_eq!(find_damage(&node.log(0)), [(0, end)], "{wrong} wrong base offsets");
+        mend(&node.log(0), &peer.log(0), false).unwrap();
+        assert_eq!(readable(&node.log(0)), readable(&peer.log(0)));
+    }
+}
+
+#[test]
 fn a_batch_inside_a_record_is_never_served() {
     // It ends where the outer batch ends, and has that one's last offset or the next.
     for forged_base in [1, 2] {
