@@ -148,11 +148,20 @@ class Turns:
                 began = time.monotonic()
                 jvm.warm_up(self.compiled.pids(), partial(self.compile, self.compiled), self.plan.compile, self.say)
                 self.warm_up_seconds += time.monotonic() - began
-            compilers = jvm.Compilers(self.compiled.pids())
-            # A turn that fails halfway is not known to be warm.
-            self.found["jvm"] = {"kafka": {"compiling_share": 1}}
-            self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
-            self.found["jvm"] = {"kafka": {"compiling_share": compilers.share()}}
+            while True:
+                compilers, began = jvm.Compilers(self.compiled.pids()), time.monotonic()
+                # A turn that fails halfway is not known to be warm.
+                self.found["jvm"] = {"kafka": {"compiling_share": 1}}
+                self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
+                share = compilers.share()
+                self.found["jvm"] = {"kafka": {"compiling_share": share}}
+                if share <= jvm.COLD_SHARE or self.warm_up_seconds >= self.plan.compile:
+                    break
+                self.say(f"this turn counts as warm-up: the JVMs compiled with {share:.0%} of their processor time")
+                self.warm_up_seconds += time.monotonic() - began
+                for figures in self.found.values():
+                    figures.pop("kafka", None)
+                    figures.pop("kafka-sync", None)
         except Exception:
             self.close()  # The next turn begins with new nodes.
             raise
