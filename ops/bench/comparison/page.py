@@ -9,31 +9,34 @@ from comparison.crowd import CrowdRun
 from comparison.drawing import picture
 from comparison.measures import compiling_share
 from comparison.plot import plot
-from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread
+from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE, PLOT = DOCS / "operate/performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
 README = DOCS.parent.parent / "README.md"
 BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
-HEADLINE_SYSTEMS = {"strandline": "Strandline", "kafka": "Apache Kafka {kafka}", "kafka-sync": "Kafka, syncing each write"}
-SYNCING = {"strandline", "kafka-sync"}
-HEADLINE_ROWS = [
-    ("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
-    ("Consume from disk", "consume-disk", "mb_per_s"),
-    ("Latency at 500 records/s, p50", "latency", "p50_ms"),
-    ("Latency at 500 records/s, p99", "latency", "p99_ms"),
-    ("CPU time of client and nodes", "produce-1k", "cpu_s_per_gb"),
-]
-
-
-def number(value: float) -> str:
-    """With three digits, or more before the point."""
-    return f"{value:.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
+# The rows of the README: their titles, by measure, figure and other system. They are shown whoever wins them.
+HEADLINE_ROWS = {
+    ("produce-1k", "mb_per_s", "kafka"): "Produce, 1 KiB records",
+    ("produce-1k", "mb_per_s", "kafka-sync"): "The same, with Kafka syncing each write",
+    ("produce-100", "mb_per_s", "kafka"): "Produce, 100 B records",
+    ("consume-memory", "mb_per_s", "kafka"): "Consume fresh records",
+    ("consume-disk", "mb_per_s", "kafka"): "Consume from disk",
+    ("latency", "p50_ms", "kafka"): "Latency at 500 records/s, p50",
+    ("latency", "p99_ms", "kafka"): "Latency at 500 records/s, p99",
+    ("produce-1k", "cpu_s_per_gb", "kafka"): "CPU time of client and nodes",
+}
 
 
 def latency(ms: float) -> str:
     return f"{number(ms)} ms" if ms < 1000 else f"{number(ms / 1000)} s"
+
+
+def extremes(spread: Spread) -> str:
+    """The lowest and the highest result; a single number if they are printed alike."""
+    low, high = number(spread.low), number(spread.high)
+    return low if low == high else f"{low} to {high}"
 
 
 def times(ratio: Spread) -> str:
@@ -160,23 +163,23 @@ def sick_section(runs: list[sick.SickRun]) -> str:
 
 
 def headline(found: Results) -> str:
-    """The README's table. It has the systems of HEADLINE_SYSTEMS that this run measured, and the rows that compare two of them."""
-    systems = [system for system in HEADLINE_SYSTEMS if found.spread("produce-1k", system, "mb_per_s")]
-    if not {"strandline", "kafka"} <= set(systems):
+    """The README's table, with those of HEADLINE_ROWS that this run measured."""
+    if not all(found.spread("produce-1k", system, "mb_per_s") for system in ("strandline", "kafka")):
         raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
-
-    def cell(measure: str, system: str, figure: str) -> str:
-        spread = found.spread(measure, system, figure)
-        # The median of rounds that disagree this much says nothing.
-        return f"{number(spread.median)}{UNITS[figure]}" if spread and spread.high <= RATIO_SPREAD_MAX * spread.low else ""
-
-    rows = [[title, *(cell(measure, system, figure) for system in systems)] for title, measure, figure in HEADLINE_ROWS]
-    lines = [["", *(HEADLINE_SYSTEMS[system].format(**found.versions) for system in systems)], ["---", *["---:"] * len(systems)],
-             ["On disk when acknowledged", *("yes" if system in SYNCING else "no" for system in systems)],
-             *(row for row in rows if sum(map(bool, row[1:])) > 1)]
-    table = "".join(f"| {' | '.join(line)} |\n" for line in lines)
-    rounds = f"Medians of {len(found.rounds)} rounds" if len(found.rounds) > 1 else "One round"
-    return f"{table}\n{rounds} on {found.machine}.\n\n"
+    lines = [f"| | Strandline | Apache Kafka {found.versions['kafka']} | Strandline is |", "|---|---:|---:|---|"]
+    for each in OTHERS:
+        title = HEADLINE_ROWS.get((each.measure, each.figure, each.theirs))
+        ours, theirs = found.ours(each), found.theirs(each)
+        verdict = found.verdict(each)
+        if not (title and ours and theirs and verdict):
+            continue
+        ratio = found.ratio(each)
+        factor = f" ({number(ratio.median)} ×)" if ratio and verdict != Verdict.EQUAL else ""
+        unit = UNITS[each.figure]
+        lines.append(f"| {title} | {extremes(ours)}{unit} | {extremes(theirs)}{unit} | {verdict}{factor} |")
+    rounds = f"The lowest and the highest result of {len(found.rounds)} rounds" if len(found.rounds) > 1 else "One round"
+    setting = f"{rounds} on {found.machine}. Strandline syncs each write to disk before it acknowledges it; by default, Kafka does not."
+    return "\n".join(lines) + f"\n\n{textwrap.fill(setting, 110)}\n\n"
 
 
 def replace(page: Path, text: str) -> None:

@@ -8,6 +8,7 @@ import statistics
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field
+from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
 
@@ -26,6 +27,19 @@ BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 Run = TypeVar("Run", SteadyRun, SickRun)
 
 
+def number(value: float) -> str:
+    """With three digits, or more before the point."""
+    return f"{value:.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
+
+
+class Verdict(StrEnum):
+    """How Strandline did, in the words of the tables."""
+    BETTER = "better"
+    WORSE = "worse"
+    EQUAL = "about equal"
+    UNCLEAR = "too variable to tell"
+
+
 class Spread(NamedTuple):
     """The median of all rounds, and their extremes."""
     median: float
@@ -35,6 +49,12 @@ class Spread(NamedTuple):
     @classmethod
     def of(cls, values: Sequence[float]) -> Self:
         return cls(statistics.median(values), min(values), max(values))
+
+    def as_printed(self) -> "Spread":
+        return Spread(*(float(number(value)) for value in self))
+
+    def overlaps(self, other: "Spread") -> bool:
+        return self.low <= other.high and other.low <= self.high
 
 
 class Comparison(NamedTuple):
@@ -157,15 +177,33 @@ class Results:
     def theirs(self, each: Comparison) -> Spread | None:
         return self.spread(each.their_measure or each.measure, each.theirs, each.figure)
 
-    def ratio(self, each: Comparison) -> Spread | None:
-        """Of the two figures of each round, since machines change from one minute to the next. None if the rounds disagree
-        too much to mean anything."""
+    def ratios(self, each: Comparison) -> list[float]:
+        """Of the two figures of each round, since machines change from one minute to the next."""
         ours = self.values(each.measure, "strandline", each.figure)
         theirs = self.values(each.their_measure or each.measure, each.theirs, each.figure)
-        ratios = [a / b for a, b in zip(ours, theirs, strict=True) if a and b]
-        if each.less_is_better:
-            ratios = [1 / ratio for ratio in ratios]
+        return [b / a if each.less_is_better else a / b for a, b in zip(ours, theirs, strict=True) if a and b]
+
+    def ratio(self, each: Comparison) -> Spread | None:
+        """None if the rounds disagree too much to mean anything."""
+        ratios = self.ratios(each)
         return Spread.of(ratios) if ratios and max(ratios) <= RATIO_SPREAD_MAX * min(ratios) else None
+
+    def verdict(self, each: Comparison) -> Verdict | None:
+        """None if no round measured both systems. Judges the figures as they are printed, so that a reader can check it.
+
+        Doubt goes against Strandline, whose authors publish the table: overlapping ranges cancel a win, but not a loss in every round.
+        """
+        ours, theirs, ratios = self.ours(each), self.theirs(each), self.ratios(each)
+        if not (ours and theirs and ratios):
+            return None
+        ratio = Spread.of(ratios).as_printed()
+        if ratio.high < 1:
+            return Verdict.WORSE
+        if not self.ratio(each):
+            return Verdict.UNCLEAR
+        if ratio.low <= 1 or ours.as_printed().overlaps(theirs.as_printed()):
+            return Verdict.EQUAL
+        return Verdict.BETTER
 
 
 def machine() -> str:
