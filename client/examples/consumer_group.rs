@@ -56,7 +56,8 @@ async fn main() -> Result<()> {
     consumer.subscribe([TOPIC])?;
 
     // Ends when nothing new has arrived for five seconds. A real application polls until it is told to stop.
-    let (mut processed, mut idle) = (0, 0);
+    let mut processed = 0;
+    let mut idle = 0;
     while processed < RECORDS && idle < 5 {
         let records = consumer.poll(100, Duration::from_secs(1)).await?;
         idle = if records.is_empty() { idle + 1 } else { 0 };

@@ -25,7 +25,9 @@ async fn main() -> Result<()> {
         handles.push(producer.send(record).await?);
     }
 
-    let (mut written, mut unknown, mut failed) = (0, 0, 0);
+    let mut written = 0;
+    let mut unknown = 0;
+    let mut failed = 0;
     for handle in handles {
         match handle.await {
             Ok(_) => written += 1,

@@ -72,7 +72,8 @@ mod tests {
     fn the_same_seed_draws_the_same_delays() {
         let policy = BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_secs(1) };
         let draw = |seed| {
-            let (mut rng, mut backoff) = (fork(seed, 3), Backoff::new(policy));
+            let mut rng = fork(seed, 3);
+            let mut backoff = Backoff::new(policy);
             (0..8).map(|_| backoff.next(&mut rng)).collect::<Vec<_>>()
         };
         assert_eq!(draw(1), draw(1));

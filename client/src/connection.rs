@@ -182,11 +182,17 @@ impl Pool {
             .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
             .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
             .tcp_nodelay(true);
-        let (connector, tls, finding) = (self.connector.clone(), self.tls.clone(), Finding::default());
-        let (timeout, target, found) = (self.connect_timeout, address.to_owned(), finding.clone());
+        let connector = self.connector.clone();
+        let tls = self.tls.clone();
+        let finding = Finding::default();
+        let timeout = self.connect_timeout;
+        let target = address.to_owned();
+        let found = finding.clone();
         let service = tower::service_fn(move |_: Uri| {
-            let (connector, tls, target, found) =
-                (connector.clone(), tls.clone(), target.clone(), found.clone());
+            let connector = connector.clone();
+            let tls = tls.clone();
+            let target = target.clone();
+            let found = found.clone();
             async move {
                 let connect = tls::open(&connector, tls.as_deref(), target, found);
                 match tokio::time::timeout(timeout, connect).await {

@@ -89,7 +89,8 @@ impl ReadLimits {
             held = self.take(bytes * self.copies, 0).map(Some);
             held.is_ok()
         });
-        let (held, part) = (held?, part.map_err(Undecoded::Batch)?);
+        let held = held?;
+        let part = part.map_err(Undecoded::Batch)?;
         // A record with many headers must be alone in its part, or an idle consumer would keep its memory.
         if part.header().count() > 1 && self.header_bytes(&part).is_some() {
             return self.part(batch, from, size / HEADER_BYTES);
@@ -111,7 +112,8 @@ impl ReadLimits {
 
     /// Takes shared memory for a record that already has `held` bytes of it.
     fn take(&self, bytes: usize, held: usize) -> Result<OwnedSemaphorePermit, Undecoded> {
-        let (needed, limit) = (bytes.saturating_add(held), self.memory_bytes);
+        let needed = bytes.saturating_add(held);
+        let limit = self.memory_bytes;
         let units = u32::try_from(bytes.div_ceil(UNIT)).ok().filter(|_| needed <= limit);
         let units = units.ok_or(Undecoded::TooLarge { needed, limit })?;
         self.memory.clone().try_acquire_many_owned(units).map_err(|_| Undecoded::Busy)
@@ -197,7 +199,8 @@ mod tests {
         for headers in [0, 0, 10_000, 0] {
             builder.append(0, None, None, &vec![RecordHeader::new("h", None); headers]);
         }
-        let (batch, limits) = (builder.build(), ReadLimits::new(8 << 20, |work| work()));
+        let batch = builder.build();
+        let limits = ReadLimits::new(8 << 20, |work| work());
         let free = limits.memory.available_permits();
         let parts = [0, 2, 3].map(|from| {
             let part = limits.decode(batch.clone(), Offset(from), true).ok().unwrap();

@@ -47,7 +47,9 @@ impl Client {
     /// `must_decide`. `request` is for the audit log.
     #[doc(hidden)]
     pub fn on_behalf_of(&self, principal: &str, host: &str, request: &str, must_decide: bool) -> Client {
-        let (principal, host, request) = (principal.to_owned(), host.to_owned(), request.to_owned());
+        let principal = principal.to_owned();
+        let host = host.to_owned();
+        let request = request.to_owned();
         let caller = v1::GatewayCaller { principal, host, request, must_decide };
         let header = HeaderValue::try_from(STANDARD_NO_PAD.encode(caller.encode_to_vec()));
         self.acting_for(header.map_or(Behalf::Nobody, Behalf::Caller))
@@ -127,7 +129,8 @@ impl Admin {
             Stage::During { counted } => (WireStage::During, counted),
             Stage::After => (WireStage::After, 0),
         };
-        let (traffic, stage) = (traffic as i32, stage as i32);
+        let traffic = traffic as i32;
+        let stage = stage as i32;
         let request =
             v1::CountTrafficRequest { principal: principal.to_owned(), traffic, bytes, stage, counted };
         let what = format!("count traffic of {principal}");

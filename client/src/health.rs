@@ -131,7 +131,8 @@ impl Inner {
 
     /// Moves doubted brokers to the end of a list.
     pub(crate) fn put_doubted_last(&self, addresses: &mut [Arc<str>]) {
-        let (now, doubted) = (Instant::now(), self.health.doubted.lock());
+        let now = Instant::now();
+        let doubted = self.health.doubted.lock();
         addresses.sort_by_key(|address| doubted.get(address).is_some_and(|until| *until > now));
     }
 }

@@ -83,7 +83,8 @@ impl Aborted {
 
     fn contains(&self, header: &BatchHeader) -> bool {
         let Some(producer) = header.producer().filter(|_| header.is_transactional()) else { return false };
-        let (id, offset) = (producer.id.get(), header.base_offset().get());
+        let id = producer.id.get();
+        let offset = header.base_offset().get();
         // The transactions of one producer do not overlap, so only the last that began before can hold the batch.
         let begun = self.0.partition_point(|it| (it.producer_id, it.first_offset) <= (id, offset));
         self.0[..begun].last().is_some_and(|it| it.producer_id == id && offset < it.marker_offset)
@@ -95,7 +96,8 @@ impl Aborted {
         if self.0.is_empty() {
             return stored;
         }
-        let (mut kept, mut end) = (BytesMut::with_capacity(stored.len()), 0);
+        let mut kept = BytesMut::with_capacity(stored.len());
+        let mut end = 0;
         for (header, batch) in BatchIter::new(&stored).map_while(Result::ok) {
             end += batch.len();
             if self.contains(&header) && validate_batch(batch, BatchLimits::log(usize::MAX)).is_ok() {

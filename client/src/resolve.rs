@@ -64,7 +64,8 @@ impl Inner {
         need: Need,
     ) -> BoxFuture<'a, Result<Arc<TopicDescription>>> {
         Box::pin(async move {
-            let (start, deadline) = (Instant::now(), self.deadline());
+            let start = Instant::now();
+            let deadline = self.deadline();
             let mut backoff = Backoff::new(self.options.retry);
             let mut last: Option<Error> = None;
             loop {
@@ -130,7 +131,8 @@ impl Inner {
         // As in `resolve`, a majority is needed only to check a cached entry.
         let confirmed = topics.iter().any(|name| self.partitions_of(name) > 0);
         let request = v1::MetadataRequest { topics: topics.to_vec(), confirmed, ..Default::default() };
-        let (deadline, mut backoff) = (self.deadline(), Backoff::new(self.options.retry));
+        let deadline = self.deadline();
+        let mut backoff = Backoff::new(self.options.retry);
         let mut last = Error::timed_out("no broker described the topics in time");
         loop {
             match tokio::time::timeout_at(deadline, self.fetch_metadata(&request)).await {
@@ -176,7 +178,8 @@ impl Inner {
 }
 
 fn no_partition(topic: &TopicDescription, need: Need) -> Error {
-    let (count, wanted) = (topic.partitions.len(), need.partition.unwrap_or(-1));
+    let count = topic.partitions.len();
+    let wanted = need.partition.unwrap_or(-1);
     Error::invalid(format!("topic {} has {count} partitions, and no partition {wanted}", topic.name))
         .with_reason(Reason::UnknownPartition)
 }

@@ -143,7 +143,8 @@ impl Settings {
     /// password, or a password its user. If both sources name a user, they must name the same one.
     #[must_use]
     pub fn or(mut self, other: Settings) -> Self {
-        let (has_token, has_password) = (self.has_any(TOKEN_SETTINGS), self.has_any(PASSWORD_SETTINGS));
+        let has_token = self.has_any(TOKEN_SETTINGS);
+        let has_password = self.has_any(PASSWORD_SETTINGS);
         let user = self.get("STRANDLINE_USER").map(str::to_owned);
         let is_same_user = match (&user, other.get("STRANDLINE_USER")) {
             (Some(own), Some(others)) => own == others,
@@ -346,7 +347,8 @@ mod tests {
             (of("STRANDLINE_USER"), of("STRANDLINE_PASSWORD"), of("STRANDLINE_PASSWORD_FILE"))
         };
         let some = |text: &str| Some(text.to_owned());
-        let (user, file) = ("STRANDLINE_USER=alice", "STRANDLINE_PASSWORD_FILE=/p");
+        let user = "STRANDLINE_USER=alice";
+        let file = "STRANDLINE_PASSWORD_FILE=/p";
         assert_eq!(login(user, "STRANDLINE_PASSWORD=x"), (some("alice"), some("x"), None));
         assert_eq!(login(file, user), (some("alice"), None, some("/p")));
         let both = "STRANDLINE_USER=alice\nSTRANDLINE_PASSWORD=x";

@@ -162,7 +162,8 @@ impl<K: Kind> BrokerStream<K> {
             return;
         }
         let (requests, receiver) = mpsc::channel(self.requests_max);
-        let (inner, address) = (self.inner.clone(), self.address.clone());
+        let inner = self.inner.clone();
+        let address = self.address.clone();
         let opening = Box::pin(async move {
             let timeout = inner.options.request_timeout;
             let call = K::open(inner.connection(&address)?, ReceiverStream::new(receiver));

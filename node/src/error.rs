@@ -354,7 +354,8 @@ mod tests {
     fn a_message_names_both_processes_and_says_what_to_do() {
         let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
         for claim in [Claim::Runs, Claim::RanLater, Claim::TookOver] {
-            let (other, own) = (place("alpha", "10.0.0.1:7170"), place("beta", "10.0.0.9:7170"));
+            let other = place("alpha", "10.0.0.1:7170");
+            let own = place("beta", "10.0.0.9:7170");
             let text = Twin { id: BrokerId(2), claim, other, own, data_dir: "/data".into() }.to_string();
             for part in ["node 2", "host alpha (10.0.0.1:7170)", "host beta (10.0.0.9:7170)", "/data"] {
                 assert!(text.contains(part), "{part} in {text}");

@@ -53,7 +53,8 @@ async fn prepare(side: &Side) -> [usize; 3] {
 
 /// Returns the places in segments that have the intact value of an offset.
 fn places(node: &Node, offset: i64) -> Vec<(PathBuf, u64)> {
-    let (value, paths) = (value(offset), node.disk.files().into_iter().map(|(path, _)| path));
+    let value = value(offset);
+    let paths = node.disk.files().into_iter().map(|(path, _)| path);
     let segments = paths.filter(|it| it.starts_with("/data/logs") && it.extension() == Some("log".as_ref()));
     let place = |path: PathBuf| {
         let content = node.disk.read_file(&path, 1 << 20).unwrap();

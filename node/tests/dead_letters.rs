@@ -62,7 +62,8 @@ impl User {
     }
 
     async fn send(&self, records: impl IntoIterator<Item = Record>) {
-        let (producer, mut handles) = (self.client.producer().build().unwrap(), Vec::new());
+        let producer = self.client.producer().build().unwrap();
+        let mut handles = Vec::new();
         for record in records {
             handles.push(producer.send(record).await.unwrap());
         }
@@ -145,7 +146,8 @@ fn letters_reach_local_and_remote_leaders_with_headers_and_a_copy() {
         user.send((0..6).map(|n| old(n).header("trace", "t").header("__dlq.errors.id", "same"))).await;
         let began_ms = wall_clock_ms();
         user.reject(6).await;
-        let (letters, mut local) = (user.letters(0).await, Vec::new());
+        let letters = user.letters(0).await;
+        let mut local = Vec::new();
         assert_eq!(letters.len(), 6);
         for source in 0..6_usize {
             let number = source.to_string();
@@ -282,7 +284,8 @@ fn a_failover_repeats_a_letter_with_its_id_so_that_dedup_can_drop_it() {
             user.create(LETTERS, 1, configs).await;
             let controller =
                 user.client.admin().cluster_status().await.unwrap().raft_leader.unwrap() as usize - 1;
-            let (needed, mut others) = ([controller, user.leader(LETTERS, 0).await], Vec::new());
+            let needed = [controller, user.leader(LETTERS, 0).await];
+            let mut others = Vec::new();
             for partition in 0..5 {
                 others.push((partition as i32, user.leader(JOBS, partition).await));
             }

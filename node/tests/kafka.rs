@@ -138,7 +138,8 @@ fn idle_connections_are_closed_and_connections_per_address_are_limited() {
     nodes[0].config.connections_max_per_ip = 2;
     nodes[0].start();
     block_on(async {
-        let (mut first, mut second) = (Wire::introduced(&nodes[0]).await, Wire::connect(&nodes[0]).await);
+        let mut first = Wire::introduced(&nodes[0]).await;
+        let mut second = Wire::connect(&nodes[0]).await;
         let mut third = Wire::connect(&nodes[0]).await;
         assert!(third.frame().await.is_none(), "one too many");
         assert!(first.frame().await.is_none() && second.frame().await.is_none(), "idle");
@@ -174,7 +175,8 @@ async fn a_reserved_port_refuses_connections_until_the_first_accept() {
     use strandline_node::env::{Env, RealEnv};
     let env = RealEnv::new();
     let mut listener = env.reserve("127.0.0.1:0").await.unwrap();
-    let (connect, address) = (env.connect(), listener.local_addr().unwrap());
+    let connect = env.connect();
+    let address = listener.local_addr().unwrap();
     let refused = connect(address.clone()).await.err().map(|error| error.kind());
     assert_eq!(refused, Some(std::io::ErrorKind::ConnectionRefused));
     assert!(listener.accept().now_or_never().is_none());
@@ -492,7 +494,8 @@ fn auxiliary_requests_of_kafkas_tools_are_answered() {
 fn a_long_topic_name_with_many_partitions_is_answered_or_refused_in_time() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
-        let (name, count) = (topic_name(&"x".repeat(249)), 100_000);
+        let name = topic_name(&"x".repeat(249));
+        let count = 100_000;
         let topic =
             ListOffsetsTopic::default().with_name(name).with_partitions(vec![Default::default(); count]);
         let request = ListOffsetsRequest::default().with_replica_id(BrokerId(-1)).with_topics(vec![topic]);

@@ -303,7 +303,8 @@ fn tokens_log_in_if_key_issuer_audience_and_time_are_right() {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random).unwrap();
         EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8.as_ref()).unwrap()
     };
-    let (ours, stranger) = (key(), key());
+    let ours = key();
+    let stranger = key();
     let keys = key_set(&ours);
     on_a_secured_node(
         |config| {

@@ -67,10 +67,8 @@ fn a_committed_reader_waits_at_an_open_transaction_and_is_told_of_aborted_ones()
         let mut wire = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["plain"]))).await;
-        let (mut first, mut second) = (
-            Transactional::new(node, "first", Explicit).await,
-            Transactional::new(node, "second", Explicit).await,
-        );
+        let mut first = Transactional::new(node, "first", Explicit).await;
+        let mut second = Transactional::new(node, "second", Explicit).await;
         first.write(0, "value").await;
         second.write(0, "value").await;
         second.end(true).await;

@@ -152,7 +152,8 @@ fn a_fetch_session_returns_only_changes_and_has_its_own_errors() {
 #[test]
 fn a_waiting_fetch_returns_when_records_arrive_and_later_requests_follow_it() {
     on_one_node(async |node| {
-        let (mut wire, mut other) = (Wire::introduced(node).await, Wire::introduced(node).await);
+        let mut wire = Wire::introduced(node).await;
+        let mut other = Wire::introduced(node).await;
         wire.create_topic("t", 1, &[]).await;
         wire.produce_until_taken(9, &produce("t", 0, -1, batch(&["a"]))).await;
         let poll = fetch("t", 0, 1).with_max_wait_ms(25_000);

@@ -111,7 +111,8 @@ fn a_default_of_topics_is_described_with_its_source_and_synonyms() {
         common::client(&nodes[0], 1).await;
         let mut wire = Wire::introduced(&nodes[0]).await;
         assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
-        let (built_in, changed) = ((format!("{KEY}=604800000"), 5), (format!("{KEY}=86400000"), 3));
+        let built_in = (format!("{KEY}=604800000"), 5);
+        let changed = (format!("{KEY}=86400000"), 3);
         assert_eq!(alter(&mut wire, "1", KEY, SET, Some("86400000")).await, InvalidConfig.code());
         assert_eq!(alter(&mut wire, "", KEY, SET, Some("86400000")).await, 0);
         let in_force = ("86400000".to_owned(), vec![changed.clone(), built_in.clone()]);

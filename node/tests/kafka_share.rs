@@ -153,7 +153,8 @@ pub async fn send(wire: &mut Wire, values: &[&str]) {
 #[test]
 fn members_share_a_partition_and_only_released_records_come_again() {
     on_one_node(async |node| {
-        let (mut wire, values) = (Wire::introduced(node).await, ["0", "1", "2", "3", "4", "5", "6"]);
+        let mut wire = Wire::introduced(node).await;
+        let values = ["0", "1", "2", "3", "4", "5", "6"];
         let topic = queue(&mut wire, &values).await;
         let mut a = Worker::new(Wire::introduced(node).await, "a", topic);
         let mut b = Worker::new(Wire::introduced(node).await, "b", topic);
@@ -246,7 +247,9 @@ fn the_end_of_a_session_releases_its_locks_unless_the_member_has_a_newer_one() {
     on_one_node(async |node| {
         let topic = queue(&mut Wire::introduced(node).await, &["0", "1"]).await;
         let worker = async |member| Worker::new(Wire::introduced(node).await, member, topic);
-        let (mut old, mut a, mut b) = (worker("a").await, worker("a").await, worker("b").await);
+        let mut old = worker("a").await;
+        let mut a = worker("a").await;
+        let mut b = worker("b").await;
         assert_eq!(old.take(2).await, [(0, 1), (1, 1)]);
         sleep(Duration::from_secs(20)).await;
         let waiting = old.fetch_request(2, &[]).with_max_wait_ms(20_000);
@@ -363,7 +366,8 @@ fn a_follower_names_the_leader_and_a_new_leader_delivers_only_unfinished_records
 
         let mut astray = Worker::new(Wire::introduced(&nodes[(leader + 1) % 3]).await, "a", topic);
         let response = astray.fetch(3, &[]).await;
-        let (partition, endpoint) = (&response.responses[0].partitions[0], &response.node_endpoints[0]);
+        let partition = &response.responses[0].partitions[0];
+        let endpoint = &response.node_endpoints[0];
         assert_eq!(partition.error_code, NotLeaderOrFollower.code());
         let named = &partition.current_leader;
         assert_eq!((named.leader_id, named.leader_epoch), (leader as i32 + 1, epoch));
@@ -422,7 +426,8 @@ fn a_client_over_its_quota_waits_before_it_acquires_and_can_still_acknowledge() 
     let mut nodes = steady_cluster(1, 7);
     let view = nodes[0].start_observed();
     block_on(async {
-        let (mut wire, large) = (Wire::introduced(&nodes[0]).await, "x".repeat(50_000));
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        let large = "x".repeat(50_000);
         let topic = queue(&mut wire, &[&large]).await;
         send(&mut wire, &[&large]).await;
         assert_eq!(configure(&mut wire, &[("share.record.lock.duration.ms", "1000")]).await, 0);
@@ -433,7 +438,8 @@ fn a_client_over_its_quota_waits_before_it_acquires_and_can_still_acknowledge() 
         let altered = wire.ask(1, &AlterClientQuotasRequest::default().with_entries(entries)).await;
         assert_eq!(altered.entries[0].error_code, 0);
 
-        let (mut a, began) = (Worker::new(wire, "a", topic), Instant::now());
+        let mut a = Worker::new(wire, "a", topic);
+        let began = Instant::now();
         let mut taken = Vec::new();
         while taken.len() < 2 {
             assert!(began.elapsed() < Duration::from_secs(20), "only {taken:?}");

@@ -29,7 +29,8 @@ fn member_of_three() -> (Vec<Node>, Vec<Worker>) {
         sleep(SECOND).await;
         let mut wire = Wire::introduced(&nodes[coordinator(&mut wire).await]).await;
         assert_eq!(beat(&mut wire, "a", 0, Some(&["t"])).await.error_code, 0);
-        let (topic, mut sessions) = (wire.ask(12, &metadata_of("t")).await.topics.remove(0), Vec::new());
+        let topic = wire.ask(12, &metadata_of("t")).await.topics.remove(0);
+        let mut sessions = Vec::new();
         for (id, node) in (1..).zip(&nodes) {
             let mut session = Worker::new(Wire::introduced(node).await, "a", topic.topic_id);
             session.partition =
@@ -53,7 +54,8 @@ fn a_lock_outlasts_its_connection_and_ends_when_its_member_forgets_it_or_leaves(
         let topic = queue(&mut wire, &["0", "1"]).await;
         assert_eq!(configure(&mut wire, &[LONG_LOCKS]).await, 0);
         let worker = async |member| Worker::new(Wire::introduced(node).await, member, topic);
-        let (mut a, mut b) = (worker("a").await, worker("b").await);
+        let mut a = worker("a").await;
+        let mut b = worker("b").await;
         assert_eq!(a.take(2).await.len(), 2);
         a.wire = Wire::introduced(node).await;
         sleep(5 * SECOND).await;

@@ -73,7 +73,8 @@ fn an_end_can_be_repeated_but_not_reversed_and_may_be_empty() {
             let version = if flow == Explicit { 4 } else { 5 };
             producer.end(false).await;
             producer.write(0, "a").await;
-            let (commit, abort) = (producer.end_request(true), producer.end_request(false));
+            let commit = producer.end_request(true);
+            let abort = producer.end_request(false);
             producer.end(true).await;
             let again = producer.wire.ask(version, &commit).await;
             assert_eq!(again.error_code, 0);
@@ -229,7 +230,8 @@ fn invalid_requests_are_refused_and_open_nothing() {
             assert_eq!(wire.ask(3, &find).await.error_code, InvalidRequest.code());
         }
         let mut producer = Transactional::new(node, "p", Explicit).await;
-        let (skipped, unknown) = (OperationNotAttempted.code(), UnknownTopicOrPartition.code());
+        let skipped = OperationNotAttempted.code();
+        let unknown = UnknownTopicOrPartition.code();
         assert_eq!(
             producer.add(3, &[("t", 0), ("t", 2), ("t", -1), ("none", 0)]).await,
             [skipped, unknown, unknown, unknown]
@@ -277,7 +279,8 @@ fn offsets_count_only_for_the_present_members_of_a_classic_group() {
             .with_protocols(vec![JoinGroupRequestProtocol::default().with_name(text("range"))]);
         let joined = wire.ask(5, &join).await;
         assert_eq!(joined.error_code, 0);
-        let (member, generation) = (&*joined.member_id, joined.generation_id);
+        let member = &*joined.member_id;
+        let generation = joined.generation_id;
         for flow in FLOWS {
             let mut producer = Transactional::new(node, "p", flow).await;
             for (member, instance, generation, code) in [
@@ -365,7 +368,8 @@ fn transactions_are_refused_until_the_cluster_is_upgraded() {
     node.config.upgrade_automatic = true;
     node.start();
     block_on(async {
-        let (mut wire, mut tries) = (Wire::introduced(node).await, 0..600);
+        let mut wire = Wire::introduced(node).await;
+        let mut tries = 0..600;
         while !matches!(features(&mut wire).await, (true, 1..)) {
             assert!(tries.next().is_some(), "the cluster was not upgraded");
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -439,7 +443,8 @@ fn a_producer_follows_its_coordinator_onto_a_connection_that_it_already_has() {
     let find = FindCoordinatorRequest::default().with_key_type(1).with_key(text("p"));
     let coordinator = async |wire: &mut Wire| wire.ask(3, &find).await.node_id.0 as usize - 1;
     let (first, mut wires, mut producer) = block_on(async {
-        let (mut first, mut wires) = (0, Vec::new());
+        let mut first = 0;
+        let mut wires = Vec::new();
         for node in &nodes {
             client(node, 3).await;
             let mut three =

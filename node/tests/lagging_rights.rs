@@ -62,10 +62,8 @@ fn a_node_that_learns_of_a_topic_during_a_request_checks_the_rights_on_it() {
 
         // Both requests wait in the node's socket, and start before it has applied the new topic.
         let fetch = |topics, all| {
-            let (mut client, request) = (
-                clients[lagging].clone(),
-                OffsetFetchRequest { group: group(), topics, all, ..Default::default() },
-            );
+            let mut client = clients[lagging].clone();
+            let request = OffsetFetchRequest { group: group(), topics, all, ..Default::default() };
             async move { client.offset_fetch(request).await.unwrap().into_inner() }
         };
         let named = vec![TopicPartitions { topic_id, partitions: vec![0] }];

@@ -169,7 +169,9 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
     nodes.iter_mut().for_each(|node| node.start());
     let topic_id = block_on(async {
         let configs = [("min.insync.replicas".to_owned(), "3".to_owned())].into();
-        let (name, partitions, replication_factor) = ("t".to_owned(), 1, 3);
+        let name = "t".to_owned();
+        let partitions = 1;
+        let replication_factor = 3;
         let request =
             CreateTopicRequest { name, partitions, replication_factor, configs, ..Default::default() };
         client(&nodes[0], 3).await.create_topic(request).await.unwrap().into_inner().topic_id
@@ -179,7 +181,8 @@ fn a_leader_with_a_full_disk_says_so_although_too_few_replicas_are_in_sync() {
     let refused_with = async |wanted: ErrorCode| {
         let until = tokio::time::Instant::now() + std::time::Duration::from_secs(60);
         for node in nodes[..2].iter().cycle() {
-            let (topic_id, batches) = (topic_id.clone(), batch(&["x"]));
+            let topic_id = topic_id.clone();
+            let batches = batch(&["x"]);
             let partitions = vec![ProducePartition { topic_id, partition: 0, leader_epoch: -1, batches }];
             let request = ProduceRequest { partitions, timeout_ms: 1000, ..Default::default() };
             let answers = client(node, 2).await.produce(tokio_stream::once(request)).await;

@@ -114,7 +114,8 @@ fn a_former_primary_recognises_the_batches_that_it_has_handed_over() {
         let start = v1::StartLinkRequest { settings: Some(settings), is_primary: true, ..Default::default() };
         assert_eq!(here.links().await.start_link(start).await.unwrap().into_inner().error, None);
         let version = here.await_partitions("orders", |_| true).await.version;
-        let (topic, state) = ("orders".to_owned(), Copying.into());
+        let topic = "orders".to_owned();
+        let state = Copying.into();
         let step = v1::MirrorStep { topic, version, state, ends: vec![1], ..Default::default() };
         let request = v1::StepMirrorRequest { link: LINK.to_owned(), steps: vec![step] };
         assert_eq!(here.links().await.step_mirror(request).await.unwrap().into_inner().error, None);

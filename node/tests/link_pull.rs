@@ -211,7 +211,8 @@ fn a_compacted_copy_does_not_keep_fillers_where_the_other_side_has_records_now()
         let earlier = there.nodes[0].disk.fork(1);
         let mut producer = Transactional::new(there.node(), "id", TransactionFlow::Implicit).await;
         let mut aborted = BatchBuilder::default();
-        let (id, epoch) = (ProducerId(producer.id.0), ProducerEpoch(producer.epoch));
+        let id = ProducerId(producer.id.0);
+        let epoch = ProducerEpoch(producer.epoch);
         aborted.set_producer(Some(ProducerStamp { id, epoch, base_sequence: 0 })).set_transactional(true);
         aborted.append(1_000, Some(b"key"), None, &[]);
         let request = produce("t", 0, -1, aborted.build()).with_transactional_id(Some(producer.name.clone()));
@@ -249,7 +250,8 @@ fn records_below_a_cut_are_listed_if_the_topic_opens_before_they_are_back() {
         there.nodes[0].start();
         there.write("t", 0, &["new"]).await;
         // The compacted log begins again, and takes seconds to get its records back.
-        let (link, bytes_per_second) = (LINK.to_owned(), Some(100_000));
+        let link = LINK.to_owned();
+        let bytes_per_second = Some(100_000);
         let request = v1::ChangeLinkRequest { link, paused: Some(false), bytes_per_second };
         assert_eq!(here.links().await.change_link(request).await.unwrap().into_inner().error, None);
         here.await_status(|status| status.counters.as_ref().is_some_and(|it| it.cut_records > 0)).await;

@@ -272,7 +272,8 @@ fn the_check_only_remarks_on_share_groups_unless_they_cannot_be_read() {
         assert!(
             found.iter().any(|one| one.message.contains("Kafka ignores delays, order per key and backoff"))
         );
-        let (mut wire, denial) = (wire(there).await, rule("*", GROUP, LITERAL, "g", ALL, DENY));
+        let mut wire = wire(there).await;
+        let denial = rule("*", GROUP, LITERAL, "g", ALL, DENY);
         add_rules(&mut wire, vec![denial]).await;
         assert!(
             findings()
@@ -379,7 +380,8 @@ fn a_busy_queue_does_not_hold_up_a_switch() {
         let (new, old) = jobs(here, there).await;
         there.write("t", 0, &["job"; 2000]).await;
         mirror(here, there).await;
-        let (mut accepted, options) = (0, Switch::default());
+        let mut accepted = 0;
+        let options = Switch::default();
         let working = async {
             while !old.accept(1).await.is_empty() {
                 accepted += 1;

@@ -244,7 +244,8 @@ fn a_question_of_another_cluster_needs_the_right_to_alter() {
             let ask = |question: &'static [u8]| {
                 DescribeConfigsRequest::default().with_unknown_tagged_field(21_340, question.into())
             };
-            let (users, unknown) = (ask(&[0, 0, 1]), ask(&[0, 99]));
+            let users = ask(&[0, 0, 1]);
+            let unknown = ask(&[0, 99]);
             let answer = admin.ask(4, &users).await.unknown_tagged_fields.remove(&21_340).unwrap();
             let answer = String::from_utf8_lossy(&answer);
             assert!(answer.contains("eve") && !answer.contains("__cluster_secret"));

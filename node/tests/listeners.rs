@@ -22,7 +22,8 @@ fn set(config: &mut NodeConfig, name: &str, value: &str) {
 
 /// Adds the listeners OUT for Kafka at port 1 and RPC for gRPC at port 2. They advertise `out-ID`.
 fn add_outside(node: &mut Node) {
-    let (config, id) = (&mut node.config.clone(), node.config.node_id);
+    let config = &mut node.config.clone();
+    let id = node.config.node_id;
     set(config, "listeners", &format!("OUT://{},RPC://{}", at(node, 1), at(node, 2)));
     set(config, "advertised.listeners", &format!("OUT://out-{id}:11,RPC://out-{id}:12"));
     set(config, "listener.protocol.map", "RPC:grpc");

@@ -17,7 +17,8 @@ fn frame(head: &impl Message) -> Vec<u8> {
 }
 
 async fn receive(stream: &mut DuplexStream) -> ReplicaData {
-    let (head, body) = (stream.read_u32().await.unwrap(), stream.read_u32().await.unwrap());
+    let head = stream.read_u32().await.unwrap();
+    let body = stream.read_u32().await.unwrap();
     let mut bytes = vec![0; (head + body) as usize];
     stream.read_exact(&mut bytes).await.unwrap();
     ReplicaData::decode(&bytes[..head as usize]).unwrap()

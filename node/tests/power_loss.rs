@@ -41,7 +41,8 @@ async fn write(
     let Ok(answers) = client.produce(ReceiverStream::new(rx)).await else { return };
     let mut answers = answers.into_inner();
     let sent: Arc<Mutex<BTreeMap<u64, String>>> = Arc::default();
-    let (topic_id, noted) = (topic.topic_id.clone(), sent.clone());
+    let topic_id = topic.topic_id.clone();
+    let noted = sent.clone();
     let sender = tokio::spawn(async move {
         for number in 0u64.. {
             let partition = led[number as usize % led.len()];

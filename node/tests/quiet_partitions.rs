@@ -67,10 +67,12 @@ async fn relay(near: DuplexStream, to: String, fetches: Fetches) -> io::Result<(
 impl Trio {
     /// Returns when the partition has one record, and rests on all nodes.
     fn start(configs: &[(&str, &str)]) -> Trio {
-        let (mut nodes, fetches) = (cluster(3, 31), Fetches::default());
+        let mut nodes = cluster(3, 31);
+        let fetches = Fetches::default();
         let hidden = HostPort::new("127.2.0.1".to_owned(), 7071);
         let public = std::mem::replace(&mut nodes[0].config.listen_peer, hidden.clone());
-        let (mut listener, noted) = (net::listen(&public.to_string()).unwrap(), fetches.clone());
+        let mut listener = net::listen(&public.to_string()).unwrap();
+        let noted = fetches.clone();
         nodes[0].config.advertise_peer = Some(public);
         strandline_testbed::spawn(async move {
             loop {
@@ -179,7 +181,8 @@ fn a_follower_that_hangs_leaves_the_isr_in_time_although_no_request_waits() {
 fn a_request_ends_at_its_deadline_although_all_members_are_caught_up() {
     let mut trio = Trio::start(&[("min.insync.replicas", "3")]);
     trio.nodes[2].hang(3 * LAG_MAX);
-    let (began, timeout) = (elapsed(), LAG_MAX + 3 * SECOND);
+    let began = elapsed();
+    let timeout = LAG_MAX + 3 * SECOND;
     assert_eq!(trio.write(ALL, timeout), ResponseError::RequestTimedOut.code());
     assert!(elapsed() - began < timeout + SECOND);
     assert_eq!(trio.offsets(1).maximal_isr.len(), 2);
@@ -188,7 +191,8 @@ fn a_request_ends_at_its_deadline_although_all_members_are_caught_up() {
 #[test]
 fn a_resting_follower_reports_a_stalled_disk_and_returns_after_it() {
     let trio = Trio::start(&[]);
-    let (path, lasted) = (Path::new("/data/journal").into(), 5 * SECOND);
+    let path = Path::new("/data/journal").into();
+    let lasted = 5 * SECOND;
     let longest = Some(PendingOperation { operation: "fdatasync", path, weight: lasted, lasted });
     trio.nodes[2].disk.set_condition(Some(DiskCondition { longest, read_failure: None }));
     assert!(trio.time_until_in_sync(2) < 2 * SECOND);

@@ -165,7 +165,8 @@ fn further_connections_do_not_raise_a_quota() {
             // Records with acks=0 would not be sent again, so they only wait.
             let mut silent = log_in(node, "alice", "x").await;
             silent.send(9, &produce("t", 0, 0, batch(&["held"]))).await;
-            let (partitions, acks) = (vec![partition], Acks::NoAcks as i32);
+            let partitions = vec![partition];
+            let acks = Acks::NoAcks as i32;
             let unacknowledged = ProduceRequest { partitions, acks, timeout_ms: 500, ..Default::default() };
             requests.send(unacknowledged).await.unwrap();
             assert!(answers.message().await.unwrap().unwrap().partitions[0].error.is_none());

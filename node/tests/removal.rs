@@ -18,7 +18,8 @@ fn a_node_that_removes_itself_answers_after_it_has_left_raft() {
     let mut nodes = cluster(4, 20_261_220);
     nodes.iter_mut().for_each(common::Node::start);
     block_on(async {
-        let (mut other, mut itself) = (client(&nodes[0], 4).await, client(&nodes[3], 4).await);
+        let mut other = client(&nodes[0], 4).await;
+        let mut itself = client(&nodes[3], 4).await;
         let mut steps = itself.remove_node(RemoveNodeRequest { id: 4 }).await.unwrap().into_inner();
         let mut last = None;
         while let Some(step) = steps.message().await.unwrap() {

@@ -185,7 +185,8 @@ fn slow_readers_stay_connected_and_delay_neither_readers_at_the_log_end_nor_fast
         let others = async {
             sleep(7 * SECOND).await;
             assert_eq!(figure(&node, "memory_waiting_requests").await, 2);
-            let (mut at_end, began) = (Wire::introduced(&node).await, Instant::now());
+            let mut at_end = Wire::introduced(&node).await;
+            let began = Instant::now();
             assert_eq!(offsets(&at_end.ask(11, &fetch_all("news", 0)).await), [0]);
             assert_eq!(offsets(&fast.ask(11, &fetch_all("t", 1)).await), [1]);
             assert!(began.elapsed() < SECOND, "{:?}", began.elapsed());
@@ -205,7 +206,8 @@ fn readers_that_stop_are_disconnected_only_when_others_wait_for_their_memory() {
         assert_eq!(offsets(&paused.receive::<FetchRequest>(11).await.1), [0]);
 
         let mut stopped = stalled(&node, "t", 1).await.remove(0);
-        let (mut next, began) = (Wire::introduced(&node).await, Instant::now());
+        let mut next = Wire::introduced(&node).await;
+        let began = Instant::now();
         assert_eq!(offsets(&next.ask(11, &fetch_all("t", 0)).await), [0]);
         assert!((3 * SECOND..6 * SECOND).contains(&began.elapsed()), "{:?}", began.elapsed());
         assert!(stopped.frame().await.is_none());
@@ -244,11 +246,13 @@ fn connections_max_idle_ms_applies_to_first_requests_and_to_responses() {
     let node = node_with(64 * MIB, |node| node.config.connections_max_idle = 50 * SECOND);
     block_on(async {
         fill(&node, "t", 3, LARGE).await;
-        let (mut early, mut silent) = (Wire::connect(&node).await, Wire::connect(&node).await);
-        let (mut early_grpc, mut silent_grpc) =
-            (net::connect(&node.grpc()).unwrap(), net::connect(&node.grpc()).unwrap());
+        let mut early = Wire::connect(&node).await;
+        let mut silent = Wire::connect(&node).await;
+        let mut early_grpc = net::connect(&node.grpc()).unwrap();
+        let mut silent_grpc = net::connect(&node.grpc()).unwrap();
         let mut readers = stalled(&node, "t", 2).await;
-        let (mut slow, mut stopped) = (readers.remove(0), readers.remove(0));
+        let mut slow = readers.remove(0);
+        let mut stopped = readers.remove(0);
         let first_requests = async {
             sleep(40 * SECOND).await;
             early.ask(0, &ApiVersionsRequest::default()).await;
@@ -277,7 +281,8 @@ fn silent_connections_make_room_when_connections_run_out() {
     let node = node_with(64 * MIB, |node| node.config.max_connections = 3);
     block_on(async {
         client(&node, 1).await;
-        let (mut used, mut silent) = (Wire::introduced(&node).await, Wire::connect(&node).await);
+        let mut used = Wire::introduced(&node).await;
+        let mut silent = Wire::connect(&node).await;
         sleep(60 * SECOND).await;
         let _last = Wire::introduced(&node).await;
         assert!(silent.frame().await.is_none());

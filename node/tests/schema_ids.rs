@@ -134,7 +134,8 @@ async fn wrong_records_are_named_and_nothing_of_their_batch_is_stored(user: &mut
     let elsewhere = user.register(":.other:t-value", "Elsewhere").await;
     let foreign = user.register("other-value", "Foreign").await;
     assert_eq!(elsewhere.id, foreign.id, "each context has its own ids");
-    let (key, value) = (user.register("t-key", "Key").await.id, user.register("t-value", "Value").await);
+    let key = user.register("t-key", "Key").await.id;
+    let value = user.register("t-value", "Value").await;
     user.create("t", &[KEYS, VALUES]).await;
     let right = [(Some(key), Some(value.id)), (None, Some(value.id)), (Some(key), None)];
     let wrong = [(Some(key), Some(UNKNOWN_ID)), (Some(value.id), None), (None, Some(foreign.id))];

@@ -75,7 +75,8 @@ impl Trio {
 
     /// Writes for some seconds. Returns the longest wait, which is endless for a write that failed.
     fn write_for(&self, seconds: u32) -> Duration {
-        let (until, mut longest) = (elapsed() + seconds * SECOND, Duration::ZERO);
+        let until = elapsed() + seconds * SECOND;
+        let mut longest = Duration::ZERO;
         while elapsed() < until {
             let began = elapsed();
             longest = if self.write(-1) == 0 { longest.max(elapsed() - began) } else { Duration::MAX };
@@ -136,7 +137,8 @@ fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_re
     assert_eq!(trio.write(-1), 0);
     let mut grpc = block_on(client(trio.first(), 3));
     trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(8 * SECOND));
-    let (began, not_leader) = (elapsed(), ResponseError::NotLeaderOrFollower.code());
+    let began = elapsed();
+    let not_leader = ResponseError::NotLeaderOrFollower.code();
     assert_eq!([trio.write(-1), trio.write(1)], [not_leader; 2]);
     assert!(elapsed() - began < 4 * SECOND);
     assert_eq!(trio.named(), (2, trio.order[1]));

@@ -43,8 +43,8 @@ async fn await_problem(side: &Side, text: &str, is_shown: bool) {
 
 async fn describe(side: &Side) -> TierDescription {
     let admin = side.sdk().admin();
-    let (brokers, topics) =
-        (admin.cluster_status().await.unwrap().brokers, admin.list_topics().await.unwrap());
+    let brokers = admin.cluster_status().await.unwrap().brokers;
+    let topics = admin.list_topics().await.unwrap();
     let within = Duration::from_secs(5);
     let (tp, tier) = admin.describe_tiers(&brokers, &topics, within).await.pop_first().unwrap();
     // Placement uses this size.
@@ -136,7 +136,8 @@ fn the_objects_of_a_deleted_topic_go_after_a_delay_that_outlasts_restarts() {
         |node: &mut crate::common::Node| node.config.remote_log_delete_delay = Duration::from_secs(48);
     on_tiered_cluster_with(1, change, async |side, bucket| {
         side.create_topic("kept", 1, TIERED).await;
-        let (records, kept) = (upload(side, "kept").await, bucket.record_paths());
+        let records = upload(side, "kept").await;
+        let kept = bucket.record_paths();
         side.create_topic("t", 2, TIERED).await;
         upload(side, "t").await;
         let all = bucket.record_paths();

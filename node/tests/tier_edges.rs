@@ -155,7 +155,8 @@ fn a_backlog_leaves_the_headroom_to_other_topics_and_is_uploaded_from_a_full_dis
         side.create_topic("other", 1, FOR_EVER).await;
         bucket.set_outage(true);
         let records = side.fill("t", 0, 12).await;
-        let (disk, reserved) = (&side.node().disk, side.node().config.disk_reserved_bytes);
+        let disk = &side.node().disk;
+        let reserved = side.node().config.disk_reserved_bytes;
         disk.set_capacity(Some(disk.used_bytes() + reserved + (1 << 20)));
         sleep(4 * A_WHILE).await;
         let write = async |topic| side.try_produce(topic, 0, &batch(&["x"])).await;

@@ -40,7 +40,8 @@ async fn accept_loss(side: &Side, dry_run: bool) -> Vec<i64> {
 #[test]
 fn lost_and_damaged_objects_are_written_again_before_the_disks_give_up_their_records() {
     on_tiered_cluster(1, async |side, bucket| {
-        let (records, paths) = (prepare(side, "4096").await, bucket.record_paths());
+        let records = prepare(side, "4096").await;
+        let paths = bucket.record_paths();
         let cut = bucket.object(&paths[3]).unwrap();
         bucket.remove(&paths[0]);
         bucket.remove(&paths[1]);
@@ -56,11 +57,13 @@ fn lost_and_damaged_objects_are_written_again_before_the_disks_give_up_their_rec
 #[test]
 fn an_accepted_loss_costs_only_the_missing_object_and_the_damaged_block() {
     on_tiered_cluster(3, async |side, bucket| {
-        let (mut records, paths) = (prepare(side, "4096").await, bucket.record_paths());
+        let mut records = prepare(side, "4096").await;
+        let paths = bucket.record_paths();
         empty_disks(side).await;
         bucket.remove(&paths[1]);
         bucket.flip_bit(&paths[3], bucket.object(&paths[3]).unwrap().len() - 9);
-        let (flipped, leader) = (offsets(&paths[3]).end - 1, side.leader("t", 0).await);
+        let flipped = offsets(&paths[3]).end - 1;
+        let leader = side.leader("t", 0).await;
         Wire::introduced(&side.nodes[leader]).await.ask(11, &fetch("t", 0, flipped)).await;
         sleep(A_WHILE).await;
         let lost: Vec<i64> = offsets(&paths[1]).chain([flipped]).collect();
@@ -86,7 +89,8 @@ fn an_accepted_loss_costs_only_the_missing_object_and_the_damaged_block() {
 #[test]
 fn an_object_that_is_put_back_while_its_loss_is_accepted_is_not_overwritten() {
     on_tiered_cluster(1, async |side, bucket| {
-        let (records, paths) = (prepare(side, "4096").await, bucket.record_paths());
+        let records = prepare(side, "4096").await;
+        let paths = bucket.record_paths();
         empty_disks(side).await;
         let good = bucket.object(&paths[3]).unwrap();
         bucket.flip_bit(&paths[3], good.len() - 9);
@@ -99,7 +103,8 @@ fn an_object_that_is_put_back_while_its_loss_is_accepted_is_not_overwritten() {
             }
             bucket.insert(&paths[3], good.clone());
         });
-        let (admin, tp) = (side.sdk().admin(), TopicPartition::new("t", 0));
+        let admin = side.sdk().admin();
+        let tp = TopicPartition::new("t", 0);
         let (loss, put_back) = tokio::join!(admin.accept_loss(&tp, false), put_back);
         assert!(put_back.is_ok() && loss.is_err(), "{loss:?}");
         assert_eq!(bucket.object(&paths[3]), Some(good));
@@ -115,8 +120,8 @@ fn an_object_that_is_partly_local_loses_only_the_rest_and_may_come_back() {
             side.alter("t", &[("local.retention.bytes", "16000")]).await.unwrap();
             let start = side.await_offset("t", 0, LOCAL_START, 1).await;
             let path = bucket.record_paths().into_iter().find(|it| offsets(it).contains(&start)).unwrap();
-            let (content, lost) =
-                (bucket.remove(&path).unwrap(), Vec::from_iter(offsets(&path).start..start));
+            let content = bucket.remove(&path).unwrap();
+            let lost = Vec::from_iter(offsets(&path).start..start);
             assert!(!lost.is_empty(), "{path} begins at the local start");
             empty_disks(side).await;
             if comes_back {
@@ -137,7 +142,8 @@ fn neither_readers_nor_restores_get_the_history_that_an_older_copy_has_replaced(
         let mut records = prepare(side, "4096").await;
         empty_disks(side).await;
         side.nodes[0].kill();
-        let (copy, shared) = (side.nodes[0].disk.fork(1), bucket.record_paths());
+        let copy = side.nodes[0].disk.fork(1);
+        let shared = bucket.record_paths();
         for end in [21, 22] {
             side.nodes[0].start();
             side.fill("t", 0, 1).await;

@@ -45,7 +45,8 @@ async fn fill_remote(side: &Side, count: usize) -> Records {
 
 /// Writes a record of 1 KiB.
 async fn write(side: &Side, key: &str, timestamp_ms: i64) -> (i64, String) {
-    let (mut builder, value) = (BatchBuilder::default(), format!("{key:.<1024}"));
+    let mut builder = BatchBuilder::default();
+    let value = format!("{key:.<1024}");
     builder.append(timestamp_ms, Some(key.as_bytes()), Some(value.as_bytes()), &[]);
     (produce(side, &builder.build()).await, value)
 }
@@ -56,8 +57,10 @@ async fn produce(side: &Side, batch: &Bytes) -> i64 {
 
 /// All committed records. Unlike [`Side::records`], it reads on after offsets without one.
 async fn read_all(side: &Side) -> Records {
-    let (client, mut records) = (side.sdk(), Vec::new());
-    let (mut next, end) = (side.offset("t", 0, LOG_START).await, side.offset("t", 0, LOG_END).await);
+    let client = side.sdk();
+    let mut records = Vec::new();
+    let mut next = side.offset("t", 0, LOG_START).await;
+    let end = side.offset("t", 0, LOG_END).await;
     while next < end {
         let page = client.read(&tp(), OffsetSpec::Offset(next), ReadOptions::default()).await.unwrap();
         let text = |value: Option<Bytes>| String::from_utf8(value.unwrap().to_vec()).unwrap();
@@ -96,7 +99,8 @@ async fn move_to(side: &Side, index: usize) {
 
 /// The indexes of the leader and the follower of a topic with two replicas.
 async fn pair(side: &Side) -> (usize, usize) {
-    let (leader, topic) = (side.leader("t", 0).await, side.sdk().admin().describe_topic("t").await.unwrap());
+    let leader = side.leader("t", 0).await;
+    let topic = side.sdk().admin().describe_topic("t").await.unwrap();
     let mut replicas = topic.partitions[0].replicas.iter().map(|id| *id as usize - 1);
     (leader, replicas.find(|index| *index != leader).unwrap())
 }
@@ -166,7 +170,8 @@ fn partitions_share_four_uploads_and_a_retry_sends_the_same_bytes() {
     on_tiered_cluster(1, async |side, bucket| {
         side.create_topic("t", 6, TIERED).await;
         // Slow puts overlap, whichever calls fail.
-        let (delay, upload_delay) = (Duration::from_millis(200), Duration::from_secs(2));
+        let delay = Duration::from_millis(200);
+        let upload_delay = Duration::from_secs(2);
         bucket.set_faults(Faults { errors: 0.4, delay, upload_delay, ..Faults::default() });
         let mut records = Vec::new();
         for partition in 0..6 {
@@ -182,7 +187,8 @@ fn partitions_share_four_uploads_and_a_retry_sends_the_same_bytes() {
             assert_eq!(side.records("t", partition).await, records);
         }
         assert_eq!(bucket.uploads_max(), 4);
-        let (mut contents, mut repeats) = (BTreeMap::new(), 0);
+        let mut contents = BTreeMap::new();
+        let mut repeats = 0;
         for write in bucket.take_writes() {
             if let Some(first) = contents.insert(write.path.clone(), write.content.clone()) {
                 assert!(first == write.content, "{} has two contents", write.path);

@@ -165,7 +165,8 @@ fn a_rewind_that_cuts_a_marker_leaves_the_outcome_to_the_bucket() {
             second.write(0, "lost").await;
             first.end(commits).await;
             here.await_partitions("t", |it| it.joined && it.high_watermark == 1).await;
-            let (new, old) = (here.sdk().admin().links(), there.sdk().admin().links());
+            let new = here.sdk().admin().links();
+            let old = there.sdk().admin().links();
             new.promote(LINK, &[]).await.unwrap();
             second.end(true).await;
             there.await_offset("t", 0, LAST_UPLOADED, 3).await;

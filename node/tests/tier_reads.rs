@@ -77,7 +77,9 @@ async fn look_up(node: &Node, timestamp: i64) -> (i16, i64, i32) {
 
 /// Reads pages with the SDK, and takes the first one that does not advance for the end.
 async fn pages(client: &Client) -> Vec<(i64, String)> {
-    let (partition, mut from, mut records) = (TopicPartition::new("t", 0), 0, Vec::new());
+    let partition = TopicPartition::new("t", 0);
+    let mut from = 0;
+    let mut records = Vec::new();
     loop {
         let page = client.read(&partition, OffsetSpec::Offset(from), ReadOptions::default()).await.unwrap();
         records
@@ -129,7 +131,8 @@ fn a_cold_read_takes_three_requests_for_all_its_readers_and_later_ones_are_loade
     on_tiered_cluster(1, async |side, bucket| {
         let records = remote_records(side, 90).await;
         bucket.set_delay(SECOND);
-        let (before, began) = (bucket.counts(), Instant::now());
+        let before = bucket.counts();
+        let began = Instant::now();
         // Neither a wait of zero nor a large minimum decides when the answer comes.
         let requests = [(0, 0), (0, 1), (20_000, 1 << 20)]
             .map(|(wait, bytes)| fetch("t", 0, 0).with_max_wait_ms(wait).with_min_bytes(bytes));
@@ -154,7 +157,8 @@ fn a_slow_bucket_delays_no_other_partition_and_never_looks_like_the_end() {
         let records = remote_records(side, 2).await;
         bucket.set_delay(7 * SECOND);
         side.write("t", 1, &["local"]).await;
-        let (mut both, began) = (fetch("t", 0, 0).with_max_wait_ms(10_000), Instant::now());
+        let mut both = fetch("t", 0, 0).with_max_wait_ms(10_000);
+        let began = Instant::now();
         both.topics[0].partitions.extend(fetch("t", 1, 0).topics.remove(0).partitions);
         let read = Wire::introduced(side.node()).await.ask(12, &both).await.responses.remove(0).partitions;
         assert_eq!(
@@ -260,7 +264,8 @@ fn a_consumer_of_remote_epochs_is_not_told_that_it_has_diverged() {
             side.fill("t", 0, 5).await;
             side.await_offset("t", 0, LOCAL_START, end).await;
         }
-        let (node, mut epochs) = (side.node(), Vec::new());
+        let node = side.node();
+        let mut epochs = Vec::new();
         let after = |offset, epoch| {
             let mut request = fetch("t", 0, offset);
             request.topics[0].partitions[0].last_fetched_epoch = epoch;
@@ -331,8 +336,8 @@ fn a_follower_that_knows_of_no_upload_reports_the_agreed_log_start() {
 fn kafka_clients_get_the_next_record_after_remote_fillers() {
     let side = &long_after(async |side| {
         side.create_topic("t", 1, TIERED).await;
-        let (restore, partition) =
-            (side.sdk().admin().begin_restore().await.unwrap(), TopicPartition::new("t", 0));
+        let restore = side.sdk().admin().begin_restore().await.unwrap();
+        let partition = TopicPartition::new("t", 0);
         for end in [100, 200] {
             restore.append(&partition, end - 100, end, Bytes::new()).await.unwrap();
             sleep(SECOND).await;
@@ -397,7 +402,8 @@ fn more_readers_than_the_cache_holds_all_advance_and_load_little_twice() {
         side.alter("t", TIERED).await.unwrap();
         side.await_offset("t", 0, LOCAL_START, 240).await;
         bucket.set_delay(DELAY);
-        let (before, node) = (bucket.counts().bytes_read, side.node());
+        let before = bucket.counts().bytes_read;
+        let node = side.node();
         let used = || inspect.get().unwrap().remote_cache_bytes();
         join_all((0..40).map(|reader| async move {
             for offset in 6 * reader..6 * (reader + 1) {
@@ -442,7 +448,8 @@ fn remote_reads_keep_to_the_nodes_rate_and_count_for_the_clients_quota() {
     let limit = |node: &mut Node| node.config.remote_log_fetch_bytes_per_second = Some(10_000);
     on_tiered_cluster_with(1, limit, async |side, _| {
         remote_records(side, 30).await;
-        let (requests, began): (Vec<_>, _) = ((0..30).map(|at| fetch("t", 0, at)).collect(), Instant::now());
+        let requests: Vec<_> = (0..30).map(|at| fetch("t", 0, at)).collect();
+        let began = Instant::now();
         let reads = join_all(requests.iter().map(|request| ask(side.node(), request))).await;
         assert!(reads.iter().all(|read| !headers(read).is_empty()));
         assert!((2_800..4_000).contains(&began.elapsed().as_millis()), "{:?}", began.elapsed());
@@ -463,7 +470,8 @@ fn a_queue_delivers_records_that_have_left_the_disk_and_drops_none_in_an_outage(
         remote_records(side, 20).await;
         let refusal = side.alter("t", &[("delivery.delay.max.ms", "1000")]).await.unwrap_err();
         assert!(refusal.contains("delivery.delay.max.ms"), "{refusal}");
-        let (client, mut offsets) = (side.sdk(), Vec::new());
+        let client = side.sdk();
+        let mut offsets = Vec::new();
         let earliest = BTreeMap::from([("share.auto.offset.reset".to_owned(), "earliest".to_owned())]);
         client.admin().alter_group_configs("g", earliest, Vec::new()).await.unwrap();
         let options = ReceiveOptions::default().max_records(3).max_wait(2 * SECOND);

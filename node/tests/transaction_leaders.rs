@@ -119,7 +119,8 @@ fn batches_that_add_their_partition_stay_in_order_and_a_late_one_opens_nothing()
         let wire = &mut with_topic(&nodes, 3, &[]).await;
         let mut producer = Transactional::new(&nodes[1], "a", Implicit).await;
         assert_eq!(send(wire, IMPLICIT, &request(&producer, 1)).await, Err(OutOfOrderSequenceNumber));
-        let (late, mut log) = (request(&producer, 3), Vec::new());
+        let late = request(&producer, 3);
+        let mut log = Vec::new();
         for outcome in [Committed, Aborted].repeat(10) {
             for sequence in 0..3 {
                 wire.send(IMPLICIT, &request(&producer, sequence)).await;
@@ -181,7 +182,8 @@ fn a_marker_that_found_no_room_is_written_later() {
         let mut producer = Transactional::new(node, "a", Implicit).await;
         producer.write(0, "value").await;
         let fault = SimFault::enospc(SimOp::Write).on("logs/").always();
-        let (hits, until) = (fault.hits(), Instant::now() + DEADLINE);
+        let hits = fault.hits();
+        let until = Instant::now() + DEADLINE;
         node.disk.inject(fault);
         producer.end(true).await;
         while hits.count() < 2 {

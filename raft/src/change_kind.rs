@@ -38,7 +38,8 @@ impl ChangeKind {
 
     /// The least that has changed if this is the delta.
     pub fn of_delta(delta: &Delta) -> Self {
-        let (ids, closing) = (delta.transactions.ids.len(), delta.transactions.closing.len());
+        let ids = delta.transactions.ids.len();
+        let closing = delta.transactions.closing.len();
         let frequent = delta.offsets.len() + delta.offset_keys.len() + delta.progress.len() + ids + closing;
         let has_flag = delta.full || delta.quotas || delta.acls || delta.node_configs || delta.tiers;
         if has_flag || delta.key_count() > frequent {

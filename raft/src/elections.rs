@@ -68,7 +68,8 @@ impl Elections {
 pub async fn run(inner: Arc<Inner>) {
     // No event makes an election due sooner than this.
     let look_again = Duration::from_millis(inner.config.election_min_ms);
-    let (mut asked, mut timeout) = (Instant::now(), inner.draw_timeout());
+    let mut asked = Instant::now();
+    let mut timeout = inner.draw_timeout();
     let mut led_term = inner.log.term();
     loop {
         if inner.log.vote().is_some_and(|vote| vote.committed) {

@@ -253,7 +253,8 @@ mod tests {
     #[test]
     fn a_receiver_is_told_only_of_its_kinds_of_changes() {
         let feed = ImageFeed::default();
-        let (mut plain, mut with_markers) = (feed.subscribe(), feed.subscribe().with_markers());
+        let mut plain = feed.subscribe();
+        let mut with_markers = feed.subscribe().with_markers();
         assert!(plain.take().is_some() && with_markers.take().is_some());
         let offsets = Delta { offsets: ["g".into()].into(), ..Delta::default() };
         feed.publish(at(1), &offsets, ChangeKind::Offsets);

@@ -103,7 +103,8 @@ impl JoinBarrier {
     /// # Errors
     /// The reason for refusing them.
     pub fn check_leader(&self, vote: &Vote) -> Result<(), String> {
-        let (term, min_term) = (vote.leader_id.term, self.min_term.load(Ordering::Acquire));
+        let term = vote.leader_id.term;
+        let min_term = self.min_term.load(Ordering::Acquire);
         if term < self.merge_min_term.load(Ordering::Acquire) {
             return Err(format!("this node refuses term {term} while it merges damaged logs"));
         }

@@ -145,8 +145,10 @@ impl Peers {
     }
 
     fn channel(&self, target: u64, address: &str) -> Channel {
-        let (connect, address) = (self.connect.clone(), address.to_owned());
-        let (fallbacks, attempts) = (self.fallback_addresses.clone(), ConnectAttempts::default());
+        let connect = self.connect.clone();
+        let address = address.to_owned();
+        let fallbacks = self.fallback_addresses.clone();
+        let attempts = ConnectAttempts::default();
         Endpoint::from_static("http://raft.strandline")
             .initial_stream_window_size(1 << 20)
             .initial_connection_window_size(4 << 20)
@@ -157,7 +159,8 @@ impl Peers {
             .keep_alive_timeout(KEEPALIVE_TIMEOUT)
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(tower::service_fn(move |_: tonic::codegen::http::Uri| {
-                let (connect, address) = (connect.clone(), address.clone());
+                let connect = connect.clone();
+                let address = address.clone();
                 let fallback = fallbacks.lock().get(&target).cloned();
                 let attempt = Box::pin(async move { dial(&connect, address, fallback).await });
                 let connecting = attempts.clone().connect(attempt, CONNECT_DEADLINE);
@@ -239,7 +242,8 @@ impl Peer {
     }
 
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> Rpc {
-        let (id, target) = (self.peers.id, self.target);
+        let id = self.peers.id;
+        let target = self.target;
         RPCError::Timeout(TimeoutError { action, id, target, timeout })
     }
 
@@ -285,7 +289,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         // It is put back only after a response.
         let mut heartbeats = std::mem::take(&mut self.heartbeats);
         let route = &mut heartbeats;
-        let (log, vote, interval) = (self.log.clone(), request.vote, self.repeat_after);
+        let log = self.log.clone();
+        let vote = request.vote;
+        let interval = self.repeat_after;
         let leads = move || log.vote() == Some(vote);
         let call = move |message| Heartbeats::send(route, client, message, interval, leads);
         let began = Instant::now();
@@ -314,7 +320,9 @@ impl RaftNetworkV2<TypeConfig> for Peer {
             };
             let input = futures::stream::once(std::future::ready(first)).chain(input);
             let sent_requests = Arc::new(SentRequests::default());
-            let (peers, to, sent) = (self.peers.clone(), self.target, sent_requests.clone());
+            let peers = self.peers.clone();
+            let to = self.target;
+            let sent = sent_requests.clone();
             let mut notices = CommitNotices::default();
             let requests = input.filter_map(move |request| {
                 let delivery = notices.next(&request, peers.proposers.contains(to));
@@ -392,7 +400,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
     ) -> Result<VoteResponse<TypeConfig>, Rpc> {
         let mut client = self.client(TrafficClass::Urgent);
         let call = async |message| client.pre_vote(message).await;
-        let (term, began) = (request.vote.leader_id.term, Instant::now());
+        let term = request.vote.leader_id.term;
+        let began = Instant::now();
         let response: VoteResponse<TypeConfig> =
             self.call(RPCTypes::PreVote, &VoteCall::from(request), &option, call).await?;
         if response.vote_granted {
@@ -418,7 +427,8 @@ impl RaftNetworkV2<TypeConfig> for Peer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        let (from, to) = (self.peers.id, self.target);
+        let from = self.peers.id;
+        let to = self.target;
         let total = snapshot.snapshot.len() as u64;
         let header = encode(&(vote, &snapshot.meta, total));
         let first = SnapshotChunk { from, to, header, data: Bytes::new() };

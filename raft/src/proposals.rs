@@ -141,7 +141,8 @@ fn refuse_all(queued: Vec<QueuedProposal>, why: &str) {
 fn take_batch(waiting: &mut VecDeque<QueuedProposal>, has_lingered: bool) -> Vec<QueuedProposal> {
     let now = Instant::now();
     let mut batch: Vec<QueuedProposal> = Vec::new();
-    let (mut commands, mut bytes) = (0, 0);
+    let mut commands = 0;
+    let mut bytes = 0;
     while let Some(next) = waiting.front() {
         let full = commands + next.count > BATCH_COMMANDS || bytes + next.commands.len() > BATCH_BYTES;
         if full && !batch.is_empty() {

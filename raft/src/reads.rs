@@ -127,7 +127,9 @@ impl ReadRounds {
         let mut wanted = self.wanted.subscribe();
         let mut running = FuturesUnordered::new();
         // `covered` is the latest round that runs or has ended.
-        let (mut ended, mut covered, mut began) = (0_u64, 0_u64, Instant::now());
+        let mut ended = 0_u64;
+        let mut covered = 0_u64;
+        let mut began = Instant::now();
         loop {
             let overlap_at = (covered > ended).then(|| began + OVERLAP_AFTER);
             let due = async {
@@ -201,7 +203,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn reads_that_arrive_during_a_round_share_the_next_one() {
-        let (rounds, asked) = (ReadRounds::default(), AtomicU64::new(0));
+        let rounds = ReadRounds::default();
+        let asked = AtomicU64::new(0);
         let (_leadership, watched) = watch::channel(Leadership::default());
         let ask = || {
             let round = asked.fetch_add(1, Ordering::Relaxed) + 1;
@@ -224,7 +227,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_slow_round_neither_delays_nor_answers_later_reads() {
-        let (rounds, asked, start) = (ReadRounds::default(), AtomicU64::new(0), Instant::now());
+        let rounds = ReadRounds::default();
+        let asked = AtomicU64::new(0);
+        let start = Instant::now();
         let (_leadership, watched) = watch::channel(Leadership::default());
         let ask = || {
             let round = asked.fetch_add(1, Ordering::Relaxed) + 1;
@@ -246,7 +251,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_round_does_not_wait_for_a_leader_that_was_replaced() {
-        let (rounds, asked) = (ReadRounds::default(), AtomicU64::new(0));
+        let rounds = ReadRounds::default();
+        let asked = AtomicU64::new(0);
         let (leadership, watched) = watch::channel(Leadership::default());
         let ask = || {
             let first = asked.fetch_add(1, Ordering::Relaxed) == 0;

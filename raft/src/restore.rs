@@ -148,7 +148,8 @@ fn find_damage(
 
 /// Returns the longest log that follows `base`, and what it lacks.
 fn rebuild(id: u64, old: &Salvage, base: &SnapshotMeta, earlier: Option<Loss>) -> (NewLog, Option<Loss>) {
-    let (mut end, mut fragments) = (former_end(old), old.fragments());
+    let mut end = former_end(old);
+    let mut fragments = old.fragments();
     if let Some(earlier) = earlier {
         end.last = end.last.max(earlier.end.last);
         end.certainty = end.certainty.min(earlier.end.certainty);

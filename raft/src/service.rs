@@ -189,13 +189,15 @@ impl Raft for Service {
         &self,
         request: Request<Streaming<Message>>,
     ) -> Result<Response<Self::StreamAppendStream>, Status> {
-        let (id, log) = (self.inner.id, self.inner.log.clone());
+        let id = self.inner.id;
+        let log = self.inner.log.clone();
         // The stream ends at the first message that is refused. The peer then opens another one.
         let receiver = Service { inner: self.inner.clone() };
         let refused = Arc::new(OnceLock::<Status>::new());
         // For each request that Raft has not answered yet, whether it is a notice. openraft bounds their number.
         let unanswered = Arc::new(Mutex::new(VecDeque::<bool>::new()));
-        let (refusal, received) = (refused.clone(), unanswered.clone());
+        let refusal = refused.clone();
+        let received = unanswered.clone();
         let requests = request.into_inner().scan((), move |(), message| {
             let request = message.and_then(|message| {
                 received.lock().push_back(message.is_notice);

@@ -79,7 +79,8 @@ impl StateMachine {
             unflushed: 0,
         };
         let worker = StateWorkerHandle { jobs, waker: host.spawn(Box::new(worker)) };
-        let (image, applied) = (Image::default(), Applied::default());
+        let image = Image::default();
+        let applied = Applied::default();
         let mut machine =
             StateMachine { image, applied, feed, snapshots, log: log.clone(), snapshot_bytes, worker };
         if let Some(stored) = stored {

@@ -44,7 +44,8 @@ fn a_proposal_from_a_follower_is_applied_everywhere() {
 #[test]
 fn a_linearizable_read_on_a_follower_sees_a_proposal_acknowledged_just_before() {
     let cluster = Cluster::simulated(3, plain);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     for number in 1..=20 {
         assert!(cluster.register(leader, number));
         assert!(brokers(&cluster.up_to_date(follower)).contains(&number));
@@ -213,7 +214,8 @@ fn after_all_machines_lose_power_no_acknowledged_proposal_is_missing() {
 #[test]
 fn decisions_of_a_leader_are_not_sent_to_another_one() {
     let cluster = Cluster::simulated(3, plain);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let decide = |id: u64| {
         let handle = cluster.handle(id);
         block_on(handle.propose_as_leader(registration(id), PATIENCE))
@@ -267,7 +269,8 @@ fn a_large_snapshot_waits_until_the_log_has_twice_its_size() {
 #[test]
 fn many_small_commits_cost_few_log_entries() {
     let cluster = Cluster::simulated(3, plain);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let before = cluster.handle(leader).metrics().last_index.unwrap();
     let handle = cluster.handle(follower);
     let commits = 1000_u64;
@@ -333,7 +336,8 @@ fn each_proposer_gets_its_own_answer_out_of_a_shared_entry() {
 #[test]
 fn leadership_is_handed_over_on_request() {
     let cluster = Cluster::simulated(3, plain);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     let handle = cluster.handle(leader);
     assert!(matches!(block_on(handle.transfer_leader(9)), Err(MembershipError::Refused(_))));
     assert_eq!(
@@ -348,7 +352,8 @@ fn leadership_is_handed_over_on_request() {
 #[test]
 fn a_removed_voter_no_longer_counts() {
     let mut cluster = Cluster::simulated(3, plain);
-    let (leader, gone) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let gone = cluster.follower();
     let handle = cluster.handle(leader);
     block_on(handle.remove(gone)).unwrap();
     // The removed node does not know of its removal and still knows the leader, but its commands are not
@@ -460,7 +465,8 @@ fn concurrent_proposals_survive_changes_of_leadership() {
     let mut writers = Vec::new();
     for id in 1..=3_u64 {
         let handle = cluster.handle(id);
-        let (done, count) = (done.clone(), count.clone());
+        let done = done.clone();
+        let count = count.clone();
         writers.push(spawn(async move {
             let mut answered = Vec::new();
             for number in (id * 1000)..(id * 1000 + 1000) {
@@ -481,7 +487,8 @@ fn concurrent_proposals_survive_changes_of_leadership() {
         let to = cluster.follower();
         let _ = block_on(cluster.handle(leader).transfer_leader(to));
         // Each leader answers some proposals before it hands over; the speed does not matter.
-        let (before, until) = (count.load(std::sync::atomic::Ordering::Relaxed), Instant::now() + PATIENCE);
+        let before = count.load(std::sync::atomic::Ordering::Relaxed);
+        let until = Instant::now() + PATIENCE;
         while count.load(std::sync::atomic::Ordering::Relaxed) < before + 10 {
             assert!(Instant::now() < until, "nothing is answered after a hand-over");
             run_for(Duration::from_millis(5));

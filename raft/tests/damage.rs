@@ -207,7 +207,8 @@ fn intact_voters_wait_only_for_a_silent_one_and_only_for_seconds() {
 #[test]
 fn a_voter_that_has_lost_its_vote_confirms_no_leader_before_it_has_heard_the_third() {
     let mut cluster = filled(3, 10, |_| {});
-    let (leader, lost) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let lost = cluster.follower();
     let third = 6 - leader - lost;
     cluster.node(third).kill();
     cluster.node(lost).kill();
@@ -311,7 +312,8 @@ fn a_last_frame_that_lacks_one_bit_is_kept_and_is_damage_only_if_known_as_durabl
     for is_noted in [false, true] {
         let mut cluster = filled(1, 3, |_| {});
         let disk = disk(&cluster, 1);
-        let (log, note) = (&files(&disk, ".raftlog")[0], &files(&disk, "end")[0]);
+        let log = &files(&disk, ".raftlog")[0];
+        let note = &files(&disk, "end")[0];
         let older_note = disk.read_file(note, u64::MAX).unwrap();
         let start = used_bytes(&disk, log) as usize;
         assert!(cluster.register(1, 4));
@@ -365,7 +367,8 @@ fn a_running_node_replaces_its_damaged_files() {
     for damage in Damage::ALL {
         for suffix in [".raftlog", ".snapshot", ""] {
             let mut cluster = filled(1, 110, eager_snapshots);
-            let (node, disk) = (cluster.handle(1), disk(&cluster, 1));
+            let node = cluster.handle(1);
+            let disk = disk(&cluster, 1);
             assert_eq!(node.check_files().unwrap(), None);
             files(&disk, suffix).iter().for_each(|path| damage.apply(&disk, path));
             let damaged = node.check_files().unwrap().expect("the damage is found");

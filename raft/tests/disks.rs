@@ -65,7 +65,8 @@ fn a_node_without_space_for_a_snapshot_keeps_running_and_catches_up_once_there_i
 #[test]
 fn a_leader_purges_its_log_while_another_node_answers_at_a_lost_members_address() {
     let mut cluster = Cluster::simulated(3, eager_snapshots);
-    let (leader, lost) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let lost = cluster.follower();
     cluster.node(lost).kill();
     let other = cluster.handle(cluster.follower());
     spawn(common::serve(other.service(), &cluster.nodes[&lost].address));
@@ -101,7 +102,8 @@ fn a_leader_with_a_full_disk_works_through_the_others_and_hands_over_before_its_
 #[test]
 fn a_follower_whose_entries_wait_for_its_disk_does_not_count_as_reached() {
     let cluster = Cluster::simulated(3, |_| {});
-    let (leader, full) = (cluster.handle(cluster.leader()), cluster.follower());
+    let leader = cluster.handle(cluster.leader());
+    let full = cluster.follower();
     let term = leader.leader();
     let Place::Sim(disk) = &cluster.nodes[&full].place else { unreachable!("the cluster is simulated") };
     disk.inject(SimFault::enospc(SimOp::Write).on("raft").always());
@@ -185,7 +187,8 @@ fn a_state_store_ahead_of_the_log_never_has_the_only_copy_of_an_entry() {
     }
     cluster.eventually("a snapshot", || cluster.handle(node).metrics().snapshot);
     let place = cluster.nodes[&node].place.clone();
-    let (log, earlier) = (place.dir().join("log"), place.dir().join("earlier-log"));
+    let log = place.dir().join("log");
+    let earlier = place.dir().join("earlier-log");
     cluster.node(node).kill();
     std::fs::create_dir(&earlier).unwrap();
     for file in std::fs::read_dir(&log).unwrap().map(Result::unwrap) {

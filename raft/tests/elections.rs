@@ -52,7 +52,8 @@ fn a_leader_is_replaced_while_all_round_trips_are_slow() {
 #[test]
 fn a_slow_or_paused_follower_leaves_the_leader_alone_even_if_the_majority_needs_it() {
     let mut cluster = Cluster::simulated(3, node_defaults);
-    let (leader, dead) = (cluster.handle(cluster.leader()), cluster.follower());
+    let leader = cluster.handle(cluster.leader());
+    let dead = cluster.follower();
     let elected = leader.leader();
     cluster.node(dead).kill();
     let follower = cluster.nodes[&cluster.follower()].process();
@@ -70,7 +71,8 @@ fn a_slow_or_paused_follower_leaves_the_leader_alone_even_if_the_majority_needs_
 #[test]
 fn a_transfer_to_a_dead_voter_fails_and_ends_in_an_election() {
     let mut cluster = Cluster::simulated(3, node_defaults);
-    let (leader, dead) = (cluster.handle(cluster.leader()), cluster.follower());
+    let leader = cluster.handle(cluster.leader());
+    let dead = cluster.follower();
     cluster.node(dead).kill();
     assert!(block_on(leader.transfer_leader(dead)).is_err());
     block_on(leader.propose(crate::common::registration(1), Duration::from_secs(1))).unwrap();

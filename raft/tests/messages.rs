@@ -29,7 +29,8 @@ fn current(cluster: &Cluster) -> Vec<u64> {
 #[test]
 fn a_commit_of_offsets_reaches_its_proposer_at_once_and_other_followers_with_a_heartbeat_or_a_read() {
     let cluster = Cluster::simulated(3, rare_heartbeats);
-    let (leader, proposer) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let proposer = cluster.follower();
     let other = 6 - leader - proposer;
     assert!(cluster.register(proposer, 1));
     run_for(MOMENT);
@@ -68,7 +69,8 @@ fn lingering_proposals_share_an_entry_but_wait_neither_on_a_quiet_node_nor_befor
     // Proposes with each of these lingers, a moment apart. Returns the new entries and the time taken.
     let propose = |lingers: &[Duration]| {
         block_on(async {
-            let (index, began) = (node.image().index, tokio::time::Instant::now());
+            let index = node.image().index;
+            let began = tokio::time::Instant::now();
             let clients = lingers.iter().zip(0_u32..).map(|(linger, number)| async move {
                 tokio::time::sleep(MOMENT * number).await;
                 node.propose_lingering(commit(), PATIENCE, *linger).await.unwrap();
@@ -104,8 +106,10 @@ fn a_proposal_is_applied_even_if_its_caller_leaves_while_it_lingers() {
 #[test]
 fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it() {
     let cluster = Cluster::simulated(3, |_| {});
-    let (leader, follower) = (cluster.handle(cluster.leader()), cluster.handle(cluster.follower()));
-    let (leader, follower) = (&leader, &follower);
+    let leader = cluster.handle(cluster.leader());
+    let follower = cluster.handle(cluster.follower());
+    let leader = &leader;
+    let follower = &follower;
     let clients = (1..=200).map(|number| async move {
         tokio::time::sleep(Duration::from_millis(number / 10)).await;
         leader.propose(crate::common::registration(number), PATIENCE).await.unwrap();
@@ -117,7 +121,8 @@ fn each_of_many_concurrent_reads_sees_the_proposal_that_was_answered_before_it()
 #[test]
 fn the_response_to_an_abandoned_proposal_does_not_reach_the_next_one() {
     let cluster = Cluster::simulated(3, rare_heartbeats);
-    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let leader = cluster.leader();
+    let follower = cluster.follower();
     assert_eq!(cluster.propose(follower, commit()), Response::Done);
     cluster.nodes[&leader].process().hang(MOMENT * 4);
     let handle = cluster.handle(follower);
@@ -146,7 +151,8 @@ fn a_leader_without_the_stream_gets_each_proposal_once() {
 #[test]
 fn a_proposal_waits_for_the_next_leader_if_the_stream_to_the_last_one_has_broken() {
     let mut cluster = Cluster::simulated(3, |_| {});
-    let (leader, follower) = (cluster.leader(), cluster.handle(cluster.follower()));
+    let leader = cluster.leader();
+    let follower = cluster.handle(cluster.follower());
     assert_eq!(block_on(follower.propose(commit(), PATIENCE)), Ok(Response::Done));
     cluster.node(leader).kill();
     run_for(MOMENT);

@@ -9,7 +9,8 @@ use strandline_testbed::block_on;
 /// Makes the stopped node `id` the only voter.
 fn recover_node(cluster: &Cluster, id: u64) {
     let node = &cluster.nodes[&id];
-    let (dir, address) = (node.place.dir(), node.address.clone());
+    let dir = node.place.dir();
+    let address = node.address.clone();
     let disk: Arc<dyn Disk> = Arc::new(RealDisk::new());
     let scratch = tempfile::tempdir().unwrap();
     // A recovery waits for a thread, so it cannot run on simulated time. It has no deadline.
@@ -82,7 +83,8 @@ fn a_node_with_newer_metadata_than_the_recovered_copy_keeps_it() {
     for id in [3, 1] {
         cluster.node(id).start();
     }
-    let (leader, newer) = (cluster.handle(3), cluster.handle(1));
+    let leader = cluster.handle(3);
+    let newer = cluster.handle(1);
     cluster.eventually("the recovered node to lead", || leader.is_leader().then_some(()));
     cluster.up_to_date(3);
     let address = cluster.nodes[&1].address.clone();

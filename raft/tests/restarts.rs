@@ -22,7 +22,8 @@ fn a_single_voter_that_starts_with_held_elections_campaigns_only_after_their_rel
 #[test]
 fn a_member_at_a_new_address_gets_the_snapshot_and_later_entries_from_the_same_leader() {
     let mut cluster = Cluster::simulated(3, eager_snapshots);
-    let (leader, moved) = (cluster.handle(cluster.leader()), cluster.follower());
+    let leader = cluster.handle(cluster.leader());
+    let moved = cluster.follower();
     let term = leader.leader();
     cluster.node(moved).kill();
     assert!((1..=100).all(|number| cluster.register(leader.id(), number)));

@@ -16,7 +16,8 @@ fn create_queue(cluster: &Cluster) {
     let id = BrokerId(1);
     let epoch = cluster.up_to_date(1).brokers[&id].epoch;
     cluster.propose(1, Command::UnfenceBroker { id, epoch });
-    let (assignments, configs) = (vec![vec![id]], Default::default());
+    let assignments = vec![vec![id]];
+    let configs = Default::default();
     cluster.propose(1, Command::CreateTopic { id: TOPIC, name: "t".into(), assignments, configs, now_ms: 1 });
     cluster.propose(1, Command::create_share_group("q".into(), queue_defaults(), 1));
 }
@@ -83,7 +84,8 @@ fn the_state_store_has_a_share_group_after_each_of_its_steps() {
         },
     ];
     let dir = tempfile::tempdir().unwrap();
-    let (mut store, mut image) = (SledStore::new(dir.path()), Image::clone(&cluster.up_to_date(1)));
+    let mut store = SledStore::new(dir.path());
+    let mut image = Image::clone(&cluster.up_to_date(1));
     let mut delta = Delta { full: true, ..Delta::default() };
     for (index, step) in (image.index + 1..).zip(steps) {
         let command = step(&image);

@@ -136,7 +136,8 @@ impl Cluster {
             cluster.world.add_node(config);
         }
         cluster.until(FORMING, "the cluster did not form", |world| converged(world.views(), nodes));
-        let (bootstrap, commands) = (cluster.world.bootstrap(), cluster.commands.clone());
+        let bootstrap = cluster.world.bootstrap();
+        let commands = cluster.commands.clone();
         let code = async move |world| operate(world, bootstrap.clone(), commands.clone()).await;
         cluster.world.add_client("admin", software(code));
         cluster

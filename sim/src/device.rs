@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn a_start_outwaits_a_short_outage_but_not_a_long_one() {
         for (seconds, is_read) in [(7, true), (20, false)] {
-            let (disk, path) = (SimDisk::new(1), Path::new("/file"));
+            let disk = SimDisk::new(1);
+            let path = Path::new("/file");
             disk.write_file_atomically(path, b"content").unwrap();
             disk.inject(SimFault::eio(SimOp::Read).always());
             let device = Device::new(disk, DiskPace::default());
@@ -203,7 +204,8 @@ mod tests {
 
     #[test]
     fn a_timed_sync_takes_a_round() {
-        let (pace, round) = (DiskPace::default(), Duration::from_millis(300));
+        let pace = DiskPace::default();
+        let round = Duration::from_millis(300);
         pace.set(round, round);
         let device = Device::new(SimDisk::new(1), pace);
         let file = device.open(Path::new("/file"), OpenMode::CreateNew).unwrap();

@@ -53,7 +53,9 @@ impl SimEnv {
     /// `seed` must differ between lives.
     pub fn new(machine: &Machine, life: Life, seed: Seed, trace: Trace) -> SimEnv {
         let Machine { host, interface, disk, pace, device, clock, connections, bucket } = machine.clone();
-        let (dying, told, name) = (life.clone(), trace.clone(), host.clone());
+        let dying = life.clone();
+        let told = trace.clone();
+        let name = host.clone();
         let on_fatal = move |what: &str, error: &io::Error| {
             told.note(&name, format_args!("ends itself: {what}: {error}"));
             dying.end(format!("{what}: {error}"));

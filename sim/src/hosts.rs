@@ -149,7 +149,8 @@ impl Process {
         let runtime = builder.build().expect("a runtime without I/O needs nothing of the system");
         let start = runtime.block_on(async { Instant::now() });
         let has_ended = Rc::new(Cell::new(false));
-        let (software, ended) = (software.clone(), has_ended.clone());
+        let software = software.clone();
+        let ended = has_ended.clone();
         tasks.spawn_local(async move {
             software().await;
             ended.set(true);
@@ -192,12 +193,15 @@ mod tests {
     fn timers_that_expire_while_a_process_stands_still_fire_at_once_when_it_goes_on() {
         let fired: Rc<RefCell<Vec<(u64, u64)>>> = Rc::default();
         let now_ms = Rc::new(Cell::new(0));
-        let (log, now) = (fired.clone(), now_ms.clone());
+        let log = fired.clone();
+        let now = now_ms.clone();
         let software = move || {
-            let (log, now) = (log.clone(), now.clone());
+            let log = log.clone();
+            let now = now.clone();
             let start = Instant::now();
             for timer_ms in [10, 20, 30, 40] {
-                let (log, now) = (log.clone(), now.clone());
+                let log = log.clone();
+                let now = now.clone();
                 tokio::task::spawn_local(async move {
                     tokio::time::sleep(Duration::from_millis(timer_ms)).await;
                     let behind = now.get() - start.elapsed().as_millis() as u64;

@@ -110,7 +110,8 @@ mod tests {
     #[test]
     fn libraries_see_simulated_time_only_inside_a_simulation() {
         let time = SimulatedTime::begin();
-        let (instant, system) = (Instant::now(), SystemTime::now());
+        let instant = Instant::now();
+        let system = SystemTime::now();
         assert_eq!(
             system.duration_since(SystemTime::UNIX_EPOCH).unwrap().as_millis(),
             crate::clock::EPOCH_MS as u128

@@ -94,8 +94,9 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
     let mut rng = seed.rng();
     let nodes = *[3, 3, 3, 4, 5, 5, 7].choose(&mut rng).expect("it is not empty");
     let nodes = nodes.min(limits.nodes.max(1));
-    let (producers, readers, members) =
-        (rng.random_range(1..=3), rng.random_range(1..=2), rng.random_range(1..=4));
+    let producers = rng.random_range(1..=3);
+    let readers = rng.random_range(1..=2);
+    let members = rng.random_range(1..=4);
     // Kafka clients replace some of the SDK's, so that such a run does not take much longer.
     let kafka = kafka::draw(seed.fork("kafka"), if limits.kafka { limits.clients } else { 0 });
     let http = match &kafka {

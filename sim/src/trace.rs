@@ -133,7 +133,8 @@ impl Inner {
         use fmt::Write as _;
         let mut line = std::mem::take(&mut self.line);
         line.clear();
-        let (s, us) = (self.now_us / 1_000_000, self.now_us % 1_000_000);
+        let s = self.now_us / 1_000_000;
+        let us = self.now_us % 1_000_000;
         writeln!(line, "{s:>4}.{us:06} {who:<10} {what}").expect("infallible on a String");
         self.digest.update(line.as_bytes());
         self.lines += 1;

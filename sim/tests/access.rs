@@ -17,7 +17,9 @@ fn a_node_that_ignores_the_access_rules_is_noticed() {
     (plan.kafka, plan.http, plan.transactions) = (None, None, None);
     (scenarios::named("stale-rights").expect("it exists").setup)(&mut plan);
     plan.overrides.node = |config| config.authorizer_enable = config.node_id != BrokerId(2);
-    let (trace, limit, mut nobody) = (Trace::new(Detail::Notes), Duration::from_secs(60), ());
+    let trace = Trace::new(Detail::Notes);
+    let limit = Duration::from_secs(60);
+    let mut nobody = ();
     let mut harness = Harness::new(seed, trace, plan, limit, &mut nobody);
     harness.form().unwrap();
     harness.make_topics().unwrap();

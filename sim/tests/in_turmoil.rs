@@ -21,7 +21,8 @@ fn a_node_keeps_its_disk_across_a_crash_with_either_version_of_ip() {
         let mut sim =
             turmoil::Builder::new().rng_seed(1).ip_version(version).simulation_duration(limit).build();
         let cluster = strandline_sim::add_to_turmoil(&mut sim, 1, 1);
-        let (writer, reader) = (cluster.client_builder(), cluster.client_builder());
+        let writer = cluster.client_builder();
+        let reader = cluster.client_builder();
         sim.client("writer", async move {
             let client = writer.build()?;
             while client.admin().cluster_status().await?.brokers.iter().all(|broker| broker.fenced) {

@@ -81,18 +81,23 @@ fn judge(history: &[Act]) -> Check {
         oracle.clone().event(&Event { at_us, kind: EventKind::Queue { session: Session(1), step } })
     };
     for offset in 0..6 {
-        let (attempt, key) = (Attempt(offset as u64), (offset < 2).then_some(7));
+        let attempt = Attempt(offset as u64);
+        let key = (offset < 2).then_some(7);
         let deliver_at_ms = (offset == DELAYED).then_some(EPOCH_MS + 500);
         let transaction = (offset == TRANSACTIONAL).then_some(1);
         step(0, QueueStep::Send(Job { attempt, tp: tp(), key, deliver_at_ms, transaction }))?;
         step(0, QueueStep::Written { attempt, offset })?;
     }
-    let (mut now_us, mut call, mut epoch) = (0, 0, 0);
+    let mut now_us = 0;
+    let mut call = 0;
+    let mut epoch = 0;
     for act in history {
         now_us += 1_000;
         match *act {
             Get(offset, count) => {
-                let (attempt, group, protocol) = (Some(Attempt(offset as u64)), GROUP.name, Protocol::Http);
+                let attempt = Some(Attempt(offset as u64));
+                let group = GROUP.name;
+                let protocol = Protocol::Http;
                 let delivery = Delivery { tp: tp(), offset, attempt, count, leader_epoch: Some(epoch) };
                 call += 1;
                 step(now_us, QueueStep::Received { call, group, protocol, asked_us: now_us, delivery })?;
@@ -126,14 +131,17 @@ fn tells_apart(invariant: &str, correct: &[Act], wrong: &[Act]) {
 
 #[test]
 fn an_answered_accept_is_saved_and_final() {
-    let (get, accept) = (Get(0, 1), Decide(Decision::Accept));
+    let get = Get(0, 1);
+    let accept = Decide(Decision::Accept);
     tells_apart("I43", &[get, Saved(1, 0), accept], &[get, Saved(1, 1), accept]);
     tells_apart("I43", &[get, NewLeader, get], &[get, Saved(1, 0), accept, NewLeader, get]);
 }
 
 #[test]
 fn a_record_and_a_key_have_one_lock() {
-    let (first, second, wait) = (Get(0, 1), Get(0, 2), WaitMs(600));
+    let first = Get(0, 1);
+    let second = Get(0, 2);
+    let wait = WaitMs(600);
     tells_apart("I44", &[first, wait, wait, second], &[first, wait, second]);
     tells_apart("I44", &[first, NewLeader, second], &[first, wait, Decide(Decision::Renew), wait, second]);
     tells_apart("I44", &[first, Get(4, 1)], &[first, Get(1, 1)]);
@@ -141,8 +149,10 @@ fn a_record_and_a_key_have_one_lock() {
 
 #[test]
 fn a_job_ends_accepted_or_with_its_letter() {
-    let (with, without) = (End { has_letter: true }, End { has_letter: false });
-    let (get, reject) = (Get(0, 1), Decide(Decision::Reject));
+    let with = End { has_letter: true };
+    let without = End { has_letter: false };
+    let get = Get(0, 1);
+    let reject = Decide(Decision::Reject);
     tells_apart("I45", &[get, Saved(1, 0), Decide(Decision::Accept), without], &[get, without]);
     tells_apart("I45", &[get, reject, with], &[get, reject, without]);
     tells_apart("I45", &[get, reject, with], &[get, with]);
@@ -150,7 +160,8 @@ fn a_job_ends_accepted_or_with_its_letter() {
 
 #[test]
 fn deliveries_are_limited_and_have_only_committed_jobs() {
-    let (get, wait) = (Get(0, 1), WaitMs(1_000));
+    let get = Get(0, 1);
+    let wait = WaitMs(1_000);
     tells_apart("I46", &[get, wait, get, NewLeader, get], &[get, wait, get, wait, get]);
     tells_apart("I46", &[Get(0, 2)], &[Get(0, 3)]);
     tells_apart("I46", &[Commit, Get(TRANSACTIONAL, 1)], &[Get(TRANSACTIONAL, 1)]);

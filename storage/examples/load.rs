@@ -62,7 +62,9 @@ fn main() {
         Some(other) => panic!("{other} is neither journal nor segments"),
     };
     let number = |text: &String| text.parse::<usize>().expect("a number");
-    let (logs, pending_max, seconds) = (number(logs), number(pending_kib) << 10, number(seconds) as f64);
+    let logs = number(logs);
+    let pending_max = number(pending_kib) << 10;
+    let seconds = number(seconds) as f64;
     let dir = PathBuf::from(dir);
     assert!(!dir.exists(), "the directory is a new one");
 
@@ -83,7 +85,8 @@ fn main() {
 
     let batch = template(number(batch_kib) << 10);
     let records = BatchHeader::parse(&batch).expect("a batch").next_offset().get();
-    let (start, cpu_before) = (Instant::now(), cpu_seconds());
+    let start = Instant::now();
+    let cpu_before = cpu_seconds();
     let mut appended = 0usize;
     while start.elapsed().as_secs_f64() < seconds {
         for (log, end) in &mut logs {
@@ -99,7 +102,8 @@ fn main() {
             }
         }
     }
-    let (elapsed, cpu) = (start.elapsed().as_secs_f64(), cpu_seconds() - cpu_before);
+    let elapsed = start.elapsed().as_secs_f64();
+    let cpu = cpu_seconds() - cpu_before;
     store.close_clean(None).expect("it closes");
     println!(
         "{:.0} MB/s, {:.2} bytes written for each, {:.3} CPU s/GB",

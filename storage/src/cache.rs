@@ -196,7 +196,8 @@ mod tests {
         let append =
             |log: &Arc<PartitionLog>| log.check_and_append(&batch_at(0, 1, 1), LeaderEpoch(1), 0).unwrap();
         // The oldest batch of all stays cached; those of the other log leave, as after a compaction.
-        let (quiet, busy) = (log(0), log(1));
+        let quiet = log(0);
+        let busy = log(1);
         append(&quiet);
         for _ in 0..4 * SWEEP_SLACK {
             let appended = append(&busy);

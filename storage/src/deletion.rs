@@ -53,7 +53,8 @@ impl PartitionLog {
 
     /// Reads the header of the batch that holds `offset`.
     fn header_at(&self, offset: Offset) -> Option<BatchHeader> {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let (segment, in_memory) = {
             let inner = self.lock();
             let segment = *inner.segments.get(inner.segments.partition_point(|it| it.end <= offset))?;

@@ -213,7 +213,8 @@ mod tests {
 
     #[test]
     fn the_least_recently_used_files_are_closed() {
-        let (disk, cache) = (SimDisk::new(1), FileCache::new(8));
+        let disk = SimDisk::new(1);
+        let cache = FileCache::new(8);
         let key = |number: u64| (partition(0), number);
         let get = |number: u64| {
             let path = || PathBuf::from(format!("/{number}"));

@@ -113,9 +113,12 @@ fn made_up_group(numbers: &mut Numbers, number: u64) -> Vec<u8> {
     let generation = u64::from(numbers.next() % 4);
     let entries: Vec<Entry> = (0..1 + numbers.next() % 6)
         .map(|_| {
-            let (tp, seq, prev) = (tp(numbers.next()), numbers.small() as u64, numbers.small() as u64);
-            let (kind, at, next_number) =
-                (numbers.next() % 8, Offset(numbers.small()), numbers.next().into());
+            let tp = tp(numbers.next());
+            let seq = numbers.small() as u64;
+            let prev = numbers.small() as u64;
+            let kind = numbers.next() % 8;
+            let at = Offset(numbers.small());
+            let next_number = numbers.next().into();
             let op = match kind {
                 0 | 1 => {
                     let mut batch = BatchBuilder::new(Compression::None);
@@ -164,7 +167,9 @@ pub fn recovery(data: &[u8]) {
     let _ = disk.create_dir_all(&root.join("journal"));
     let _ = meta.write(&disk, root);
     let mut journal: Vec<u8> = Vec::new();
-    let (mut rest, mut segments, mut groups) = (data, 0u8, 0u64);
+    let mut rest = data;
+    let mut segments = 0u8;
+    let mut groups = 0u64;
     while let [command, low, high, tail @ ..] = rest {
         let len = usize::from(u16::from_le_bytes([*low, *high])).min(tail.len());
         let (bytes, next) = tail.split_at(len);
@@ -185,7 +190,8 @@ pub fn recovery(data: &[u8]) {
             }
             6 => write(&root.join("checkpoint"), &made_up_checkpoint(&mut numbers)),
             kind => {
-                let (base, number) = (Offset(numbers.small()), u64::from(numbers.next()));
+                let base = Offset(numbers.small());
+                let number = u64::from(numbers.next());
                 let dir = log_dir(root, tp(segments));
                 segments = segments.wrapping_add(1);
                 if kind == 7 {
@@ -270,7 +276,8 @@ pub fn batch_path(data: &[u8]) {
         delete_retention_ms: 86_400_000,
         min_dirty_ppm: 500_000,
     });
-    let (plain, compacted) = (LogConfig::default(), LogConfig { compaction, ..LogConfig::default() });
+    let plain = LogConfig::default();
+    let compacted = LogConfig { compaction, ..LogConfig::default() };
     let open = |disk: &SimDisk| {
         let config = StoreConfig { journal_file_bytes: 64 << 10, ..StoreConfig::new(BrokerId(1), DIRECTORY) };
         let host = ManualHost::new();
@@ -282,7 +289,8 @@ pub fn batch_path(data: &[u8]) {
     };
     let disk = SimDisk::new(0);
     let (store, host, logs) = open(&disk);
-    let (epoch, mut rest) = (LeaderEpoch(1), data);
+    let epoch = LeaderEpoch(1);
+    let mut rest = data;
     while let [sender, low, high, tail @ ..] = rest {
         let len = usize::from(u16::from_le_bytes([*low, *high])).min(tail.len());
         let (bytes, next) = tail.split_at(len);
@@ -320,7 +328,8 @@ pub fn batch_path(data: &[u8]) {
 fn use_logs(store: &Store) {
     for tp in store.logs() {
         let log = store.open_log(tp, &LogConfig::default()).expect("it is open");
-        let (mut from, end) = (log.log_start(), log.log_end());
+        let mut from = log.log_start();
+        let end = log.log_end();
         while let Ok(read) = log.read(from, 1 << 16, true, end) {
             assert!(read.next_offset <= end);
             if read.next_offset <= from {

@@ -112,7 +112,8 @@ impl Store {
 
 /// Has the next save write the file if it is damaged or gone.
 pub(crate) fn check(shared: &Shared) {
-    let (path, written) = (shared.root.join(FILE), &shared.high_watermarks.written);
+    let path = shared.root.join(FILE);
+    let written = &shared.high_watermarks.written;
     let expected = written.lock().clone();
     if !expected.is_empty() && Fingerprint::of(&expected).differs(&*shared.disk, &path) {
         let mut written = written.lock();
@@ -255,7 +256,8 @@ mod tests {
         let of = |range: std::ops::Range<i32>, epoch| -> Known {
             range.map(|n| (partition(n), at(epoch, i64::from(n)))).collect()
         };
-        let (old, new) = (encode(&of(0..300, 1)), encode(&of(0..300, 2)));
+        let old = encode(&of(0..300, 1));
+        let new = encode(&of(0..300, 2));
         assert_eq!((old.len(), decode(&new)), (3 * BLOCK, of(0..300, 2)));
         let torn = [&new[..BLOCK], &old[BLOCK..2 * BLOCK], &[0; BLOCK]].concat();
         let mut expected = of(0..127, 2);

@@ -89,7 +89,8 @@ impl PartitionLog {
         until: Offset,
         epoch: LeaderEpoch,
     ) -> Result<(), ReadError> {
-        let (to, end) = (to.max(self.log_start()), self.log_end());
+        let to = to.max(self.log_start());
+        let end = self.log_end();
         let until = until.min(end);
         if to >= end || until <= self.log_start() {
             return Ok(());
@@ -104,8 +105,10 @@ impl PartitionLog {
     /// Deletes the spare records of the rewind that began `epoch` below `copied`, because the log has them again. `None`:
     /// all of them. Waits for the disk. A power loss may bring them back.
     pub fn drop_spare(&self, epoch: LeaderEpoch, copied: Option<Offset>) -> Result<(), ReadError> {
-        let (disk, copied) = (&*self.shared.disk, copied.unwrap_or(Offset(i64::MAX)));
-        let (meant, mut dirs) = (Some((self.topic_partition(), epoch, true)), Vec::new());
+        let disk = &*self.shared.disk;
+        let copied = copied.unwrap_or(Offset(i64::MAX));
+        let meant = Some((self.topic_partition(), epoch, true));
+        let mut dirs = Vec::new();
         for place in orphaned_places(disk, &self.shared.root).map_err(failed)? {
             dirs.extend(disk.read_dir(&place).map_err(failed)?);
         }
@@ -144,7 +147,8 @@ impl PartitionLog {
         offsets: Range<Offset>,
     ) -> Result<(), ReadError> {
         let Some(mut copy) = self.begin_lost(epoch, spare_until, &offsets, 0)? else { return Ok(()) };
-        let (mut next, end) = (offsets.start.max(self.log_start()), offsets.end);
+        let mut next = offsets.start.max(self.log_start());
+        let end = offsets.end;
         while next < end {
             let read = || self.read(next, FILE_BYTES, true, end);
             let found = self.read_with_aborted(read).or_else(|error| match error {
@@ -176,7 +180,8 @@ impl PartitionLog {
         }
         let disk = &*self.shared.disk;
         let orphaned = orphaned_root(&self.shared).map_err(failed)?;
-        let (kept, temporary) = (orphaned.join(&name), orphaned.join(name + TEMPORARY_SUFFIX));
+        let kept = orphaned.join(&name);
+        let temporary = orphaned.join(name + TEMPORARY_SUFFIX);
         if disk.exists(&kept).map_err(failed)? {
             return sync_dir_or_end(&self.shared, &orphaned).map(|()| None).map_err(failed);
         }
@@ -351,7 +356,8 @@ fn file_name(start: Offset, end: Offset, records: u64) -> String {
 fn lost_files(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<LostFile>> {
     let files = disk.read_dir(dir)?.into_iter().filter_map(|entry| {
         let mut parts = entry.name.strip_suffix(".log")?.split('-');
-        let (start, end) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
+        let start = parts.next()?.parse().ok()?;
+        let end = parts.next()?.parse().ok()?;
         Some(LostFile {
             start,
             end,

@@ -106,7 +106,10 @@ impl Meta {
         if lines.next() != Some(HEAD) {
             return Err("not a storage directory of this version".to_owned());
         }
-        let (mut directory, mut node, mut cluster, mut clean_epoch) = (None, None, None, None);
+        let mut directory = None;
+        let mut node = None;
+        let mut cluster = None;
+        let mut clean_epoch = None;
         for line in lines {
             let (key, value) = line.split_once(' ').ok_or_else(|| format!("line {line:?}"))?;
             let bad = || format!("line {line:?}");

@@ -109,7 +109,8 @@ mod tests {
         let disk = SimDisk::new(1);
         let (store, host, _) = open_store(&disk);
         store.shared().raise_number(COMPACTED - 3);
-        let (small, large) = (LogConfig { segment_bytes: 1, ..LogConfig::default() }, LogConfig::default());
+        let small = LogConfig { segment_bytes: 1, ..LogConfig::default() };
+        let large = LogConfig::default();
         let logs =
             [(0, &small), (1, &large)].map(|(n, config)| store.open_log(partition(n), config).unwrap());
         let append = |at| {

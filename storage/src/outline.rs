@@ -65,7 +65,8 @@ impl PartitionLog {
 
     /// Returns the closed segments from `from` on. One that begins earlier counts with no bytes.
     pub fn extents(&self, from: Offset, now_ms: i64) -> Vec<Extent> {
-        let (inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let inner = self.lock();
+        let ages = Ages::at(now_ms, &self.shared);
         let extent = |segment: &Segment| Extent {
             end: segment.end,
             bytes: inner.rest_of(segment, from).unwrap_or(0),
@@ -76,7 +77,8 @@ impl PartitionLog {
 
     /// Closes the active segment if all its records are older than `retention_ms`.
     pub fn close_if_expired(&self, retention_ms: i64, now_ms: i64) {
-        let (mut inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let mut inner = self.lock();
+        let ages = Ages::at(now_ms, &self.shared);
         let has_expired = inner.active().is_some_and(|it| it.bytes > 0 && ages.of(it) > retention_ms);
         if has_expired && inner.usable().is_ok() {
             inner.close_active(&self.shared, self.topic_partition());
@@ -86,7 +88,8 @@ impl PartitionLog {
     /// Returns the time from which retention counts the age of these records, whose largest timestamp is
     /// given. `None`: it is that of an append which has not been dated yet.
     pub fn age_time_ms(&self, offsets: Range<Offset>, max_timestamp: i64, now_ms: i64) -> Option<i64> {
-        let (inner, ages) = (self.lock(), Ages::at(now_ms, &self.shared));
+        let inner = self.lock();
+        let ages = Ages::at(now_ms, &self.shared);
         let segments = inner.segments_from(offsets.start).take_while(|segment| segment.base < offsets.end);
         let newest_ms = segments.map(|segment| ages.time_of(&Segment { max_timestamp, ..*segment })).max();
         newest_ms.filter(|at_ms| *at_ms != TIME_UNKNOWN)
@@ -102,7 +105,8 @@ impl PartitionLog {
     /// Returns the bounds for deletions. `now_ms` is the wall clock; while it is not known, every append is
     /// recent.
     pub fn kept_from(&self, now_ms: i64) -> KeptFrom {
-        let (inner, now_ms) = (self.lock(), self.shared.time(now_ms));
+        let inner = self.lock();
+        let now_ms = self.shared.time(now_ms);
         let within = |window_ms| {
             let recent = inner.segments.iter().find(|it| age_ms(now_ms, it.newest_append_ms) <= window_ms);
             recent.map_or(inner.end, |segment| segment.base)

@@ -142,7 +142,8 @@ impl Producer {
     }
 
     fn check(&self, id: i64, stamp: &ProducerStamp, last_sequence: i32) -> Result<(), AppendError> {
-        let (epoch, first) = (stamp.epoch.get(), stamp.base_sequence);
+        let epoch = stamp.epoch.get();
+        let first = stamp.base_sequence;
         if epoch < self.epoch {
             return Err(AppendError::ProducerFenced {
                 current: ProducerEpoch(self.epoch),
@@ -329,7 +330,8 @@ impl Producers {
     /// Forgets a known producer, or renews it if its transaction is open or, with `keep_undecided`, its marker may be
     /// above the high watermark.
     fn forget_unless_needed(&mut self, id: i64, keep_undecided: bool) {
-        let (transactions, producer) = (&mut self.transactions, ProducerId(id));
+        let transactions = &mut self.transactions;
+        let producer = ProducerId(id);
         if transactions.of(producer).open.is_some()
             || keep_undecided && transactions.has_undecided_marker(producer)
         {

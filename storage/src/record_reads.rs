@@ -120,7 +120,9 @@ impl PartitionLog {
 impl ReadBatches {
     /// Leaves out batches without records at or after `from`.
     pub fn only_records(self, from: Offset) -> ReadBatches {
-        let (mut kept, mut base_offset, mut at) = (Vec::new(), None, 0);
+        let mut kept = Vec::new();
+        let mut base_offset = None;
+        let mut at = 0;
         for (header, batch) in BatchIter::new(&self.bytes).flatten() {
             let begin = at;
             at += batch.len();

@@ -121,7 +121,8 @@ impl Inner {
 
     /// Returns the log start that retention asks for: by size and, where ages are known, by time. `None`: it stays.
     fn retained_from(&self, ages: Option<Ages>) -> Option<(Offset, RetentionRule)> {
-        let (mut start, mut rule) = (self.start, None);
+        let mut start = self.start;
+        let mut rule = None;
         let mut bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
         let bound = self.removal_bound();
         for segment in &self.segments {

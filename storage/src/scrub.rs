@@ -138,7 +138,9 @@ impl PartitionLog {
         cursor: &mut ScrubCursor,
         budget: u64,
     ) -> Result<(), StorageFault> {
-        let (shared, tp, from) = (&self.shared, view.tp, cursor.offset);
+        let shared = &self.shared;
+        let tp = view.tp;
+        let from = cursor.offset;
         let opened = shared.disk.open_without_spares(&segment_path(shared, tp, segment), OpenMode::Read);
         let file = match opened.map_err(|error| read_fault(shared, error, from)) {
             Err(StorageFault::Damaged(_)) => None,
@@ -199,7 +201,8 @@ impl PartitionLog {
 
     /// Writes a bad index again, and removes bad files of keys and delivery times.
     fn scrub_caches(self: &Arc<Self>, segment: &Segment, cursor: &mut ScrubCursor) {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let path = index_path(shared, tp, segment);
         let has_index = index::read(&*shared.disk, &path, segment).is_some();
         if !segment.closed {

@@ -41,7 +41,8 @@ impl Store {
 
     /// Writes the progress for the next start. Waits for the disk. Nothing depends on the file, so an error is only logged.
     pub fn save_scrub_progress(&self) {
-        let (shared, progress) = (self.shared(), self.scrub_progress());
+        let shared = self.shared();
+        let progress = self.scrub_progress();
         // One writer at a time, and none once another process may have the directory.
         let lock = shared.lock.lock();
         if lock.is_none() || progress == ScrubProgress::default() {

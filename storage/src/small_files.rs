@@ -90,7 +90,9 @@ fn check_lock(shared: &Shared) {
 }
 
 fn check_volumes(shared: &Shared) -> io::Result<()> {
-    let (disk, root, directory) = (&*shared.disk, &shared.root, shared.directory_id);
+    let disk = &*shared.disk;
+    let root = &shared.root;
+    let directory = shared.directory_id;
     let has_end = || JournalEnd::read(disk, root, directory).is_some();
     volumes::mend(disk, &root.join(LOGS), directory, || volumes::holds_logs(disk, root))?;
     volumes::mend(disk, &root.join(JOURNAL), directory, || volumes::holds_journal(disk, root, directory))?;

@@ -111,7 +111,9 @@ impl Store {
 
     /// Writes `meta` and its copy again if they are damaged or gone.
     pub(crate) fn check_meta(&self) -> io::Result<()> {
-        let (disk, root, seen) = (&*self.shared.disk, &self.shared.root, *self.meta.lock());
+        let disk = &*self.shared.disk;
+        let root = &self.shared.root;
+        let seen = *self.meta.lock();
         let Some(path) = seen.damaged_file(disk, root) else { return Ok(()) };
         let meta = self.meta.lock();
         if *meta != seen || self.shared.is_stopped() {

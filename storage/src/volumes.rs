@@ -32,7 +32,8 @@ pub struct Volumes(Vec<PathBuf>);
 
 impl Volumes {
     pub fn find(disk: &dyn Disk, root: &Path) -> io::Result<Volumes> {
-        let (mut known, mut paths) = (Vec::new(), Vec::new());
+        let mut known = Vec::new();
+        let mut paths = Vec::new();
         for path in [root.to_owned(), root.join(LOGS), root.join(JOURNAL)] {
             let filesystem = disk.filesystem(&path)?;
             if !known.contains(&filesystem) {
@@ -124,7 +125,8 @@ pub fn mend(
     directory: Uuid,
     holds_files: impl FnOnce() -> io::Result<bool>,
 ) -> io::Result<()> {
-    let (path, content) = (part.join(IDENTITY), encode(directory));
+    let path = part.join(IDENTITY);
+    let content = encode(directory);
     if !Fingerprint::of(content.as_bytes()).differs(disk, &path)
         || check(disk, &PatientReads::new(disk), part, directory, Expected::Files, holds_files).is_err()
     {
@@ -178,7 +180,8 @@ mod tests {
     }
 
     fn look(disk: &SimDisk, directory: u128, expected: Expected, holds_files: bool) -> Result<(), OpenError> {
-        let (reads, part) = (PatientReads::new(disk), Path::new(ROOT).join(LOGS));
+        let reads = PatientReads::new(disk);
+        let part = Path::new(ROOT).join(LOGS);
         check(disk, &reads, &part, Uuid::from_u128(directory), expected, || Ok(holds_files))
     }
 
@@ -195,7 +198,8 @@ mod tests {
 
     #[test]
     fn a_damaged_identity_is_no_other_identity() {
-        let (disk, root) = (empty(), Path::new(ROOT));
+        let disk = empty();
+        let root = Path::new(ROOT);
         let mark = || mark(&disk, root, Uuid::from_u128(1)).unwrap();
         mark();
         let path = root.join(LOGS).join(IDENTITY);

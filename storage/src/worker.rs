@@ -102,7 +102,9 @@ impl Drop for ThreadHost {
 impl WorkerHost for ThreadHost {
     fn spawn(&self, mut worker: Box<dyn Worker>) -> Waker {
         let pending = Arc::new(AtomicBool::new(true));
-        let (stopping, on_fatal, seen) = (self.stopping.clone(), self.on_fatal.clone(), pending.clone());
+        let stopping = self.stopping.clone();
+        let on_fatal = self.on_fatal.clone();
+        let seen = pending.clone();
         let thread = std::thread::Builder::new()
             .name(worker.name().to_owned())
             .stack_size(worker.stack_bytes())

@@ -40,7 +40,8 @@ impl Disk for SlowDisk {
 
 #[test]
 fn records_are_durable_although_the_sync_of_the_segments_does_not_return() {
-    let (disk, returns) = (SimDisk::new(1), Arc::new((Mutex::new(true), Condvar::new())));
+    let disk = SimDisk::new(1);
+    let returns = Arc::new((Mutex::new(true), Condvar::new()));
     let slow = Arc::new(SlowDisk { disk: disk.clone(), returns: returns.clone() });
     let host = ThreadHost::new(Arc::new(|worker, error| panic!("{worker}: {error}")));
     let config = StoreConfig { commit_mode: CommitMode::Segments, ..store_config() };

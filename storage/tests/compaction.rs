@@ -14,7 +14,8 @@ use strandline_storage::{AppendError, CompactionConfig, LogConfig, ReadError};
 fn the_last_record_of_each_key_stays_at_its_offset_and_the_next_checkpoint_removes_old_files() {
     let mut it = keyed();
     rounds(&mut it, 0..5, 20);
-    let (before, size) = (files(&it.node.disk, "log"), it.log().size_bytes());
+    let before = files(&it.node.disk, "log");
+    let size = it.log().size_bytes();
     it.compact().unwrap();
     it.check();
     let compacted_to = it.log().compacted_to().get();
@@ -72,13 +73,15 @@ fn a_read_of_records_skips_batches_without_any_across_segments() {
     it.append(&[(7, false), (1, false), (2, false)], Compression::Lz4, None).unwrap();
     rounds(&mut it, 0..5, 60);
     it.compact().unwrap();
-    let (log, mut empty_segments) = (it.log(), 0);
+    let log = it.log();
+    let mut empty_segments = 0;
     let all = read_all(&log);
     for from in 0..log.log_end().get() {
         let expected = all.iter().find(|seen| seen.offset >= from).expect("the last record stays");
         for max_bytes in [1, 300, 1 << 20] {
             let read = log.read_records(Offset(from), max_bytes, true, log.log_end()).unwrap();
-            let (mut first, mut last) = (None, Offset(0));
+            let mut first = None;
+            let mut last = Offset(0);
             for item in SharedBatchIter::new(read.bytes) {
                 let (header, batch) = item.unwrap();
                 assert!(header.count() > 0 && header.base_offset() >= last, "from {from}: {header:?}");

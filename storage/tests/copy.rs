@@ -19,7 +19,8 @@ fn fetched(from: i64, bases: &[i64]) -> CommittedBatches {
 }
 
 fn records(log: &Arc<PartitionLog>) -> Vec<Record> {
-    let (mut found, mut next) = (Vec::new(), log.log_start());
+    let mut found = Vec::new();
+    let mut next = log.log_start();
     while next < log.log_end() {
         let read = log.read(next, 1 << 20, true, log.log_end()).unwrap();
         found.extend(committed_in_log(&read.bytes, next, &[]).batches.records());
@@ -31,7 +32,8 @@ fn records(log: &Arc<PartitionLog>) -> Vec<Record> {
 /// The offsets of the records of the only lost range.
 fn lost(store: &Store) -> Vec<i64> {
     let [range] = &store.lost_ranges().unwrap()[..] else { panic!("one range was kept") };
-    let (mut offsets, mut next) = (Vec::new(), Some(range.start));
+    let mut offsets = Vec::new();
+    let mut next = Some(range.start);
     while let Some(from) = next {
         let part = store.read_lost(&range.id, from).unwrap();
         offsets
@@ -45,7 +47,8 @@ fn lost(store: &Store) -> Vec<i64> {
 #[test]
 fn a_copy_keeps_its_offsets_across_wide_gaps_and_a_power_loss() {
     let node = Node::open(&SimDisk::new(1));
-    let (log, far) = (node.log(0), 5 << 31);
+    let log = node.log(0);
+    let far = 5 << 31;
     let copies = [fetched(0, &[3, 5]), fetched(7, &[far, far + 9])];
     let expected: Vec<Record> = copies.iter().flat_map(CommittedBatches::records).collect();
     for copy in copies {
@@ -119,7 +122,8 @@ fn cut_records_survive_a_power_loss_without_markers_and_aborted_records() {
 #[test]
 fn records_below_a_cut_are_kept_until_they_are_copied_again() {
     let node = Node::open(&SimDisk::new(1));
-    let (log, epoch) = (node.log(0), LeaderEpoch(2));
+    let log = node.log(0);
+    let epoch = LeaderEpoch(2);
     log.append_copy(fetched(0, &[0, 2, 4, 6]), LeaderEpoch(1), NOW).unwrap();
     let spare = || -> Vec<(i64, i64)> {
         let ranges = node.store.lost_ranges().unwrap().into_iter().filter(|range| range.is_spare);

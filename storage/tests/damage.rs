@@ -35,7 +35,8 @@ fn a_flipped_bit_in_a_segment_is_noticed_by_the_reader_marked_durably_and_repair
     let node = Node::open(&disk);
     assert_eq!(node.report.damaged, vec![], "a start does not read whole segments");
     let log = node.log(0);
-    let (mut from, end) = (Offset(0), log.log_end());
+    let mut from = Offset(0);
+    let end = log.log_end();
     let damaged_from = loop {
         match log.read(from, 4000, true, end) {
             Ok(read) => from = read.next_offset,

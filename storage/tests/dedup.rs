@@ -52,7 +52,9 @@ pub fn repeats(appended: &AppendOutcome) -> Vec<(i32, i64)> {
 
 /// Reads offset and key of every record.
 pub fn records(log: &Arc<PartitionLog>) -> Vec<(i64, String)> {
-    let (mut from, end, mut records) = (log.log_start(), log.log_end(), Vec::new());
+    let mut from = log.log_start();
+    let end = log.log_end();
+    let mut records = Vec::new();
     while from < end {
         let read = log.read(from, 1 << 20, true, end).unwrap();
         from = read.next_offset;
@@ -181,7 +183,8 @@ fn a_busy_log_does_not_take_the_protection_from_the_others() {
     let disk = Arc::new(SimDisk::new(1));
     let (store, _) = Store::open(disk, Path::new(ROOT), store_config, &host, NOW).unwrap();
     let open = |n| store.open_log(tp(n), &config(DedupKey::Key)).unwrap();
-    let (quiet, busy) = (open(0), open(1));
+    let quiet = open(0);
+    let busy = open(1);
     append(&quiet, &["old"], NOW);
     append(&quiet, &["new"], NOW + WINDOW / 2);
     for n in 0..1500 {
@@ -197,7 +200,8 @@ fn a_busy_log_does_not_take_the_protection_from_the_others() {
 #[test]
 fn a_follower_knows_what_its_leader_knew() {
     let node = Node::open(&SimDisk::new(1));
-    let (leader, follower) = (open(&node, 0), open(&node, 1));
+    let leader = open(&node, 0);
+    let follower = open(&node, 1);
     assert!(follower.catch_up_dedup(1, NOW).unwrap(), "from here on it goes along");
     for round in 0..5 {
         append(&leader, &["a", &format!("b{round}"), "c"], NOW + round);
@@ -214,14 +218,16 @@ fn a_follower_knows_what_its_leader_knew() {
 #[test]
 fn a_follower_that_copies_an_old_log_forgets_its_keys_when_the_leader_does() {
     let node = Node::open(&SimDisk::new(1));
-    let (leader, follower) = (open(&node, 0), open(&node, 1));
+    let leader = open(&node, 0);
+    let follower = open(&node, 1);
     append(&leader, &["a"], NOW);
     append(&leader, &["b", "", "c"], NOW + 5 * WINDOW);
     append(&leader, &["d"], NOW + 5 * WINDOW + WINDOW / 2);
     follower.catch_up_dedup(1, NOW).unwrap();
     let mut now_ms = NOW + 5 * WINDOW + WINDOW * 3 / 4;
     while follower.log_end() < leader.log_end() {
-        let (from, upto) = (follower.log_end(), leader.log_end());
+        let from = follower.log_end();
+        let upto = leader.log_end();
         let ages = leader.key_ages(from, upto, now_ms);
         follower.append_as_follower(&leader.read(from, 1, true, upto).unwrap().bytes, now_ms, &ages).unwrap();
     }

@@ -33,7 +33,8 @@ proptest! {
     ], 1..60)) {
         let mut node = Node::open(&SimDisk::new(1));
         let mut log = open(&node, 0);
-        let (mut now, mut producer) = (NOW, (1, 0));
+        let mut now = NOW;
+        let mut producer = (1, 0);
         // Newest record of each key, and the time of its append.
         let mut newest: BTreeMap<u8, (i64, i64)> = BTreeMap::new();
         let mut times: BTreeMap<i64, (u8, i64)> = BTreeMap::new();
@@ -129,7 +130,9 @@ proptest! {
     ], 1..80)) {
         let mut nodes = [Node::open(&SimDisk::new(1)), Node::open(&SimDisk::new(2))];
         let mut logs = [open(&nodes[0], 0), open(&nodes[1], 0)];
-        let (mut now, mut leader, mut epoch) = (NOW, 0, 1);
+        let mut now = NOW;
+        let mut leader = 0;
+        let mut epoch = 1;
         // Records in the leader's log by offset: key and time of the first append.
         let mut held: BTreeMap<i64, (u8, i64)> = BTreeMap::new();
         for turn in turns {
@@ -154,7 +157,8 @@ proptest! {
                     }
                 }
                 Turn::Fetch(bytes) => {
-                    let (from, end) = (logs[follower].log_end(), logs[leader].log_end());
+                    let from = logs[follower].log_end();
+                    let end = logs[leader].log_end();
                     if from < end {
                         let read = logs[leader].read(from, bytes, true, end).unwrap();
                         logs[follower].append_as_follower(&read.bytes, now, &[]).unwrap();

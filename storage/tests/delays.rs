@@ -61,7 +61,8 @@ fn refusal(log: &Arc<PartitionLog>, batch: &Bytes) -> String {
 
 /// The answer of `due_after`, from the records alone.
 fn expected(log: &Arc<PartitionLog>, after: (i64, Offset), offsets: Range<Offset>, limit: usize) -> DueScan {
-    let (mut from, mut all) = (log.log_start(), Vec::new());
+    let mut from = log.log_start();
+    let mut all = Vec::new();
     while from < log.log_end() {
         let read = log.read(from, 1 << 20, true, log.log_end()).unwrap();
         from = read.next_offset;
@@ -72,7 +73,8 @@ fn expected(log: &Arc<PartitionLog>, after: (i64, Offset), offsets: Range<Offset
         }
     }
     all.retain(|entry| *entry > after && offsets.contains(&entry.1) && entry.1 >= log.log_start());
-    let (count, lowest_offset) = (all.len() as u64, all.first().map(|entry| entry.1));
+    let count = all.len() as u64;
+    let lowest_offset = all.first().map(|entry| entry.1);
     all.sort_unstable();
     all.truncate(limit);
     DueScan { earliest: all, count, lowest_offset }
@@ -123,8 +125,8 @@ fn a_time_in_another_form_is_refused_with_its_cause() {
 #[test]
 fn the_limit_counts_from_the_timestamp_and_from_the_present() {
     let (_node, log) = open(&config());
-    let (old, ahead) =
-        (pair(NOW - 1, &[at(NOW + DELAY_MAX)]).build(), pair(NOW + 1, &[at(NOW + DELAY_MAX + 1)]).build());
+    let old = pair(NOW - 1, &[at(NOW + DELAY_MAX)]).build();
+    let ahead = pair(NOW + 1, &[at(NOW + DELAY_MAX + 1)]).build();
     assert!(refusal(&log, &old).contains("1000001 ms after its timestamp"));
     assert!(refusal(&log, &ahead).contains("1000001 ms after the broker's time"));
     log.check_and_append(&delayed([Some(DELAY_MAX)]), EPOCH, NOW).unwrap();
@@ -202,7 +204,8 @@ fn a_new_leader_reads_saved_times_instead_of_records_and_replaces_damaged_ones()
         assert_eq!((found.count, found.lowest_offset), (RECORDS as u64, Some(Offset(0))));
         node.disk.counters().bytes_read - before
     };
-    let (small, written) = (17 * RECORDS as u64, node.disk.counters().bytes_written);
+    let small = 17 * RECORDS as u64;
+    let written = node.disk.counters().bytes_written;
     assert!(bytes_of_search() < small);
     while log.save_due_times().unwrap() {}
     assert_eq!(node.disk.counters().bytes_written, written, "intact files are only read");

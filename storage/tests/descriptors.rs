@@ -66,7 +66,8 @@ impl CrowdedNode {
     fn open() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let open = || {
-            let (host, config) = (ManualHost::new(), StoreConfig { open_files_max: 512, ..store_config() });
+            let host = ManualHost::new();
+            let config = StoreConfig { open_files_max: 512, ..store_config() };
             let (store, _) = Store::open(Arc::new(RealDisk::new()), dir.path(), config, &host, NOW).unwrap();
             (store.open_log(tp(0), &log_config()).unwrap(), store, host)
         };

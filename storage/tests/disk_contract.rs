@@ -21,7 +21,8 @@ macro_rules! contract {
         mod sim {
             use super::Disk;
             $(#[test] fn $name() {
-                let (disk, dir) = (super::SimDisk::new(1), std::path::Path::new("/data/dir"));
+                let disk = super::SimDisk::new(1);
+                let dir = std::path::Path::new("/data/dir");
                 disk.create_dir_all(dir).unwrap();
                 super::$name(&disk, dir);
             })*
@@ -265,7 +266,9 @@ fn directories_are_made_with_their_parents_and_removed_with_their_content(disk: 
 }
 
 fn a_rename_replaces_the_target(disk: &dyn Disk, dir: &Path) {
-    let (a, b, c) = (dir.join("a"), dir.join("b"), dir.join("c"));
+    let a = dir.join("a");
+    let b = dir.join("b");
+    let c = dir.join("c");
     put(disk, &a, b"from a");
     put(disk, &b, b"from b");
     disk.rename(&a, &b).unwrap();
@@ -292,8 +295,10 @@ fn a_directory_is_renamed_with_what_it_holds(disk: &dyn Disk, dir: &Path) {
 }
 
 fn a_handle_outlives_the_name_of_its_file(disk: &dyn Disk, dir: &Path) {
-    let (a, b) = (dir.join("a"), dir.join("b"));
-    let (removed, replaced) = (put(disk, &a, b"removed"), put(disk, &b, b"replaced"));
+    let a = dir.join("a");
+    let b = dir.join("b");
+    let removed = put(disk, &a, b"removed");
+    let replaced = put(disk, &b, b"replaced");
     disk.remove_file(&a).unwrap();
     put(disk, &a, b"new");
     disk.rename(&a, &b).unwrap();
@@ -319,7 +324,8 @@ fn operations_on_missing_paths_fail_with_not_found(disk: &dyn Disk, dir: &Path) 
 }
 
 fn files_and_directories_are_not_interchangeable(disk: &dyn Disk, dir: &Path) {
-    let (file, sub) = (dir.join("file"), dir.join("sub"));
+    let file = dir.join("file");
+    let sub = dir.join("sub");
     put(disk, &file, b"x");
     disk.create_dir_all(&sub).unwrap();
     assert_eq!(kind(disk.open(&file.join("x"), OpenMode::ReadWriteCreate)), ErrorKind::NotADirectory);
@@ -457,7 +463,8 @@ proptest! {
         let sim = SimDisk::new(3);
         sim.create_dir_all(dir.path()).unwrap();
         for step in &steps {
-            let (real, simulated) = (apply(&RealDisk::new(), dir.path(), step), apply(&sim, dir.path(), step));
+            let real = apply(&RealDisk::new(), dir.path(), step);
+            let simulated = apply(&sim, dir.path(), step);
             prop_assert_eq!(real, simulated, "{:?}", step);
         }
         prop_assert_eq!(tree(&RealDisk::new(), dir.path(), dir.path()), tree(&sim, dir.path(), dir.path()));

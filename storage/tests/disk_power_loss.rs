@@ -71,7 +71,8 @@ fn unsynced_pages_survive_whole_torn_or_not_at_all_and_in_any_order() {
 
 #[test]
 fn an_unsynced_append_survives_with_any_length_and_its_lost_pages_are_zeros() {
-    let (mut lengths, mut holes) = (BTreeSet::new(), 0);
+    let mut lengths = BTreeSet::new();
+    let mut holes = 0;
     for seed in SEEDS {
         let (disk, file) = prepared(seed);
         write(&*file, &[2; 10_000], 3 * 4096).unwrap();
@@ -207,7 +208,8 @@ fn syncing_a_directory_makes_a_rename_out_of_it_durable_in_both() {
 
 #[test]
 fn an_atomic_replacement_that_stops_at_any_operation_leaves_the_old_content_or_the_new() {
-    let (old, new) = (vec![1; 9000], vec![2; 5000]);
+    let old = vec![1; 9000];
+    let new = vec![2; 5000];
     let mut seen = BTreeSet::new();
     for seed in 0..40 {
         for stop in 0..8 {
@@ -252,7 +254,8 @@ fn a_crash_of_the_process_loses_nothing_but_its_handles_and_locks() {
 
 #[test]
 fn a_failed_sync_marks_pages_clean_so_that_the_second_sync_does_nothing() {
-    let (mut lost, mut kept) = (0, 0);
+    let mut lost = 0;
+    let mut kept = 0;
     for seed in SEEDS {
         let (disk, file) = prepared(seed);
         write(&*file, &[2; 3 * 4096], 0).unwrap();
@@ -287,7 +290,8 @@ fn a_failed_sync_of_the_file_system_fails_every_file() {
 #[test]
 fn a_fault_hits_the_operation_path_and_occurrence_that_it_names() {
     let disk = SimDisk::new(1);
-    let (a, b) = (file(&disk, "/a"), file(&disk, "/b"));
+    let a = file(&disk, "/a");
+    let b = file(&disk, "/b");
     disk.inject(SimFault::eio(SimOp::Write).on("a").after(1));
     disk.inject(SimFault::enospc(SimOp::Allocate).always());
     write(&*a, b"1", 0).unwrap();
@@ -310,7 +314,8 @@ fn a_fault_hits_the_operation_path_and_occurrence_that_it_names() {
 fn a_full_disk_takes_what_fits_and_everything_again_when_space_returns() {
     let disk = SimDisk::new(1);
     disk.set_capacity(Some(10 * 4096));
-    let (a, b) = (file(&disk, "/a"), file(&disk, "/b"));
+    let a = file(&disk, "/a");
+    let b = file(&disk, "/b");
     write(&*a, &[1; 6 * 4096], 0).unwrap();
     b.allocate(3 * 4096).unwrap();
     assert_eq!((disk.free_bytes(Path::new("/")).unwrap(), disk.used_bytes()), (4096, 9 * 4096));
@@ -496,7 +501,8 @@ proptest! {
         let disk = SimDisk::new(seed);
         let model = play(&disk, &steps);
         prop_assert_eq!(disk.read_durable(Path::new("/f")).unwrap(), model.durable.clone());
-        let (lost, kept) = (disk.fork(1), disk.fork(2));
+        let lost = disk.fork(1);
+        let kept = disk.fork(2);
         lost.power_loss_with(UnsyncedData::Lost);
         kept.power_loss_with(UnsyncedData::Kept);
         prop_assert_eq!(read(&lost, "/f").unwrap(), model.durable);

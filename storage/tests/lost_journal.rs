@@ -73,7 +73,8 @@ fn ranges(node: &Node) -> Vec<(i64, i64)> {
 }
 
 fn readable(node: &Node) -> Vec<i64> {
-    let (log, end) = (node.log(0), node.log(0).log_end());
+    let log = node.log(0);
+    let end = node.log(0).log_end();
     (0..end.get()).filter(|at| log.read(Offset(*at), 1, true, end).is_ok()).collect()
 }
 

@@ -88,14 +88,16 @@ fn a_batch_inside_a_record_is_never_served() {
         let mut outer = BatchBuilder::default();
         outer.append(NOW, None, None, &[]);
         outer.append(NOW, None, None, &[RecordHeader::new("h".to_owned(), Some(forged.clone()))]);
-        let (outer, node) = (outer.build(), Node::open(&SimDisk::new(1)));
+        let outer = outer.build();
+        let node = Node::open(&SimDisk::new(1));
         assert!(outer.ends_with(&forged));
         node.log(0).check_and_append(&outer, LeaderEpoch(1), NOW).unwrap();
         append(&node, 0, 1, 1);
         let (disk, peer) = stopped(node);
         remove_all(&disk, ".index");
         let path = place_of(&disk, 0).0;
-        let (zeroed, shortened) = (disk.fork(2), disk.fork(3));
+        let zeroed = disk.fork(2);
+        let shortened = disk.fork(3);
         zero(&zeroed, &path, 0..61);
         let length = ((outer.len() - forged.len() - 12) as u32).to_be_bytes();
         let file = shortened.open(&path, OpenMode::ReadWrite).unwrap();
@@ -114,7 +116,8 @@ fn a_wrong_length_after_a_damaged_batch_does_not_lead_into_a_record() {
     let forged = stamped(&batch(666, 1, 10), 2, 1);
     let mut outer = BatchBuilder::default();
     outer.append(NOW, None, None, &[RecordHeader::new("h".to_owned(), Some(forged.clone()))]);
-    let (outer, node) = (outer.build(), Node::open(&SimDisk::new(1)));
+    let outer = outer.build();
+    let node = Node::open(&SimDisk::new(1));
     append(&node, 0, 0, 1);
     node.log(0).check_and_append(&outer, LeaderEpoch(1), NOW).unwrap();
     append(&node, 0, 2, 1);
@@ -140,7 +143,8 @@ fn without_header_and_index_a_range_ends_after_more_batches_than_a_record_can_ho
     let (disk, _) = stopped(node);
     remove_all(&disk, ".index");
     zero(&disk, &place_of(&disk, 0).0, 0..4096);
-    let (node, config) = (Node::open(&disk), LogConfig { max_message_bytes: 1 << 20, ..log_config() });
+    let node = Node::open(&disk);
+    let config = LogConfig { max_message_bytes: 1 << 20, ..log_config() };
     assert_eq!(find_damage(&node.store.open_log(tp(0), &config).unwrap()), [(0, 33)]);
 }
 
@@ -177,7 +181,8 @@ fn a_stored_mark_in_front_of_the_end_becomes_a_range() {
 fn one_bad_batch_needs_one_fetch_and_replaces_one_file() {
     let (disk, peer) = written();
     flip(&disk, 10);
-    let (node, before) = (Node::open(&disk), segments(&disk));
+    let node = Node::open(&disk);
+    let before = segments(&disk);
     assert_eq!(scrub(&node), [(10, 12)]);
     // A log that has lost its end may have the only copy.
     peer.log(0).mark_damaged(Offset(20));
@@ -191,7 +196,8 @@ fn one_bad_batch_needs_one_fetch_and_replaces_one_file() {
 fn batches_that_are_not_the_lost_ones_are_rejected() {
     let (disk, _) = written();
     flip(&disk, 10);
-    let (node, before) = (Node::open(&disk), segments(&disk));
+    let node = Node::open(&disk);
+    let before = segments(&disk);
     scrub(&node);
     let mut repair = node.log(0).begin_repair(Offset(0), false).unwrap().unwrap();
     let of = |count, base, epoch| stamped(&batch(5, count, 300), base, epoch).to_vec();
@@ -256,7 +262,8 @@ fn a_file_that_is_shortened_or_deleted_under_a_running_store_is_a_range() {
         [(1, Some(1000), (10, 16)), (2, Some(1000), (18, 20)), (1, None, (8, 16)), (2, None, (16, 20))]
     {
         let (disk, peer) = written();
-        let (node, path) = (Node::open(&disk), segments(&disk).remove(segment).0);
+        let node = Node::open(&disk);
+        let path = segments(&disk).remove(segment).0;
         node.run();
         match len {
             Some(len) => {
@@ -346,7 +353,8 @@ fn the_scrub_continues_behind_a_range_and_at_a_saved_position() {
     assert_eq!(scrub(&Node::open(&disk.fork(2))), [(0, 2), (4, 6), (18, 20)]);
     let mut cursor = ScrubCursor::default();
     Node::open(&disk.fork(3)).store.scrub(&mut cursor, 1);
-    let ((tp, offset), node) = (cursor.position().unwrap(), Node::open(&disk));
+    let (tp, offset) = cursor.position().unwrap();
+    let node = Node::open(&disk);
     node.store.scrub(&mut ScrubCursor::at(tp, offset), 1 << 30);
     assert_eq!(ranges(&node.log(0)), [(4, 6), (18, 20)]);
 }
@@ -373,7 +381,8 @@ fn a_loss_is_durable_keeps_the_old_file_and_spreads_only_on_request() {
     let (disk, peer) = written();
     flip(&disk, 10);
     let (path, len) = segments(&disk).remove(1);
-    let (old, other) = (disk.read_file(&path, len).unwrap(), Node::open(&disk.fork(2)));
+    let old = disk.read_file(&path, len).unwrap();
+    let other = Node::open(&disk.fork(2));
     let node = Node::open(&disk);
     scrub(&node);
     let kept_in = node.log(0).accept_loss(ALL).unwrap().kept_in;
@@ -401,7 +410,8 @@ fn the_number_of_ranges_in_a_segment_is_bounded() {
     node.run();
     node.store.close_clean(None).unwrap();
     let disk = node.kill();
-    let (peer, (path, first)) = (Node::open(&disk.fork(1)), place_of(&disk, 0));
+    let peer = Node::open(&disk.fork(1));
+    let (path, first) = place_of(&disk, 0);
     (0..300).for_each(|n| disk.flip_bit(&path, (2 * n + 1) * first.end - 1, 0).unwrap());
     let node = Node::open(&disk);
     assert_eq!(find_damage(&node.log(0)).len(), 256);

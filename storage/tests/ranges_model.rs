@@ -103,7 +103,8 @@ fn scrub(it: &Transactional) {
 
 /// Damages files, and checks that every batch is either served unchanged or in a range.
 fn harm(mut it: Transactional, round: &Round) -> Transactional {
-    let (disk, mut before) = (it.node.disk.clone(), readable(&it.log()));
+    let disk = it.node.disk.clone();
+    let mut before = readable(&it.log());
     for (harm, file, position) in &round.harms {
         let files: Vec<_> = segments(&disk).into_iter().filter(|(_, len)| *len > 0).collect();
         let Some((path, len)) = files.get(file % files.len().max(1)) else { continue };
@@ -121,7 +122,8 @@ fn harm(mut it: Transactional, round: &Round) -> Transactional {
     for (base, batch) in readable(&it.log()) {
         assert_eq!(before.remove(&base), Some(batch));
     }
-    let (damaged, start) = (ranges(&it.log()), it.log().log_start().get());
+    let damaged = ranges(&it.log());
+    let start = it.log().log_start().get();
     assert!(
         before.keys().all(|base| damaged.iter().any(|(from, to)| (*from..*to).contains(base.max(&start))))
     );
@@ -194,10 +196,12 @@ proptest! {
         let mut it = open(seed, segment_bytes, false);
         round.ops.extend((0..3).map(|producer| Op::End { producer, commits: seed >> producer & 1 == 1 }));
         apply(&mut it, 0, &round.ops);
-        let (valid, end) = (it.check(), it.log().log_end());
+        let valid = it.check();
+        let end = it.log().log_end();
         let it = harm(it, &round);
         for batch in it.appended.iter().filter(|batch| batch.base >= it.log().log_start().get()) {
-            let (offsets, log) = (Offset(batch.base)..Offset(batch.end), it.log());
+            let offsets = Offset(batch.base)..Offset(batch.end);
+            let log = it.log();
             if matches!(batch.content, Content::Records { .. }) && !valid.contains_key(&batch.base)
                 && let Ok((read, aborted)) = log.read_with_aborted(|| log.read(offsets.start, 1, true, log.stable_end(end)))
             {

@@ -246,12 +246,14 @@ fn no_deleted_value_returns_from_a_replica_that_has_compacted_more_or_less() {
     };
     // The hole is the removed value, or the tombstone that the source has removed.
     for (compacts, offset) in [(true, 0), (false, 1)] {
-        let (it, source) = (with_damage(written(compacts), offset, 0), written(!compacts));
+        let it = with_damage(written(compacts), offset, 0);
+        let source = written(!compacts);
         mend(&it.log(), &source.log(), false).unwrap();
         it.check();
     }
     // Replicas that have compacted equally far copy only the hole, even if nothing is left of it.
-    let (it, source) = (written(true), written(true));
+    let it = written(true);
+    let source = written(true);
     it.node.checkpoint();
     it.node.disk.remove_file(&place_of(&it.node.disk, 0).0).unwrap();
     let it = it.restart(Node::kill, 0);
@@ -275,7 +277,8 @@ fn a_compacted_log_of_an_older_release_copies_only_the_hole() {
         it.replicate(0);
         it
     };
-    let (it, source) = (written(), written());
+    let it = written();
+    let source = written();
     it.node.store.close_clean(None).unwrap();
     let disk = &it.node.disk;
     disk.remove_file(&place_of(disk, 0).0).unwrap();

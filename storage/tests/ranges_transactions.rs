@@ -38,7 +38,8 @@ fn replicas_decide_a_lost_marker_alike_whichever_has_its_index() {
             });
             leader.log().accept_loss(ALL).unwrap();
             mend(&follower.log(), &leader.log(), true).unwrap();
-            let (shown, case) = (committed(&leader.log()), (outcome, producers, lost_indexes));
+            let shown = committed(&leader.log());
+            let case = (outcome, producers, lost_indexes);
             assert_eq!(committed(&follower.log()), shown, "{case:?}");
             assert_eq!(readable(&follower.log()), readable(&leader.log()), "{case:?}");
             assert_eq!(committed(&follower.restart(Node::power_loss, 0).log()), shown, "{case:?}");
@@ -65,7 +66,8 @@ fn the_stable_end_stays_before_a_range_that_may_hide_an_open_transaction() {
 
 #[test]
 fn a_marker_is_not_given_up_while_an_earlier_range_may_hide_its_transaction() {
-    let (it, peer) = (aborted_then_committed(), with_damage(aborted_then_committed(), 2, 0));
+    let it = aborted_then_committed();
+    let peer = with_damage(aborted_then_committed(), 2, 0);
     it.node.store.close_clean(None).unwrap();
     flip(&it.node.disk, 0);
     flip(&it.node.disk, 2);

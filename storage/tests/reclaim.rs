@@ -87,8 +87,10 @@ fn a_shortened_segment_that_returns_after_a_power_loss_is_no_damage() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs leases")]
 fn a_real_file_with_a_hard_link_or_a_reader_belongs_to_others_too() {
-    let (disk, dir) = (RealDisk::new(), tempfile::tempdir().unwrap());
-    let (path, link) = (dir.path().join("file"), dir.path().join("link"));
+    let disk = RealDisk::new();
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("file");
+    let link = dir.path().join("link");
     let file = disk.open(&path, OpenMode::CreateNew).unwrap();
     std::fs::hard_link(&path, &link).unwrap();
     disk.remove_file(&path).unwrap();

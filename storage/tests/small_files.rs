@@ -66,7 +66,9 @@ fn damage_of_one_file_never_prevents_the_start() {
 
 #[test]
 fn a_crash_never_passes_for_a_clean_stop() {
-    let (node, meta, copy) = (running(), Path::new("/data/meta"), Path::new("/data/meta.copy"));
+    let node = running();
+    let meta = Path::new("/data/meta");
+    let copy = Path::new("/data/meta.copy");
     node.store.close_clean(Some(BrokerEpoch(4))).unwrap();
     let disk = node.kill();
     let [old_meta, old_copy] = [meta, copy].map(|path| disk.read_file(path, 4096).unwrap());

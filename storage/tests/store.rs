@@ -25,7 +25,8 @@ fn a_directory_is_refused_while_it_is_in_use_and_to_another_node_or_cluster() {
     let node = Node::open(&disk);
     assert!(node.report.created);
     assert!(matches!(Node::try_open(&disk).map(|_| ()), Err(OpenError::Locked { .. })));
-    let (cluster, other) = (Uuid::from_u128(5), Uuid::from_u128(6));
+    let cluster = Uuid::from_u128(5);
+    let other = Uuid::from_u128(6);
     assert_eq!(node.store.cluster_id(), None);
     node.store.bind_cluster(cluster).unwrap();
     node.store.bind_cluster(cluster).unwrap();
@@ -93,7 +94,8 @@ fn a_cached_read_returns_none_instead_of_waiting_for_the_disk() {
 fn empty_logs_have_no_file_and_share_the_sync_of_their_creation() {
     let disk = SimDisk::new(1);
     let node = Node::open(&disk);
-    let (files, syncs) = (disk.files().len(), disk.counters().syncs);
+    let files = disk.files().len();
+    let syncs = disk.counters().syncs;
     for n in 0..3000 {
         node.log(n);
     }
@@ -257,8 +259,10 @@ fn a_follower_survives_batches_that_span_more_offsets_than_an_entry_of_the_journ
 
 #[test]
 fn a_follower_gets_the_leaders_bytes_and_has_the_same_log() {
-    let (a, b) = (Node::open(&SimDisk::new(1)), Node::open(&SimDisk::new(2)));
-    let (leader, follower) = (a.log(0), b.log(0));
+    let a = Node::open(&SimDisk::new(1));
+    let b = Node::open(&SimDisk::new(2));
+    let leader = a.log(0);
+    let follower = b.log(0);
     for id in 0..12 {
         let batches = [batch(id, 2, 400), batch(100 + id, 1, 10)].concat();
         leader.check_and_append(&batches.into(), LeaderEpoch(1 + id as i32 / 4), NOW).unwrap();

@@ -179,7 +179,8 @@ fn clocks_that_are_behind_for_hours_after_a_start_make_no_record_older() {
     let log = node.log(0);
     log.set_config(LogConfig { retention_ms: Some(7 * DAY), ..log_config() });
     // The clocks are a month behind, and believed after an hour.
-    let (behind, set) = (NOW - 30 * DAY, NOW + DAY / 8);
+    let behind = NOW - 30 * DAY;
+    let set = NOW + DAY / 8;
     node.store.set_time(Some(behind));
     append(&log, behind);
     log.set_retention_bound(log.log_end());

@@ -40,7 +40,8 @@ fn check_repaired_end(flush: FlushMode) {
     node.checkpoint();
     log.check_and_append(&batch(3, 2, 300), LeaderEpoch(1), NOW).unwrap();
     node.host.run_named("journal").unwrap();
-    let (last, (path, bytes)) = (readable(&log)[&6].clone(), place_of(&node.disk, 6));
+    let last = readable(&log)[&6].clone();
+    let (path, bytes) = place_of(&node.disk, 6);
     zero(&node.disk, &path, bytes);
     repair_from_memory(&node);
     let node = Node::open(&node.kill());
@@ -199,7 +200,8 @@ fn a_marker_from_an_unlisted_file_ends_its_transaction() {
         }
         it
     };
-    let (it, source) = (with_damage(written(), 1, u64::MAX), written());
+    let it = with_damage(written(), 1, u64::MAX);
+    let source = written();
     mend(&it.log(), &source.log(), false).unwrap();
     let it = it.restart(Node::power_loss, 0);
     assert_eq!(committed(&it.log()), [2]);

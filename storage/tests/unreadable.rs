@@ -45,7 +45,8 @@ pub fn checkpointed() -> SimDisk {
 
 pub fn read_all(node: &Node, log: i32) -> Result<Offset, ReadError> {
     let log = node.log(log);
-    let (mut from, end) = (log.log_start(), log.log_end());
+    let mut from = log.log_start();
+    let end = log.log_end();
     while from < end {
         from = log.read(from, 1500, true, end)?.next_offset;
     }
@@ -131,7 +132,8 @@ type Change<'a> = dyn Fn(&SimDisk) + 'a;
 fn a_range_is_taken_back_when_the_bytes_are_good_again() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
-    let (path, expected) = (&segments[1].0, see(&Node::open(&disk.fork(1)).log(0)));
+    let path = &segments[1].0;
+    let expected = see(&Node::open(&disk.fork(1)).log(0));
     // The disk does not return the segment for a long time, or a program has renamed it.
     let spoil = |disk: &SimDisk| disk.spoil(path, 0, None).unwrap();
     let heal = |disk: &SimDisk| {
@@ -176,7 +178,8 @@ fn no_record_is_given_up_that_is_intact_by_then() {
     let disk = checkpointed();
     let segments = files(&disk, ".log");
     let node = Node::open(&disk);
-    let (first, second) = (&segments[1], &segments[3]);
+    let first = &segments[1];
+    let second = &segments[3];
     disk.flip_bit(&first.0, first.1 / 2, 1).unwrap();
     disk.flip_bit(&second.0, second.1 / 2, 1).unwrap();
     assert_eq!(find_damage(&node.log(0)), [(6, 8), (14, 16)]);

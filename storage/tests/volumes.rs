@@ -10,7 +10,8 @@ use strandline_storage::{AppendError, OpenError};
 
 /// Moves a part of the data directory away, as if its volume was not mounted. Returns where it is.
 fn unmount(disk: &SimDisk, part: &str) -> PathBuf {
-    let (path, away) = (Path::new(ROOT).join(part), Path::new("/away").to_owned());
+    let path = Path::new(ROOT).join(part);
+    let away = Path::new("/away").to_owned();
     disk.rename(&path, &away).unwrap();
     disk.create_dir_all(&path).unwrap();
     disk.sync_dir(Path::new("/")).unwrap();

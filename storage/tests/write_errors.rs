@@ -37,7 +37,8 @@ fn a_file_that_was_closed_with_unsynced_bytes_is_not_trusted_to_report_their_err
 #[test]
 fn an_error_of_writing_back_ends_the_process() {
     COMMIT_MODE.set(CommitMode::Journal);
-    let (disk, host) = (SimDisk::new(1), ManualHost::new());
+    let disk = SimDisk::new(1);
+    let host = ManualHost::new();
     // A full journal file would leave the bytes to a checkpoint.
     let config = StoreConfig { journal_file_bytes: 32 << 20, ..store_config() };
     let (store, report) = Store::open(Arc::new(disk.clone()), Path::new(ROOT), config, &host, NOW).unwrap();

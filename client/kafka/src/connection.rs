@@ -236,7 +236,8 @@ impl Connection {
         decode: D,
         within: Duration,
     ) -> impl Future<Output = Result<T, RequestError>> + use<T, D> {
-        let (shared, replied) = (self.shared.clone(), timeout(within, replied));
+        let shared = self.shared.clone();
+        let replied = timeout(within, replied);
         async move {
             let response = match replied.await {
                 Ok(Ok(bytes)) => bytes.and_then(decode),
@@ -282,7 +283,8 @@ fn not_sent(why: impl ToString) -> RequestError {
 }
 
 async fn write(mut io: impl AsyncWrite + Unpin, mut queued: mpsc::Receiver<Outgoing>, shared: Arc<Shared>) {
-    let (mut requests, mut out) = (Vec::new(), Vec::new());
+    let mut requests = Vec::new();
+    let mut out = Vec::new();
     while queued.recv_many(&mut requests, REQUESTS_PER_WRITE).await > 0 {
         {
             // Callers are registered before the write, because a response may come at once. The check is

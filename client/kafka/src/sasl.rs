@@ -122,7 +122,8 @@ impl Connection {
             let offered: Vec<&str> = handshake.mechanisms.iter().map(|name| name.as_str()).collect();
             let offered =
                 if offered.is_empty() { "no SASL authentication".to_owned() } else { offered.join(", ") };
-            let (code, mechanism) = (handshake.error_code, login.mechanism());
+            let code = handshake.error_code;
+            let mechanism = login.mechanism();
             let why = format!("code {code} to SaslHandshake {mechanism}; the listener offers {offered}");
             return Err(RequestError::LoginRefused(why));
         }

@@ -23,7 +23,8 @@ fn broker(responses: Vec<Vec<u8>>) -> Connection {
 }
 
 pub fn framed<R: Encodable + HeaderVersion>(correlation: i32, version: i16, response: R) -> Vec<u8> {
-    let (header, mut bytes) = (ResponseHeader::default().with_correlation_id(correlation), Vec::new());
+    let header = ResponseHeader::default().with_correlation_id(correlation);
+    let mut bytes = Vec::new();
     header.encode(&mut bytes, R::header_version(version)).unwrap();
     response.encode(&mut bytes, version).unwrap();
     [&(bytes.len() as u32).to_be_bytes()[..], &bytes].concat()
@@ -35,7 +36,8 @@ fn heartbeat(correlation: i32) -> Vec<u8> {
 
 #[tokio::test(start_paused = true)]
 async fn more_concurrent_calls_than_the_queue_holds_get_their_own_responses() {
-    let (connection, request) = (broker((0..3000).map(heartbeat).collect()), HeartbeatRequest::default());
+    let connection = broker((0..3000).map(heartbeat).collect());
+    let request = HeartbeatRequest::default();
     let responses = futures::future::join_all((0..3000).map(|_| connection.call(3, &request, SOON))).await;
     let mut numbers: Vec<_> = responses.into_iter().map(|one| one.unwrap().throttle_time_ms).collect();
     numbers.sort_unstable();
@@ -44,8 +46,8 @@ async fn more_concurrent_calls_than_the_queue_holds_get_their_own_responses() {
 
 #[tokio::test(start_paused = true)]
 async fn dropped_calls_and_requests_without_a_response_do_not_disturb_later_ones() {
-    let (connection, request) =
-        (broker(vec![heartbeat(0), vec![], heartbeat(2)]), HeartbeatRequest::default());
+    let connection = broker(vec![heartbeat(0), vec![], heartbeat(2)]);
+    let request = HeartbeatRequest::default();
     drop(connection.begin(3, &request, SOON));
     connection.send(9, &ProduceRequest::default(), SOON).await.unwrap();
     assert_eq!(connection.begin(3, &request, SOON).await.unwrap().throttle_time_ms, 2 << 16);
@@ -63,10 +65,12 @@ async fn a_silent_connection_ends_although_nobody_waits_for_its_response() {
 
 #[tokio::test(start_paused = true)]
 async fn a_missing_or_invalid_response_fails_all_calls_and_ends_the_connection() {
-    let (too_long, negative, too_short) =
-        (vec![0x7f, 0xff, 0xff, 0xff], vec![0xff; 5], vec![0, 0, 0, 2, 0, 0]);
+    let too_long = vec![0x7f, 0xff, 0xff, 0xff];
+    let negative = vec![0xff; 5];
+    let too_short = vec![0, 0, 0, 2, 0, 0];
     for response in [vec![], heartbeat(5), too_long, negative, too_short, vec![0, 0, 0, 4, 0, 0, 0, 0]] {
-        let (connection, request) = (broker(vec![response]), HeartbeatRequest::default());
+        let connection = broker(vec![response]);
+        let request = HeartbeatRequest::default();
         for call in [connection.begin(3, &request, SOON), connection.begin(3, &request, SOON)] {
             assert!(matches!(call.await, Err(NoResponse(_) | Malformed(_))));
         }
@@ -118,7 +122,8 @@ async fn a_scram_login_needs_the_signature_of_the_broker() {
     async fn log_in(code: i16, last: &'static str) -> Result<(), RequestError> {
         let step =
             |message: &'static str| SaslAuthenticateResponse::default().with_auth_bytes(message.into());
-        let (handshake, last) = (SaslHandshakeResponse::default(), step(last).with_error_code(code));
+        let handshake = SaslHandshakeResponse::default();
+        let last = step(last).with_error_code(code);
         let connection =
             broker(vec![framed(0, 1, handshake), framed(1, 2, step(CHALLENGE)), framed(2, 2, last)]);
         connection.log_in(&Login::Scram(SCRAM), SOON).await

@@ -31,7 +31,8 @@ pub type Users = BTreeMap<String, BTreeMap<&'static str, Credential>>;
 /// # Errors
 /// A message that names the first line whose credential cannot be read, without quoting it.
 pub fn parse(dump: &str) -> Result<Users, String> {
-    let (mut users, mut previous) = (Users::new(), "");
+    let mut users = Users::new();
+    let mut previous = "";
     for (line, number) in dump.lines().map(str::trim).zip(1..) {
         let read = if line.contains("USER_SCRAM_CREDENTIAL_RECORD\"") {
             read_record(line, &mut users)

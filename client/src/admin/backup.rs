@@ -172,7 +172,8 @@ impl Restore {
     /// `INVALID_RECORD` if the partition has records that this restore has not written, or does not end at
     /// `from`.
     pub async fn append(&self, partition: &TopicPartition, from: i64, to: i64, batches: Bytes) -> Result<()> {
-        let (inner, tp) = (&self.admin.client.inner, partition);
+        let inner = &self.admin.client.inner;
+        let tp = partition;
         let topic = inner.topic(&tp.topic, false).await?;
         inner
             .call(

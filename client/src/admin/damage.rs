@@ -59,7 +59,8 @@ impl Admin {
         let effect = if dry_run { Effect::ReadOnly } else { Effect::NotIdempotent };
         let answer = self
             .operate(format!("accept the loss of records of {partition}"), effect, |mut wire| {
-                let (topic, partition) = (partition.topic.to_string(), partition.partition);
+                let topic = partition.topic.to_string();
+                let partition = partition.partition;
                 wire.accept_loss(v1::AcceptLossRequest { topic, partition, dry_run })
             })
             .await?;

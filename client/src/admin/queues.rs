@@ -178,7 +178,8 @@ answers!(
 impl Admin {
     /// Returns all share groups, ordered by name.
     pub async fn list_queues(&self) -> Result<Vec<QueueListing>> {
-        let (what, request) = ("list share groups".to_owned(), v1::ListQueuesRequest {});
+        let what = "list share groups".to_owned();
+        let request = v1::ListQueuesRequest {};
         let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::list_queues, request).await?;
         Ok(answer.queues.into_iter().map(QueueListing::parse).collect())
     }
@@ -257,7 +258,8 @@ impl Admin {
             reason,
             validate_only,
         };
-        let (inner, via) = (&self.client.inner, Via::Leader(&tp.topic, tp.partition));
+        let inner = &self.client.inner;
+        let via = Via::Leader(&tp.topic, tp.partition);
         let effect = if validate_only { Effect::ReadOnly } else { Effect::NotIdempotent };
         let call = |connection: Connection, _| stub(connection.channel).settle_job(request.clone());
         let answer = inner.call_with(inner.deadline(), via, effect, call).await.map_err(|error| {
@@ -285,20 +287,23 @@ impl Admin {
     /// # Errors
     /// `GROUP_NOT_EMPTY`, `GROUP_NOT_FOUND`.
     pub async fn delete_queue(&self, group: &str) -> Result<()> {
-        let (what, request) = (format!("delete share group {group}"), named(group));
+        let what = format!("delete share group {group}");
+        let request = named(group);
         self.call_queues(what, Effect::NotIdempotent, QueuesClient::delete_queue, request).await.map(drop)
     }
 
     /// Returns all settings of a group, including the defaults. The group need not exist.
     pub async fn group_configs(&self, group: &str) -> Result<Vec<GroupConfig>> {
-        let (what, call) = (format!("settings of group {group}"), QueuesClient::describe_group_configs);
+        let what = format!("settings of group {group}");
+        let call = QueuesClient::describe_group_configs;
         let answer = self.call_queues(what, Effect::ReadOnly, call, named(group)).await?;
         Ok(answer.configs.into_iter().map(GroupConfig::parse).collect())
     }
 
     /// Returns the settings that were set explicitly, by group. This includes groups that do not exist yet.
     pub async fn list_group_configs(&self) -> Result<BTreeMap<String, BTreeMap<String, String>>> {
-        let (what, call) = ("list the settings of groups".to_owned(), QueuesClient::list_group_configs);
+        let what = "list the settings of groups".to_owned();
+        let call = QueuesClient::list_group_configs;
         let answer = self.call_queues(what, Effect::ReadOnly, call, v1::ListQueuesRequest {}).await?;
         Ok(answer.groups.into_iter().map(|listed| (listed.group, listed.configs)).collect())
     }
@@ -340,7 +345,8 @@ impl Admin {
     /// `GROUP_NOT_EMPTY`, `GROUP_NOT_FOUND`, `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn delete_queue_offsets(&self, group: &str, topics: Vec<String>) -> Result<()> {
         let request = v1::DeleteQueueOffsetsRequest { group: group.to_owned(), topics };
-        let (what, call) = (format!("delete offsets of group {group}"), QueuesClient::delete_queue_offsets);
+        let what = format!("delete offsets of group {group}");
+        let call = QueuesClient::delete_queue_offsets;
         self.call_queues(what, Effect::NotIdempotent, call, request).await.map(drop)
     }
 
@@ -350,7 +356,8 @@ impl Admin {
     /// # Errors
     /// `GROUP_NOT_FOUND`.
     pub async fn export_queue(&self, group: &str) -> Result<BTreeMap<TopicPartition, Bytes>> {
-        let (what, request) = (format!("export share group {group}"), named(group));
+        let what = format!("export share group {group}");
+        let request = named(group);
         let answer = self.call_queues(what, Effect::ReadOnly, QueuesClient::export_queue, request).await?;
         let partitions =
             answer.partitions.into_iter().map(|p| (TopicPartition::new(p.topic, p.partition), p.position));

@@ -168,7 +168,8 @@ impl Admin {
     pub async fn unclean_choices(&self, partition: &TopicPartition) -> Result<Vec<UncleanChoice>> {
         let answer = self
             .operate(format!("describe an election of {partition}"), Effect::ReadOnly, |mut wire| {
-                let (topic, partition) = (partition.topic.to_string(), partition.partition);
+                let topic = partition.topic.to_string();
+                let partition = partition.partition;
                 wire.describe_election(v1::DescribeElectionRequest { topic, partition })
             })
             .await?;

@@ -93,9 +93,11 @@ impl Admin {
     /// Lets the leader of a partition compare the bucket with the metadata, and returns the state after that.
     /// `None` if the topic is not tiered, or if the user may not describe the cluster.
     pub async fn check_tier(&self, partition: &TopicPartition) -> Result<Option<TierDescription>> {
-        let (inner, tp) = (&self.client.inner, partition);
+        let inner = &self.client.inner;
+        let tp = partition;
         let topic = inner.topic(&tp.topic, false).await?;
-        let (what, via) = (format!("check the objects of {tp}"), Via::Leader(&tp.topic, tp.partition));
+        let what = format!("check the objects of {tp}");
+        let via = Via::Leader(&tp.topic, tp.partition);
         let answer = inner
             .call(what, via, Effect::ReadOnly, |mut wire, leader_epoch| {
                 wire.list_offsets(v1::ListOffsetsRequest {

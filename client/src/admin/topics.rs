@@ -286,7 +286,8 @@ impl Admin {
     /// # Errors
     /// `OFFSET_OUT_OF_RANGE` if `before` is past the high watermark; `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn delete_records(&self, partition: &TopicPartition, before: Option<i64>) -> Result<i64> {
-        let (inner, tp) = (&self.client.inner, partition);
+        let inner = &self.client.inner;
+        let tp = partition;
         let steps = async {
             let topic = self.known(tp).await?;
             let answer = inner
@@ -312,7 +313,8 @@ impl Admin {
     /// eligible one is alive and the topic allows it (`unclean.leader.election.enable`). **Acknowledged
     /// records may be lost then.**
     pub async fn elect_leader(&self, partition: &TopicPartition, unclean: bool) -> Result<()> {
-        let (inner, tp) = (&self.client.inner, partition);
+        let inner = &self.client.inner;
+        let tp = partition;
         let steps = async {
             let topic = self.known(tp).await?;
             inner

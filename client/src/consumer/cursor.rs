@@ -120,7 +120,8 @@ impl Cursor {
     }
 
     fn damaged(&mut self, error: BatchError) -> Next {
-        let (tp, position) = (&self.partition, self.progress.position());
+        let tp = &self.partition;
+        let position = self.progress.position();
         if matches!(error, BatchError::CodecUnavailable { .. }) {
             // The batch is intact, so the application must not be advised to skip it.
             return Next::Damaged(Undecoded::Batch(error).into_error(tp, position));

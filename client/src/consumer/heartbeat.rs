@@ -37,7 +37,8 @@ impl Drop for Presence {
 
 /// Leaves the group. A static member does not: the group keeps it until its session times out.
 pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {
-    let (inner, options) = (&shared.client.inner, &shared.options);
+    let inner = &shared.client.inner;
+    let options = &shared.options;
     let Some(group) = &options.group else { return };
     let member = shared.group.member();
     if member.id.is_empty() || options.instance_id.is_some() {
@@ -60,7 +61,8 @@ pub(super) async fn leave(shared: &Arc<Shared>, why: &str) {
 
 /// The task that sends heartbeats.
 pub(super) async fn heartbeat(shared: Arc<Shared>) {
-    let (inner, options) = (shared.client.inner.clone(), shared.options.clone());
+    let inner = shared.client.inner.clone();
+    let options = shared.options.clone();
     let group = options.group.clone().expect("started only with a group");
     let mut polls = 0;
     let mut last_poll = Instant::now();

@@ -44,7 +44,8 @@ pub(super) async fn join_and_sync(
     owned: &Partitions,
     known: &BTreeMap<String, i32>,
 ) -> Result<Joined, JoinFailure> {
-    let (inner, options) = (&shared.client.inner, &shared.options);
+    let inner = &shared.client.inner;
+    let options = &shared.options;
     let group = options.group.as_deref().expect("a subscription has a group");
     let instance = options.instance_id.clone().unwrap_or_default();
     let address = match inner.coordinator(group).await {

@@ -43,7 +43,8 @@ impl ConsumerHandle {
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the partition is not assigned, or has a stream.
     pub fn partition_stream(&self, partition: &TopicPartition) -> Result<PartitionStream> {
         let id = self.shared.change(|state| state.positions.open_stream(partition))?;
-        let (shared, partition) = (self.shared.clone(), partition.clone());
+        let shared = self.shared.clone();
+        let partition = partition.clone();
         Ok(PartitionStream { shared, partition, id, reader: Reader::default() })
     }
 }

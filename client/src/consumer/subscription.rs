@@ -69,7 +69,8 @@ async fn check_names(shared: &Shared) -> Infallible {
             continue;
         };
         // The error stays the client's retry cause between two requests.
-        let (error, next) = (error.context("subscribe"), Instant::now() + PERIOD);
+        let error = error.context("subscribe");
+        let next = Instant::now() + PERIOD;
         while Instant::now() < next && unknown() == missing {
             shared.report(error.clone());
             sleep(RETRIES_RECENT / 2).await;

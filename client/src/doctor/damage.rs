@@ -12,7 +12,8 @@ pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
     for (id, report) in reports(facts) {
         let mut damaged = Vec::new();
         for range in &report.damaged_ranges {
-            let (first, last) = (range.offsets.start, range.offsets.end.saturating_sub(1));
+            let first = range.offsets.start;
+            let last = range.offsets.end.saturating_sub(1);
             if range.is_lost {
                 let (ids, offsets) = lost.entry((&range.partition, range.in_bucket)).or_default();
                 ids.insert(id);

@@ -119,7 +119,8 @@ async fn read_one(admin: &Admin, partition: &TopicPartition, offset: i64) -> Opt
 
 pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
     let examined = groups.iter().filter_map(|group| {
-        let (name, operand) = (shell::word(&group.name), shell::operand(&group.name));
+        let name = shell::word(&group.name);
+        let operand = shell::operand(&group.name);
         if !group.has_members {
             return Some(Finding {
                 kind: &GROUP_ABANDONED,

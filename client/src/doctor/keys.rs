@@ -34,7 +34,9 @@ pub(super) fn examine<'a>(
     facts: &'a Facts,
 ) -> BoxFuture<'a, (Vec<Finding>, Option<String>)> {
     Box::pin(async move {
-        let (mut findings, mut skipped, mut left) = (Vec::new(), None, MAX_PARTITIONS);
+        let mut findings = Vec::new();
+        let mut skipped = None;
+        let mut left = MAX_PARTITIONS;
         let deadline = Instant::now() + WITHIN;
         for topic in &facts.topics {
             // The ingest pipeline chooses its partitions itself.
@@ -68,7 +70,8 @@ async fn sample(admin: &Admin, facts: &Facts, topic: &TopicDescription, partitio
     let ends = admin.high_watermarks(&facts.status.brokers, std::slice::from_ref(topic), WITHIN).await;
     let reads: Vec<_> =
         ends.into_iter().take(partitions).map(|(tp, end)| newest(admin, tp, end, since_ms)).collect();
-    let (mut reads, mut places) = (futures::stream::iter(reads).buffered(CONCURRENCY), Places::new());
+    let mut reads = futures::stream::iter(reads).buffered(CONCURRENCY);
+    let mut places = Places::new();
     while let Some(keys) = reads.next().await {
         for (key, partition) in keys? {
             places.entry(key).or_default().insert(partition);
@@ -96,7 +99,8 @@ fn judge(topic: &TopicDescription, places: &Places, findings: &mut Vec<Finding>)
     let expected = |key: &[u8]| partition_for_key(key, topic.partitions.len() as i32).get();
     let split = places.values().filter(|partitions| partitions.len() > 1).count();
     let elsewhere = places.iter().filter(|(key, partitions)| !partitions.contains(&expected(key))).count();
-    let (name, all) = (&topic.name, count(places.len(), "recent key"));
+    let name = &topic.name;
+    let all = count(places.len(), "recent key");
     if split > 0 {
         let what =
             format!("topic {name} has dedup.key=key, but stores {split} of {all} in more than one partition");

@@ -122,7 +122,8 @@ async fn ask_listener(
     listener: &ListenerReport,
     is_used: bool,
 ) -> ((u64, String), Answer) {
-    let (address, name) = (&listener.advertised, listener.name.clone());
+    let address = &listener.advertised;
+    let name = listener.name.clone();
     let mut answer = match tokio::time::timeout(TIMEOUT, exchange(admin, address, cluster)).await {
         Ok(Ok(bytes)) => match Introduction::decode(&bytes) {
             Some(introduction) => Answer::Node(introduction),
@@ -153,7 +154,8 @@ async fn exchange(admin: &Admin, address: &str, cluster: &str) -> io::Result<Vec
     let mut io = admin.client.inner.pool.open_plain(address).await?;
     io.write_all(introduction::question(address, cluster).as_bytes()).await?;
     io.flush().await?;
-    let (mut io, mut answer) = (io.take(MAX_BYTES as u64), Vec::new());
+    let mut io = io.take(MAX_BYTES as u64);
+    let mut answer = Vec::new();
     // A reset after the answer does not count.
     while !introduction::is_complete(&answer) && io.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {}
     Ok(answer)
@@ -161,7 +163,9 @@ async fn exchange(admin: &Admin, address: &str, cluster: &str) -> io::Result<Vec
 
 /// Returns the findings, and the listeners that could not be checked from here.
 pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<String>) {
-    let (groups, mut findings, mut unchecked) = (groups(facts), Vec::new(), Vec::new());
+    let groups = groups(facts);
+    let mut findings = Vec::new();
+    let mut unchecked = Vec::new();
     let place = Place::of(facts, &groups).filter(|_| !answers.is_empty());
     for (name, group) in &groups {
         missing(name, &groups, &mut findings);

@@ -39,16 +39,24 @@ fn gain_spare(facts: &Facts, topic: &str, replicas: usize, configured: usize) ->
 }
 
 pub(super) fn examine(facts: &Facts, findings: &mut Vec<Finding>) {
-    let (mut leaderless, mut refusing, mut at_minimum, mut under) = (vec![], vec![], vec![], vec![]);
-    let (mut could_lead, mut missing) = (BTreeSet::new(), BTreeSet::new());
-    let (mut single, mut without_spare, mut too_few) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut most_intended, mut spare_cure) = (0, None);
+    let mut leaderless = vec![];
+    let mut refusing = vec![];
+    let mut at_minimum = vec![];
+    let mut under = vec![];
+    let mut could_lead = BTreeSet::new();
+    let mut missing = BTreeSet::new();
+    let mut single = Vec::new();
+    let mut without_spare = Vec::new();
+    let mut too_few = Vec::new();
+    let mut most_intended = 0;
+    let mut spare_cure = None;
     for topic in &facts.topics {
         let own = topic.configs.get(MIN_INSYNC_REPLICAS).and_then(|min| min.parse().ok());
         let configured = own.or_else(|| facts.minimums.get(&*topic.name).copied()).unwrap_or(1);
         let intended = facts.intended.get(&*topic.name);
         let needed = facts.needed.get(&*topic.name);
-        let (mut largest, mut has_spare) = (0, true);
+        let mut largest = 0;
+        let mut has_spare = true;
         for (at, partition) in topic.partitions.iter().enumerate() {
             let name = format!("{}-{}", topic.name, partition.partition);
             let wanted =
@@ -250,7 +258,8 @@ fn allow_writes(facts: &Facts, partitions: &[&PartitionDescription], most_intend
     }
     if !eligible.is_empty() {
         let leaders: BTreeSet<u64> = partitions.iter().filter_map(|partition| partition.leader).collect();
-        let (eligible, leaders) = (nodes(&eligible), nodes(&Vec::from_iter(leaders)));
+        let eligible = nodes(&eligible);
+        let leaders = nodes(&Vec::from_iter(leaders));
         return format!(
             "All records are also on {eligible}: check the network from there to {leaders}. If {leaders} cannot be reached, \
              stop it, and others lead. Do not lower min.insync.replicas, or only {leaders} could lead"

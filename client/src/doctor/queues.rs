@@ -25,7 +25,8 @@ pub(super) async fn gather(
         skipped.lock().push(format!("queues: those after the first {MAX_GROUPS} of {}", all.len()));
     }
     let groups: Vec<String> = all.into_iter().take(MAX_GROUPS).map(|queue| queue.group).collect();
-    let (mut queues, mut failure) = (Vec::new(), None);
+    let mut queues = Vec::new();
+    let mut failure = None;
     for described in admin.describe_queues(&groups).await? {
         match described {
             Ok(queue) => queues.push(queue),
@@ -40,7 +41,8 @@ pub(super) async fn gather(
 pub(super) fn examine(queues: &[QueueDescription]) -> Vec<Finding> {
     let mut findings = Vec::new();
     for queue in queues {
-        let (name, operand) = (shell::word(&queue.group), shell::operand(&queue.group));
+        let name = shell::word(&queue.group);
+        let operand = shell::operand(&queue.group);
         let known = || queue.partitions.iter().filter_map(|it| Some((&it.partition, it.status.as_ref()?)));
         if let Some(problem) = known().find_map(|(_, status)| status.letters_problem.as_ref()) {
             let dead = count(known().map(|(_, status)| status.dead as usize).sum(), "dead record");

@@ -239,8 +239,8 @@ mod tests {
     #[test]
     fn every_code_that_brokers_send_has_a_counterpart() {
         for number in (0..=45).filter(|number| *number != v1::ErrorCode::InvalidProducerEpoch as i32) {
-            let (ours, wire) =
-                (ErrorCode::try_from(number).unwrap(), v1::ErrorCode::try_from(number).unwrap());
+            let ours = ErrorCode::try_from(number).unwrap();
+            let wire = v1::ErrorCode::try_from(number).unwrap();
             assert_eq!(format!("{ours:?}"), format!("{wire:?}"));
             assert_eq!((ours.as_str_name(), i32::from(ours)), (wire.as_str_name(), number));
             assert_eq!(ErrorCode::from_str_name(wire.as_str_name()), Some(ours));

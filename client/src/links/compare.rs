@@ -102,7 +102,8 @@ impl Links {
     ) -> BoxFuture<'a, Result<Vec<Lack>>> {
         Box::pin(async move {
             let request = v1::CompareLinkRequest { link: link.to_owned(), topics: topics.to_vec() };
-            let (began, mut owed) = (Instant::now(), BTreeMap::new());
+            let began = Instant::now();
+            let mut owed = BTreeMap::new();
             loop {
                 let what = "compare the clusters".to_owned();
                 let mut found = call!(self, what, Effect::ReadOnly, compare_link, request)?.lacks;

@@ -87,7 +87,8 @@ impl Links {
         let request = v1::CheckLinkRequest { settings: Some(settings.wire()) };
         // Waits until the cluster is ready. The check itself may take longer than the time-out of a request.
         self.describe("", true).await?;
-        let (inner, mut last) = (&self.client.inner, Error::connection("no broker is known"));
+        let inner = &self.client.inner;
+        let mut last = Error::connection("no broker is known");
         for address in inner.candidates() {
             let request = request.clone();
             let checked = inner.call_connection(&address, CHECK_TIMEOUT, |connection| {
@@ -194,7 +195,8 @@ impl Links {
     /// Leaves out the batch with this offset, at which the partition has stopped because it is damaged or too large.
     pub async fn skip(&self, link: &str, partition: &TopicPartition, offset: i64) -> Result<()> {
         let what = format!("skip offset {offset} of {partition}");
-        let (link, topic) = (link.to_owned(), partition.topic.to_string());
+        let link = link.to_owned();
+        let topic = partition.topic.to_string();
         let request = v1::SkipBatchRequest { link, topic, partition: partition.partition, offset };
         call!(self, what, Effect::Idempotent, skip_batch, request).map(drop)
     }

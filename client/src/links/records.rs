@@ -79,9 +79,11 @@ impl Links {
         all: bool,
         mut progress: impl FnMut(&Verification),
     ) -> Result<Verification> {
-        let (mut total, mut cursor) = (Verification::default(), Bytes::new());
+        let mut total = Verification::default();
+        let mut cursor = Bytes::new();
         loop {
-            let (link, topic) = (link.to_owned(), partition.topic.to_string());
+            let link = link.to_owned();
+            let topic = partition.topic.to_string();
             let request = v1::VerifyLinkRequest { link, topic, partition: partition.partition, all, cursor };
             let step = call!(self, format!("verify {partition}"), Effect::ReadOnly, verify_link, request)?;
             total.records = total.records.saturating_add(step.records);
@@ -119,7 +121,8 @@ impl Links {
     /// `ACCESS_DENIED` unless this client may also `read` the topic.
     pub async fn read_lost(&self, range: &LostRange, offset: i64) -> Result<LinkPage> {
         let LostRange { partition, first_offset, end_offset, bytes, node_id, id } = range.clone();
-        let (topic, number) = (partition.topic.to_string(), partition.partition);
+        let topic = partition.topic.to_string();
+        let number = partition.partition;
         let range = v1::LostRange { node_id, id, topic, partition: number, first_offset, end_offset, bytes };
         let request = v1::ReadLostRequest { range: Some(range), offset };
         let what = format!("read the lost records of {partition}");
@@ -136,7 +139,8 @@ impl Links {
         partition: &TopicPartition,
         offset: Option<i64>,
     ) -> Result<LinkPage> {
-        let (link, topic) = (link.to_owned(), partition.topic.to_string());
+        let link = link.to_owned();
+        let topic = partition.topic.to_string();
         let request = v1::ReadStraysRequest { link, topic, partition: partition.partition, offset };
         let what = format!("read the strays of {partition}");
         decode(partition, offset, call!(self, what, Effect::ReadOnly, read_strays, request)?)
@@ -147,7 +151,8 @@ impl Links {
     /// # Errors
     /// `ACCESS_DENIED` unless this client may also `write` the topic.
     pub async fn add_strays(&self, link: &str, partition: &TopicPartition) -> Result<u64> {
-        let (link, topic) = (link.to_owned(), partition.topic.to_string());
+        let link = link.to_owned();
+        let topic = partition.topic.to_string();
         let request = v1::AddStraysRequest { link, topic, partition: partition.partition };
         let mut records = 0_u64;
         loop {

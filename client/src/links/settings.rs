@@ -189,7 +189,8 @@ impl LinkSasl {
 
     /// Logs in with `OAUTHBEARER` and tokens that each node gets from `token_url`.
     pub fn client_credentials(token_url: &str, client_id: &str, secret: &str, scope: Option<&str>) -> Self {
-        let (token_url, scope) = (token_url.into(), scope.unwrap_or_default().into());
+        let token_url = token_url.into();
+        let scope = scope.unwrap_or_default().into();
         LinkSasl { token_url, scope, ..Self::password("OAUTHBEARER", client_id, secret) }
     }
 }

@@ -230,7 +230,8 @@ impl LinkTopic {
     /// The part of its offsets that [`Links::verify`](super::Links::verify) has compared at the present leaders, from 0
     /// to 1. `None` if it is empty.
     pub fn verified_share(&self) -> Option<f64> {
-        let (mut verified, mut all) = (0.0, 0.0);
+        let mut verified = 0.0;
+        let mut all = 0.0;
         for partition in &self.partitions {
             let end = partition.high_watermark.max(partition.end_there.unwrap_or(0));
             let offsets = end.saturating_sub(partition.log_start).max(0) as f64;

@@ -219,7 +219,8 @@ impl Credentials {
             Source::Password { .. } | Source::Token(_) => unreachable!("these have a fixed header"),
         };
         let header = token.text.map(|text| secret_header("Bearer", &text)).transpose()?;
-        let (header, now) = (header.unwrap_or_else(|| HeaderValue::from_static("")), Instant::now());
+        let header = header.unwrap_or_else(|| HeaderValue::from_static(""));
+        let now = Instant::now();
         let lifetime = token.lifetime.map(|lifetime| lifetime.min(MAX_LIFETIME));
         Ok(Current {
             header,
@@ -277,7 +278,8 @@ impl Login {
 
     /// Returns a copy without a token.
     pub(crate) fn fresh(&self) -> Self {
-        let (credentials, fixed) = (self.credentials.clone(), self.fixed.clone());
+        let credentials = self.credentials.clone();
+        let fixed = self.fixed.clone();
         Login { credentials, fixed, tokens: tokio::sync::Mutex::default(), refused: Mutex::default() }
     }
 
@@ -455,7 +457,9 @@ impl Service<Request<Body>> for AuthorizedChannel {
         // The clone takes the place of the channel that `poll_ready` has made ready.
         let next = self.channel.clone();
         let mut channel = std::mem::replace(&mut self.channel, next);
-        let (login, finding, cluster) = (self.login.clone(), self.finding.clone(), self.cluster.clone());
+        let login = self.login.clone();
+        let finding = self.finding.clone();
+        let cluster = self.cluster.clone();
         // Any response may have addresses of other nodes, so the first one decides the cluster.
         let learn = move |response: &Response<Body>| {
             if let Some(id) = response.headers().get(CLUSTER_HEADER) {

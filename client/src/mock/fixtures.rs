@@ -64,7 +64,8 @@ pub(crate) fn topic(replicas: &[u64], isr: &[u64]) -> TopicDescription {
 
 /// Starts the nodes in memory. The port of each is its position, starting at 1.
 pub(crate) fn serve(nodes: impl Iterator<Item = Router>) -> (Client, Vec<Task>) {
-    let (mut listeners, mut servers) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut servers = Vec::new();
     for node in nodes {
         let (accept, incoming) = mpsc::channel::<std::io::Result<DuplexStream>>(16);
         listeners.push(accept);

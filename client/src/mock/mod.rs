@@ -125,7 +125,8 @@ impl Broker {
             );
         });
         let connector: crate::Connector = Arc::new(move |address| {
-            let (accept, accept_refusing) = (accept.clone(), accept_refusing.clone());
+            let accept = accept.clone();
+            let accept_refusing = accept_refusing.clone();
             Box::pin(async move {
                 let refused = || std::io::Error::new(std::io::ErrorKind::ConnectionRefused, address.clone());
                 let accept = match address.split_once(':') {

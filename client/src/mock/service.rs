@@ -103,10 +103,13 @@ impl Strandline for Service {
         offset_fetch: OffsetFetchRequest -> OffsetFetchResponse = |state, asked| {
             let found = asked.topics.iter().flat_map(|topic| {
                 let id = topic.topic_id[0];
-                let (commits, first_ms, step_ms) = (&state.commits, state.committed_ms, state.commit_step_ms);
+                let commits = &state.commits;
+                let first_ms = state.committed_ms;
+                let step_ms = state.commit_step_ms;
                 topic.partitions.iter().filter_map(move |partition| {
                     let offset = *commits.get(&(id, *partition))?;
-                    let (topic_id, partition) = (id_bytes(id), *partition);
+                    let topic_id = id_bytes(id);
+                    let partition = *partition;
                     Some(CommittedOffset {
                         topic_id, partition, offset, leader_epoch: -1,
                         commit_time_ms: first_ms + i64::from(partition) * step_ms, ..Default::default()

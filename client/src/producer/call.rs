@@ -98,7 +98,8 @@ mod tests {
         let sizes = [[40, 70].repeat(1000), vec![40, 100_000, 40, 5000, 40, 70]].concat();
         let mut pieces: VecDeque<Bytes> =
             sizes.iter().enumerate().map(|(n, size)| Bytes::from(vec![n as u8; *size])).collect();
-        let (whole, large) = (pieces.iter().flatten().copied().collect::<Vec<u8>>(), pieces[2001].clone());
+        let whole = pieces.iter().flatten().copied().collect::<Vec<u8>>();
+        let large = pieces[2001].clone();
         let frames: Vec<Bytes> = std::iter::from_fn(|| next_frame(&mut pieces)).collect();
         assert!(frames.len() < 20, "{} frames", frames.len());
         assert!(frames.iter().any(|frame| frame.as_ptr() == large.as_ptr()));

@@ -274,7 +274,9 @@ impl ProducerBuilder {
         };
         let shared = Shared::new(Accumulator::new(limits, inner.fork_rng()), self.buffer_bytes);
         let transactional = self.transactional_id.map(|id| {
-            let (client, shared, runtime) = (self.client.clone(), shared.clone(), runtime.clone());
+            let client = self.client.clone();
+            let shared = shared.clone();
+            let runtime = runtime.clone();
             TransactionalId::start(
                 id,
                 client,

@@ -87,7 +87,8 @@ impl Sticky {
                 None => available[rng.random_range(0..available.len())],
             }
         };
-        let (a, b) = (one(), one());
+        let a = one();
+        let b = one();
         if queued(b) < queued(a) { b } else { a }
     }
 }

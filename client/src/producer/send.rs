@@ -141,7 +141,8 @@ impl Producer {
     }
 
     fn attempt(&self, record: &RecordRef<'_>) -> Result<Attempt> {
-        let (shared, buffer_bytes) = (&self.inner.shared, self.inner.buffer_bytes);
+        let shared = &self.inner.shared;
+        let buffer_bytes = self.inner.buffer_bytes;
         let weight = record.weight();
         // Consumers refuse batches that decompress to more, however small the compressed batch is.
         let most = buffer_bytes.min(MAX_DECOMPRESSED_BYTES);
@@ -229,7 +230,8 @@ impl Producer {
 
     /// Takes the record's topic from the client's cache, or else starts its lookup and returns an error.
     fn look_up_in_background(&self, record: &RecordRef<'_>) -> Result<()> {
-        let (inner, need) = (self.inner.client.inner.clone(), self.need(record));
+        let inner = self.inner.client.inner.clone();
+        let need = self.need(record);
         if let Some(topic) = inner.cached(record.topic, need) {
             self.put_topic(&topic);
             return Ok(());

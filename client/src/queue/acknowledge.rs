@@ -72,7 +72,8 @@ impl Source {
                     listed.push((index, outcome.wire(receipt.wire)));
                 }
             }
-            let (mut places, mut calls) = (Vec::new(), Vec::new());
+            let mut places = Vec::new();
+            let mut calls = Vec::new();
             for ((topic_id, partition), listed) in partitions {
                 for chunk in listed.chunks(OUTCOMES_MAX) {
                     let (indexes, acknowledgements): (Vec<_>, _) = chunk.iter().cloned().unzip();
@@ -95,10 +96,13 @@ impl Source {
         partition: i32,
         acknowledgements: Vec<v1::Acknowledgement>,
     ) -> Vec<Result<()>> {
-        let (inner, group, count) = (&self.inner, self.group.clone(), acknowledgements.len());
+        let inner = &self.inner;
+        let group = self.group.clone();
+        let count = acknowledgements.len();
         let request =
             v1::AcknowledgeRequest { group, topic_id: id_bytes(topic_id), partition, acknowledgements };
-        let (mut backoff, mut in_doubt) = (Backoff::new(inner.options.retry), false);
+        let mut backoff = Backoff::new(inner.options.retry);
+        let mut in_doubt = false;
         let errors = loop {
             let error = match self.attempt(topic_id, &request).await {
                 Ok(results) if results.len() == count => {
@@ -127,7 +131,8 @@ impl Source {
     }
 
     async fn attempt(&self, topic_id: TopicId, request: &v1::AcknowledgeRequest) -> Result<Vec<v1::Error>> {
-        let (inner, partition) = (&self.inner, request.partition);
+        let inner = &self.inner;
+        let partition = request.partition;
         let need = Need { partition: Some(partition), ..Need::CURRENT };
         let known = self.describe().await?;
         // Another client may have received the record, with newer metadata.

@@ -32,7 +32,8 @@ pub struct Job {
 
 impl Job {
     pub(super) fn new(source: Arc<Source>, locked: LockedRecord) -> Job {
-        let ((decision, decided), (lose, lost)) = (oneshot::channel(), watch::channel(None));
+        let (decision, decided) = oneshot::channel();
+        let (lose, lost) = watch::channel(None);
         source.spawn(keep(source.clone(), locked.receipt.clone(), locked.lock, decided, lose));
         Job { locked, decision, lost }
     }

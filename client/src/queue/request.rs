@@ -59,7 +59,8 @@ impl Request {
         target: Target,
         options: ReceiveOptions,
     ) -> Self {
-        let ((respond, response), (_wanted, withdrawn)) = (oneshot::channel(), oneshot::channel());
+        let (respond, response) = oneshot::channel();
+        let (_wanted, withdrawn) = oneshot::channel();
         source.spawn(run(source.clone(), address, target.clone(), options, respond, withdrawn.shared()));
         Request { target, began: Instant::now(), waits: !options.max_wait.is_zero(), response, _wanted }
     }
@@ -84,7 +85,8 @@ async fn run(
     };
     let limit = options.max_wait + source.inner.options.request_timeout;
     let call = |connection| exchange(connection, request, withdrawn.clone()).boxed();
-    let (mut response, mut unused) = (Response::default(), Vec::new());
+    let mut response = Response::default();
+    let mut unused = Vec::new();
     let began = Instant::now();
     match source.inner.call_connection(&address, limit, call).await {
         Ok(received) => {
@@ -142,7 +144,8 @@ async fn run(
 /// have the memory.
 async fn return_too_large(source: &Arc<Source>, receipts: Vec<Receipt>, lock: Duration) {
     let mut returns = receipts.into_iter().map(|receipt| (receipt, Outcome::Return));
-    let (later, now) = (Vec::from_iter(returns.next()), Vec::from_iter(returns));
+    let later = Vec::from_iter(returns.next());
+    let now = Vec::from_iter(returns);
     if !later.is_empty() {
         let holder = source.clone();
         source.spawn(async move {

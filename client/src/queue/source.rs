@@ -31,7 +31,8 @@ pub(super) struct Source {
 
 impl Source {
     pub(super) fn new(client: &Client, topic: &str, group: &str) -> Arc<Source> {
-        let (inner, tasks) = (client.inner.clone(), watch::Sender::new(()));
+        let inner = client.inner.clone();
+        let tasks = watch::Sender::new(());
         Arc::new(Source {
             inner,
             topic: topic.into(),

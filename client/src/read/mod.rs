@@ -179,7 +179,8 @@ pub(crate) fn out_of_range(
     result: &v1::FetchPartitionResult,
 ) -> Option<Error> {
     result.error.as_ref()?;
-    let (log_start_offset, high_watermark) = (result.log_start_offset, result.high_watermark);
+    let log_start_offset = result.log_start_offset;
+    let high_watermark = result.high_watermark;
     let kind = ErrorKind::OffsetOutOfRange {
         partition: tp.clone(),
         position: offset,

@@ -277,7 +277,8 @@ impl Schemas {
         rows: RegistryRows,
     ) -> BoxFuture<'_, Result<v1::ListRegistryResponse>> {
         Box::pin(async move {
-            let (max_bytes, mut bytes) = (filter.max_bytes, 0);
+            let max_bytes = filter.max_bytes;
+            let mut bytes = 0;
             let (mut request, mut left) = filter.wire(rows)?;
             request.caller = self.caller();
             let mut all = v1::ListRegistryResponse::default();

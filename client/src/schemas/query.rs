@@ -89,7 +89,8 @@ impl SchemaQuery {
 
     /// Returns the request, and its purpose for error messages.
     pub(super) fn wire(self) -> Result<(v1::GetSchemaRequest, String)> {
-        let (by, subject) = (self.by?, &self.request.subject);
+        let by = self.by?;
+        let subject = &self.request.subject;
         let what = match &by {
             By::Id(id) => format!("get schema {id}"),
             By::Guid(guid) => format!("get schema {guid}"),

@@ -186,7 +186,8 @@ impl SchemaContent {
     pub(super) fn wire(&self) -> Result<v1::SchemaContent> {
         let mut references = Vec::with_capacity(self.references.len());
         for SchemaReference { name, subject, version } in &self.references {
-            let (name, subject) = (name.clone(), subject.clone());
+            let name = name.clone();
+            let subject = subject.clone();
             references.push(v1::SchemaReference { name, subject, version: version.wire()? });
         }
         Ok(v1::SchemaContent {

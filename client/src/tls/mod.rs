@@ -98,7 +98,8 @@ impl Tls {
     pub fn connector(self, inner: Connector) -> Result<Connector> {
         let tls = Arc::new(TlsClient::new(Tls { omits_alpn: true, ..self })?);
         Ok(Arc::new(move |address: String| {
-            let (tls, io) = (tls.clone(), inner(address.clone()));
+            let tls = tls.clone();
+            let io = inner(address.clone());
             Box::pin(async move { tls.connect(&address, io.await?).await })
         }))
     }

@@ -104,7 +104,8 @@ impl Tls {
         let mut config = match self.certificate.as_ref().zip(material.certificate.as_ref()) {
             None => builder.with_no_client_auth(),
             Some(((chain_source, key_source), (chain, key))) => {
-                let (chain_name, key_name) = (chain_source.name(), key_source.name());
+                let chain_name = chain_source.name();
+                let key_name = key_source.name();
                 let chain = pem::certificates(chain, &chain_name)?;
                 let key = pem::private_key(key, &key_name)?;
                 pem::check_pair(&chain, &chain_name, &key, &key_name)?;

@@ -60,7 +60,8 @@ impl Introduction {
 
 /// Returns the question for the listener at `address`, which is expected to belong to `cluster`.
 pub fn question(address: &str, cluster: &str) -> String {
-    let (address, cluster) = (address.escape_debug(), cluster.escape_debug());
+    let address = address.escape_debug();
+    let cluster = cluster.escape_debug();
     format!(
         "{METHOD}/ HTTP/1.1\r\nhost: {address}\r\n{CLUSTER_HEADER}: {cluster}\r\nconnection: close\r\n\r\n"
     )

@@ -25,7 +25,8 @@ impl Keys {
         let mut salted_password = vec![0; hash.output_len()];
         pbkdf2::derive(derivation, iterations, salt, password.as_bytes(), &mut salted_password);
         let key = hmac::Key::new(hashing, &salted_password);
-        let (client_key, server_key) = (hmac::sign(&key, b"Client Key"), hmac::sign(&key, b"Server Key"));
+        let client_key = hmac::sign(&key, b"Client Key");
+        let server_key = hmac::sign(&key, b"Server Key");
         let stored_key = digest::digest(hash, client_key.as_ref());
         Keys { salted_password, hashing, client_key, stored_key, server_key }
     }

@@ -243,7 +243,8 @@ proptest! {
                 }
             }
             for to in reached {
-                let (from_has, to_has) = (assignments[from].len(), assignments[&to].len());
+                let from_has = assignments[from].len();
+                let to_has = assignments[&to].len();
                 prop_assert!(to_has + 1 >= from_has, "{from} has {from_has}, {to} only {to_has}");
             }
         }

@@ -233,7 +233,9 @@ mod tests {
 
     #[test]
     fn the_time_is_that_of_a_majority() {
-        let (right, late, old) = (Some(NOW), Some(NOW - 50_000), None);
+        let right = Some(NOW);
+        let late = Some(NOW - 50_000);
+        let old = None;
         let wrong = Some(NOW + 9 * DAY);
         assert_eq!(time_of(&[wrong], 1), wrong, "there is no other");
         assert_eq!(time_of(&[right, right, wrong], 3), right);

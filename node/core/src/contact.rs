@@ -160,7 +160,8 @@ mod tests {
     #[test]
     fn a_slow_network_extends_the_wait_for_a_voter_but_one_pause_does_not() {
         let is_cut_off_after = |round_trips_ms: [u64; 2]| {
-            let (mut contact, mut now_ms) = (Contact::default(), 0);
+            let mut contact = Contact::default();
+            let mut now_ms = 0;
             for took_ms in round_trips_ms {
                 contact.asked(now_ms);
                 now_ms += took_ms;
@@ -168,8 +169,10 @@ mod tests {
             }
             contact.asked(now_ms);
             contact.tick(3_100, 0, now_ms + 3_100);
-            let (me, other) = (BrokerId(1), BrokerId(2));
-            let (contacts, voters) = (&BTreeMap::from([(other, contact)]), &BTreeSet::from([me, other]));
+            let me = BrokerId(1);
+            let other = BrokerId(2);
+            let contacts = &BTreeMap::from([(other, contact)]);
+            let voters = &BTreeSet::from([me, other]);
             Reach { me, contacts, voters, session_timeout_ms: 3_000 }.cut_off(false, now_ms + 3_100).is_some()
         };
         assert_eq!([[1, 1], [1, 7_000], [2_000, 2_000]].map(is_cut_off_after), [true, true, false]);

@@ -173,7 +173,8 @@ mod tests {
         assert_eq!(disk.sample(&free(GIB), 0), DiskHealth::Full);
         assert_eq!(disk.sample(&free(GIB + 1), CALM_MS - 1), DiskHealth::Full);
         assert_eq!(disk.sample(&free(GIB + 1), CALM_MS), DiskHealth::NearlyFull);
-        let (little, enough) = (free(2 * GIB + GIB / 4 - 1), free(2 * GIB + GIB / 4));
+        let little = free(2 * GIB + GIB / 4 - 1);
+        let enough = free(2 * GIB + GIB / 4);
         assert_eq!(disk.sample(&little, 9 * CALM_MS), DiskHealth::NearlyFull);
         assert_eq!(disk.sample(&enough, 10 * CALM_MS - 1), DiskHealth::NearlyFull);
         assert_eq!(disk.sample(&enough, 10 * CALM_MS), DiskHealth::Healthy);

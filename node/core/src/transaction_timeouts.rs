@@ -54,7 +54,8 @@ impl Timeouts {
         let before = std::mem::take(&mut self.0);
         let mut check = Check::default();
         for (id, holder, open) in agreed.open() {
-            let (producer, number) = (holder.identity.id, open.number);
+            let producer = holder.identity.id;
+            let number = open.number;
             let known = before.get(&(producer, number.0)).copied();
             let mut watched =
                 known.unwrap_or(Watched { age_ms: 0, checked_ms: now_ms, next_abort_ms: now_ms });
@@ -72,7 +73,8 @@ impl Timeouts {
                 let is_due = now_ms >= watched.next_abort_ms && check.aborts.len() < MAX_ABORTS;
                 if is_due && (overdue_ms >= COORDINATOR_FIRST_MS || coordinates(id)) {
                     watched.next_abort_ms = now_ms + ABORT_AGAIN_MS;
-                    let (id, reason) = (id.clone(), EndReason::Timeout);
+                    let id = id.clone();
+                    let reason = EndReason::Timeout;
                     check.aborts.push(Command::AbortTransaction { id, producer, number, reason });
                 }
             }

@@ -209,7 +209,8 @@ impl Chaos {
     }
 
     fn send(&mut self, i: usize, request: HeartbeatRequest) {
-        let (at, epoch) = (self.clients[i].at, request.epoch);
+        let at = self.clients[i].at;
+        let epoch = request.epoch;
         let reply = self.world.beat(at, request);
         self.clients[i].waiting = Some(Waiting { reply, sent_to: at, epoch });
         self.clients[i].full = false;

@@ -30,7 +30,8 @@ fn classic(member: &str, owned: Partitions) -> ClassicJoin {
 impl World {
     /// Joins and syncs. Returns the generation and the partitions that may be consumed in it.
     fn rejoined(&mut self, join: ClassicJoin) -> (i32, Partitions) {
-        let (member, now) = (join.member_id.clone(), self.now());
+        let member = join.member_id.clone();
+        let now = self.now();
         let reply = self.reply_id();
         let effects = self.coordinators[0].classic_join(join, reply, &self.image, now);
         self.carry_out(0, effects);

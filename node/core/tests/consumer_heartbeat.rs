@@ -182,7 +182,8 @@ fn a_static_member_comes_back_to_its_partitions_without_a_rebalance() {
     world.exchange(join_static("m1", "i1", &["a"]));
     world.exchange(join("m2", &["a"]));
     world.converge();
-    let (epoch, had) = (world.agreed().unwrap().epoch, world.assigned("m1"));
+    let epoch = world.agreed().unwrap().epoch;
+    let had = world.assigned("m1");
     assert_eq!(world.refused(join_static("m3", "i1", &["a"])), GroupError::UnreleasedInstanceId);
     let leave = HeartbeatRequest { instance_id: Some("i1".into()), ..plain("m1", LEAVE_TEMPORARILY_EPOCH) };
     assert_eq!(world.exchange(leave), (LEAVE_TEMPORARILY_EPOCH, None));
@@ -413,7 +414,8 @@ fn a_lost_proposal_is_sent_again_and_applied_once() {
 #[test]
 fn failover_keeps_members_epochs_and_assignments() {
     let mut world = World::stable(&[("a", 4)], &["m1", "m2"]);
-    let (proposed, before) = (world.proposed, world.summary());
+    let proposed = world.proposed;
+    let before = world.summary();
     let next = world.adopt();
     world.coordinators.swap(0, next);
     world.advance(1);

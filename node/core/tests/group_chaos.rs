@@ -210,8 +210,10 @@ impl Chaos {
             let ids = answer.members.iter().map(|m| m.member_id.clone());
             assignments = ids.zip(hands.into_iter().map(Arc::from)).collect();
         }
-        let (at, member, instance, generation) =
-            (client.at, client.member_id.clone(), client.instance.clone(), client.generation);
+        let at = client.at;
+        let member = client.member_id.clone();
+        let instance = client.instance.clone();
+        let generation = client.generation;
         let sent = client.sent_instance(n);
         let reply = self.world.sync_as(at, &member, sent.as_deref(), generation, assignments);
         self.record.asked.insert(reply, Asked { member_id: member, instance, generation });
@@ -221,8 +223,10 @@ impl Chaos {
 
     fn work(&mut self, i: usize, owned: &[u8], n: usize) {
         let client = &self.clients[i];
-        let (member, instance) = (client.member_id.clone(), client.sent_instance(n));
-        let (generation, now) = (Generation(client.generation), self.world.now());
+        let member = client.member_id.clone();
+        let instance = client.sent_instance(n);
+        let generation = Generation(client.generation);
+        let now = self.world.now();
         let coordinator = &mut self.world.coordinators[client.at];
         let result = if n.is_multiple_of(2) && !owned.is_empty() {
             let partition = owned[n / 2 % owned.len()];
@@ -271,7 +275,8 @@ impl Chaos {
     /// Some client sends a member id with the instance id of another member, or with none.
     fn mix_ids(&mut self, n: usize) {
         let count = self.clients.len();
-        let (at, now) = (n % 2, self.world.now());
+        let at = n % 2;
+        let now = self.world.now();
         let member = self.clients[n / 2 % count].member_id.clone();
         let instance = self.clients[n / 2 / count % count].instance.clone();
         if n.is_multiple_of(3) {
@@ -293,7 +298,8 @@ impl Chaos {
 
     fn leave(&mut self, i: usize) {
         let client = &self.clients[i];
-        let (member, at) = (client.member_id.clone(), client.at);
+        let member = client.member_id.clone();
+        let at = client.at;
         if matches!(client.state, State::Member { .. }) {
             let _ = self.world.leave(at, &member);
             self.crash_or_return(i);

@@ -11,9 +11,11 @@ use strandline_record::Generation;
 fn a_group_forms_in_two_agreements_and_members_learn_only_agreed_state() {
     let mut w = World::new();
     assert_eq!(w.summary(0), "Dead 0: ");
-    let (m1, m2) = (w.introduce(0), w.introduce(0));
+    let m1 = w.introduce(0);
+    let m2 = w.introduce(0);
     assert_eq!((&*m1, &*m2), ("m1", "m2"));
-    let (j1, j2) = (w.join(0, dynamic("m1")), w.join(0, dynamic("m2")));
+    let j1 = w.join(0, dynamic("m1"));
+    let j2 = w.join(0, dynamic("m2"));
     assert_eq!(w.summary(0), "PreparingRebalance 0: m1 m2");
     // The first rebalance waits for more members, and once more because m2 joined within the delay.
     w.advance(499);
@@ -29,7 +31,8 @@ fn a_group_forms_in_two_agreements_and_members_learn_only_agreed_state() {
     let early = w.sync(0, "m1", 1, &[]);
     assert_eq!(w.refused(early), GroupError::IllegalGeneration);
     w.show(0);
-    let (a1, a2) = (w.joined(j1), w.joined(j2));
+    let a1 = w.joined(j1);
+    let a2 = w.joined(j2);
     assert_eq!((a1.generation, &*a1.leader, &*a1.protocol), (Generation(1), "m1", "range"));
     assert_eq!(a1.members.iter().map(|m| &*m.member_id).collect::<Vec<_>>(), ["m1", "m2"]);
     assert!(a2.members.is_empty(), "the leader alone gets the member list");
@@ -65,7 +68,8 @@ fn members_of_the_old_generation_commit_until_the_next_is_agreed_and_not_after()
     let check = w.coordinators[0].commit_check(&"m1".into(), None, Some(Generation(1)), now);
     assert!(check.unwrap().is_some());
     assert_eq!(w.commit(Some(("m1", 1))), Response::Done);
-    let (j1, j2) = (w.join(0, dynamic("m1")), w.join(0, dynamic("m2")));
+    let j1 = w.join(0, dynamic("m1"));
+    let j2 = w.join(0, dynamic("m2"));
     // The next generation is proposed; the old one is still current.
     assert_eq!(w.proposals.len(), 1);
     assert_eq!(w.commit(Some(("m2", 1))), Response::Done);

@@ -37,7 +37,8 @@ fn lead(cluster: &Cluster, replica: &mut Replica) -> Leader {
 }
 
 fn report(cluster: &mut Cluster, broker: u64) {
-    let (id, epoch) = (id(broker), cluster.epoch(broker));
+    let id = id(broker);
+    let epoch = cluster.epoch(broker);
     cluster.apply(Command::ReplicaDamaged { id, epoch, tp: tp(0), from: Offset(0) });
 }
 
@@ -81,7 +82,8 @@ fn a_restarted_broker_takes_no_role_until_its_image_holds_its_registration() {
 #[test]
 fn a_role_lasts_for_one_leader_epoch() {
     let mut cluster = cluster();
-    let (mut one, mut two) = (replica(1), replica(2));
+    let mut one = replica(1);
+    let mut two = replica(2);
     lead(&cluster, &mut one);
     two.follow(two.follower_start(id(1), cluster.partition(0), cluster.epoch(2), LOG));
     assert_eq!([decide(&cluster, 1, &mut one), decide(&cluster, 2, &mut two)], [Keep, Keep]);
@@ -92,7 +94,8 @@ fn a_role_lasts_for_one_leader_epoch() {
 #[test]
 fn a_follower_may_begin_again_in_the_same_epoch_but_a_leader_may_not() {
     let mut cluster = cluster();
-    let (mut one, mut two) = (replica(1), replica(2));
+    let mut one = replica(1);
+    let mut two = replica(2);
     let leader = lead(&cluster, &mut one);
     one.stop_leading(&leader);
     assert_eq!(decide(&cluster, 1, &mut one), idle(IdleReason::NoLeader));
@@ -123,7 +126,8 @@ fn a_leader_begins_with_the_saved_high_watermark_only_until_the_process_has_lear
 #[test]
 fn a_damaged_replica_is_repaired_once_its_report_is_in_the_image() {
     let mut cluster = cluster();
-    let (mut one, mut two) = (damaged(&cluster, 1), damaged(&cluster, 2));
+    let mut one = damaged(&cluster, 1);
+    let mut two = damaged(&cluster, 2);
     assert_eq!(decide(&cluster, 1, &mut one), idle(IdleReason::Damaged));
     assert_eq!(decide(&cluster, 2, &mut two), idle(IdleReason::Damaged));
     report(&mut cluster, 2);

@@ -46,7 +46,8 @@ impl Leader {
     }
 
     fn fail_over(&mut self) {
-        let (rules, agreed) = (self.core.rules(), &self.agreed);
+        let rules = self.core.rules();
+        let agreed = &self.agreed;
         self.core =
             SharePartition::new(rules, agreed.revision, agreed.cursor, &mut agreed.open(), self.end());
     }
@@ -72,7 +73,8 @@ impl Leader {
     }
 
     fn fetch(&mut self, most: usize) -> Vec<Receipt> {
-        let (end, core) = (self.end(), &mut self.core);
+        let end = self.end();
+        let core = &mut self.core;
         let records = || (0..).map(Offset).zip(self.log.iter().copied());
         core.set_visible(Offset(0)..end);
         if let Some((after, within)) = core.wanted_scan() {
@@ -88,7 +90,8 @@ impl Leader {
             core.read(offset, self.log[offset.0 as usize]);
         }
         self.serial += 1;
-        let (serial, epoch) = (self.serial, LeaderEpoch(1));
+        let serial = self.serial;
+        let epoch = LeaderEpoch(1);
         let lock = Lock { member: Some("m".into()), serial, duration_ms: LOCK_MS, origin: None };
         let chosen = core.choose(most, true).into_iter();
         let receipts = chosen.map(|offset| {
@@ -219,7 +222,9 @@ proptest! {
         let facts = |&(key, deliver_at_ms)| RecordFacts { key: Some(key), timestamp_ms: 0, deliver_at_ms };
         let rules = Rules { is_ordered: true, open_max: 6, backoff_ms: 50, delivery_limit: 1_000, ..RULES };
         let mut leader = Leader::new(rules, records.iter().map(facts).collect());
-        let (mut held, mut accepted, mut saved) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
+        let mut held = Vec::new();
+        let mut accepted = BTreeSet::new();
+        let mut saved = BTreeSet::new();
         let calm = [(0, 0), (2, usize::MAX), (4, 0), (6, 19)].into_iter().cycle().take(4 * 60);
         for (kind, n) in steps.into_iter().chain(calm) {
             match kind {

@@ -46,13 +46,18 @@ impl Producer {
 
     /// Adds partition 0, and returns the identity of the transaction.
     fn open(&mut self) -> ProducerIdentity {
-        let (id, identity, flow, partitions) = (ID.into(), self.identity, self.flow, vec![tp(0)]);
+        let id = ID.into();
+        let identity = self.identity;
+        let flow = self.flow;
+        let partitions = vec![tp(0)];
         self.agree(Command::AddToTransaction { id, identity, flow, partitions, seen: u64::MAX, now_ms: 0 });
         identity
     }
 
     fn end(&mut self, outcome: TransactionOutcome) -> ClosingTransaction {
-        let (id, identity, flow) = (ID.into(), self.identity, self.flow);
+        let id = ID.into();
+        let identity = self.identity;
+        let flow = self.flow;
         self.agree(Command::EndTransaction { id, identity, flow, outcome, seen: u64::MAX });
         self.agreed().closing(tp(0)).last().unwrap().clone()
     }
@@ -106,7 +111,8 @@ fn a_marker_is_written_unless_the_log_shows_that_it_has_been() {
     producer.complete(Aborted);
     let identity = producer.open();
     let closing = producer.end(Committed);
-    let (epoch, number) = (ProducerEpoch(2), TransactionNumber(2));
+    let epoch = ProducerEpoch(2);
+    let number = TransactionNumber(2);
     let missing = MarkerState::Missing(Marker { producer: identity.id, epoch, outcome: Committed, number });
     for (log, state) in [
         (None, missing),
@@ -221,7 +227,8 @@ fn each_transaction_has_its_own_time_and_other_nodes_abort_later() {
 
 #[test]
 fn a_restarted_node_counts_on_from_the_stored_age_of_the_same_transaction() {
-    let (mut producer, mut timeouts) = (Producer::new(Explicit), Timeouts::default());
+    let mut producer = Producer::new(Explicit);
+    let mut timeouts = Timeouts::default();
     producer.open();
     assert_eq!(timeouts.check(producer.agreed(), |_| false, 0).ages, []);
     let store = Command::AgeTransactions { ages: timeouts.check(producer.agreed(), |_| false, 3_000).ages };

@@ -99,7 +99,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn idle_connections_stay_open_while_there_are_enough_but_a_request_head_must_arrive_quickly() {
-        let (control, slots) = (ReadControl::default(), Arc::new(Semaphore::new(1)));
+        let control = ReadControl::default();
+        let slots = Arc::new(Semaphore::new(1));
         let timer = HeadTimer::new(control.clone(), Crowding::new(slots.clone(), 1), LIMIT);
         let began = Instant::now();
         timer.sleep(IDLE).await;

@@ -110,7 +110,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn topics_that_take_no_writes_hold_up_no_others() {
-        let (lanes, ms) = (&Lanes::new(), Duration::from_millis);
+        let lanes = &Lanes::new();
+        let ms = Duration::from_millis;
         let request = move |topic: String, at_ms: u64, takes_ms: u64| async move {
             sleep(ms(at_ms)).await;
             let began = Instant::now();

@@ -111,7 +111,8 @@ impl<C: AsyncRead + Unpin> AsyncRead for ThrottledConnection<C> {
         let pause = this.control.0.pause.load(Ordering::Relaxed);
         if pause > 0 {
             this.control.0.pause.store(0, Ordering::Relaxed);
-            let (app, wait) = (this.app.clone(), Duration::from_millis(pause.into()));
+            let app = this.app.clone();
+            let wait = Duration::from_millis(pause.into());
             this.waiting = Some(Box::pin(async move { app.admission.room(wait).await }));
         }
         if let Some(waiting) = &mut this.waiting {

@@ -271,7 +271,8 @@ mod tests {
 
     #[test]
     fn letters_with_the_same_key_are_merged_and_marked_together() {
-        let (one, two) = (EventId::of(b"1").to_string(), EventId::of(b"2").to_string());
+        let one = EventId::of(b"1").to_string();
+        let two = EventId::of(b"2").to_string();
         let again = format!("{two}#1");
         let mut letters = Letters::default();
         for record in [

@@ -49,7 +49,8 @@ mod tests {
     #[test]
     fn a_request_is_refused_until_others_have_ended() {
         let expansion = Expansion::default();
-        let (first, _second) = (expansion.hold(500, 100).unwrap(), expansion.hold(40, 100).unwrap());
+        let first = expansion.hold(500, 100).unwrap();
+        let _second = expansion.hold(40, 100).unwrap();
         assert_eq!(expansion.hold(11, 100).unwrap_err().status(), StatusCode::TOO_MANY_REQUESTS);
         assert!(expansion.hold(10, 100).is_ok());
         drop(first);

@@ -121,7 +121,9 @@ impl Reader<'_> {
     /// Polls records of all partitions, and waits for the first. The error, if any, belongs to the record
     /// after them.
     async fn poll(&mut self) -> (Vec<ConsumerRecord>, Option<Error>) {
-        let (mut records, mut bytes, mut wait) = (Vec::new(), 0, POLL_TIMEOUT);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut wait = POLL_TIMEOUT;
         while records.len() < RECORDS && bytes < BYTES {
             match self.consumer.poll(RECORDS - records.len(), wait).await {
                 Ok(more) if more.is_empty() => break,

@@ -163,7 +163,8 @@ pub(super) fn rejected(
     version: RulesVersion,
     suffix: &str,
 ) -> Record {
-    let (reason, client) = (rejection.to_string(), rejection.client());
+    let reason = rejection.to_string();
+    let client = rejection.client();
     let record = with_tenant(Record::to(REJECTED), tenant)
         .key(id.to_string())
         .value(original.to_owned())
@@ -287,7 +288,8 @@ pub(super) fn own(value: &str) -> Option<(Option<Tenant>, Event, &str)> {
     };
     let amount = Amount::from_event(&value.amount).ok()?;
     let (time_ms, _) = parse_bound(&value.timestamp)?;
-    let (client, metric) = (value.client.into_owned(), value.metric.into_owned());
+    let client = value.client.into_owned();
+    let metric = value.metric.into_owned();
     let event = Event { client, metric, amount, time_ms };
     // The same limits as in the rules, so that no store has to cope with other names.
     let usable = |name: &str| !name.is_empty() && name.len() <= 1024 && !name.chars().any(char::is_control);

@@ -156,7 +156,9 @@ impl Ingest {
         let now_ms = self.client.now_ms();
         // Distinguishes events without a time that arrive in the same millisecond.
         let request = LazyCell::new(|| self.client.fork_seed());
-        let (mut tenants, mut all, mut lines) = (Vec::new(), Vec::new(), BTreeMap::new());
+        let mut tenants = Vec::new();
+        let mut all = Vec::new();
+        let mut lines = BTreeMap::new();
         for (at, original) in events.iter().enumerate() {
             let name = || format!("{:016x}-{at}", *request);
             let (tenant, found) =
@@ -225,7 +227,8 @@ impl Ingest {
         let rules = patience.wait(self.rules()).await??;
         let (tenants, found) = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
-        let (limits, clock) = (&rules.in_force.document.tenants, || self.client.now_ms());
+        let limits = &rules.in_force.document.tenants;
+        let clock = || self.client.now_ms();
         let admitted_ms = self.quotas.admit(limits, &tenants, store.as_deref(), clock).await?;
         let record = |at: usize, suffix: &str| match &found[at] {
             (_, Ok(found)) => {
@@ -287,8 +290,9 @@ impl Ingest {
                 (Ok(delivery), None | Some(Some(None))) => Outcome::Accepted(delivery),
                 (Ok(delivery), Some(Some(Some(row)))) => Outcome::of_row(&delivery, row.clone()),
                 (Ok(delivery), Some(None)) => {
-                    let (topic, partition, offset) =
-                        (delivery.topic.to_string(), delivery.partition, delivery.offset.unwrap_or(-1));
+                    let topic = delivery.topic.to_string();
+                    let partition = delivery.partition;
+                    let offset = delivery.offset.unwrap_or(-1);
                     let row = StoredEvent {
                         topic,
                         partition,

@@ -156,7 +156,8 @@ impl TopicManager {
     /// Looks up the topics; the error has the names of the missing ones.
     pub(super) async fn find(&self) -> Result<Result<Topics, Vec<&'static str>>, NoTopics> {
         let admin = self.client.admin();
-        let (mut found, mut missing) = (Vec::with_capacity(TOPICS.len()), Vec::new());
+        let mut found = Vec::with_capacity(TOPICS.len());
+        let mut missing = Vec::new();
         for name in TOPICS {
             match admin.describe_topic(name).await {
                 Ok(topic) => found.push(topic),

@@ -187,7 +187,8 @@ async fn redriven(place: &Location) {
 }
 
 async fn retried(place: &Location) {
-    let (store, event) = (place.open().await, || same_event("a"));
+    let store = place.open().await;
+    let event = || same_event("a");
     store.apply(batch(0, 0, 1, vec![failed(0, event())])).await.unwrap();
     store.apply(batch(0, 1, 3, vec![write(1, event()), write(2, event())])).await.unwrap();
     assert_eq!(store.totals().await.unwrap(), Totals { processed: 1, duplicates: 1, ..Totals::default() });
@@ -223,7 +224,8 @@ async fn exact(place: &Location) {
 
 /// A member that lost its partition without noticing writes the same records as the new owner.
 async fn two_writers(place: &Location) {
-    let (old, new) = (place.open().await, place.open().await);
+    let old = place.open().await;
+    let new = place.open().await;
     let part = |at: i64| {
         let writes = (at * 10..at * 10 + 10).map(|offset| write(offset, event("a", "m", "1", offset)));
         batch(0, at * 10, at * 10 + 10, writes.collect())

@@ -36,7 +36,8 @@ struct Model {
 
 /// Compares all kinds of queries with a simple model, while events arrive, are merged, expire and are restored.
 pub async fn model(place: &Location) {
-    let (rng, store) = (StdRng::seed_from_u64(12), place.open().await);
+    let rng = StdRng::seed_from_u64(12);
+    let store = place.open().await;
     let mut model = Model { rng, store, rows: BTreeMap::new(), duplicates: Vec::new(), next: [0; 3] };
     for round in 0..12 {
         for _ in 0..4 {
@@ -84,7 +85,8 @@ impl Model {
     }
 
     fn some_write(&mut self, offset: i64) -> (Write, Event) {
-        let (tenant, received_ms) = (self.tenant(), self.time());
+        let tenant = self.tenant();
+        let received_ms = self.time();
         let event = if self.rng.random_bool(0.1) && !self.rows.is_empty() {
             self.rows.values().nth(self.rng.random_range(0..self.rows.len())).unwrap().event.clone()
         } else {
@@ -121,7 +123,9 @@ impl Model {
     async fn expire(&mut self) {
         let archived = BTreeMap::from([(source(0), self.next[0]), (source(1), self.next[1] / 2)]);
         let holes = BTreeMap::from([(source(1), self.next[1] / 8)]);
-        let (tenant, before_ms, kept) = (self.tenant(), TIMES[2], TIMES[1]..TIMES[1] + 10 * MINUTE);
+        let tenant = self.tenant();
+        let before_ms = TIMES[2];
+        let kept = TIMES[1]..TIMES[1] + 10 * MINUTE;
         for row in self.rows.values_mut().filter(|row| row.write.tenant == tenant) {
             row.expired |= row.event.time_ms.max(row.write.received_ms) < before_ms
                 && archived.get(&source(row.partition)).is_some_and(|end| row.write.offset < *end)
@@ -133,7 +137,8 @@ impl Model {
     }
 
     async fn restore(&mut self) {
-        let (mut writes, mut expected) = (Vec::new(), 0);
+        let mut writes = Vec::new();
+        let mut expected = 0;
         for row in self.rows.values_mut().filter(|row| row.write.offset % 2 == 0) {
             expected += u64::from(std::mem::take(&mut row.expired));
             writes.push(row.write.clone());
@@ -143,7 +148,8 @@ impl Model {
     }
 
     async fn totals(&mut self) {
-        let (from, to) = (self.time(), self.time());
+        let from = self.time();
+        let to = self.time();
         for range in [None, Some(from.min(to)..from.max(to) + 1)] {
             let counts = |received_ms: i64| {
                 let minute = received_ms.div_euclid(MINUTE) * MINUTE;
@@ -263,18 +269,21 @@ impl Model {
         if self.cuts_expired(&query) {
             return assert!(matches!(found, Err(StoreError::Expired { .. })), "{query:?}");
         }
-        let (found, expected) = (found.unwrap(), self.groups(&query));
+        let found = found.unwrap();
+        let expected = self.groups(&query);
         let keys: Vec<_> = expected.iter().map(|(key, _)| key).collect();
         assert_eq!(found.iter().map(|series| &series.key).collect::<Vec<_>>(), keys, "{query:?}");
         for (series, (_, intervals)) in found.iter().zip(&expected) {
             assert_eq!(series.points.len(), intervals.len());
             series.points.iter().zip(intervals).for_each(|(point, events)| compare(&query, point, events));
         }
-        let (from_ms, to_ms) = (query.edges_ms[0], query.edges_ms[1]);
+        let from_ms = query.edges_ms[0];
+        let to_ms = query.edges_ms[1];
         let whole = SeriesQuery { edges_ms: vec![from_ms, to_ms], top: None, ..query.clone() };
         let expected = self.groups(&whole).into_iter().map(|(key, intervals)| (key, bucket(&intervals[0])));
         let SeriesQuery { tenant, client, metric, by_client, by_metric, .. } = query;
-        let (from_ms, to_ms) = ((from_ms > i64::MIN).then_some(from_ms), Some(to_ms));
+        let from_ms = (from_ms > i64::MIN).then_some(from_ms);
+        let to_ms = Some(to_ms);
         let query = AggregateQuery { tenant, client, metric, from_ms, to_ms, by_client, by_metric };
         assert_eq!(
             self.store.aggregate(query).await.unwrap(),

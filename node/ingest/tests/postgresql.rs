@@ -160,7 +160,8 @@ async fn given_up(url: &str) {
     other.batch_execute("BEGIN; LOCK TABLE strandline_ingest.arrivals").await.unwrap();
     let next = batch(0, 1, 2, vec![write(1, event("a", "m", "2", 0))]);
     let call = tokio::spawn({
-        let (store, next) = (store.clone(), next.clone());
+        let store = store.clone();
+        let next = next.clone();
         async move { store.apply(next).await }
     });
     let until_waiting = async |wanted: i64| {

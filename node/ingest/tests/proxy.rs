@@ -30,7 +30,8 @@ async fn start_proxy(url: &str) -> Proxy {
             all.lock().unwrap().push(Vec::new());
             let (mut from_store, mut to_store) = store.into_split();
             let (mut from_server, mut to_server) = server.into_split();
-            let (all, mut hush) = (all.clone(), hush.clone());
+            let all = all.clone();
+            let mut hush = hush.clone();
             tokio::spawn(async move {
                 let there = async {
                     let mut bytes = vec![0; 1 << 16];
@@ -56,7 +57,8 @@ async fn start_proxy(url: &str) -> Proxy {
 fn messages(sent: &[u8]) -> Vec<(char, String)> {
     let length = |at: usize| u32::from_be_bytes(sent[at..at + 4].try_into().unwrap()) as usize;
     // A request for TLS, which the server refuses, and the startup message have no type.
-    let (mut at, mut messages) = (length(0), Vec::new());
+    let mut at = length(0);
+    let mut messages = Vec::new();
     at += length(at);
     while at < sent.len() {
         let end = at + 1 + length(at + 1);

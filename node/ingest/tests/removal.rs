@@ -39,7 +39,8 @@ fn selected(write: &Write) -> [SelectedEvent; 1] {
 
 /// Compares a tenant with one that has never had the events.
 pub async fn taken_back(place: &Location) {
-    let (store, mut rng) = (place.open().await, StdRng::seed_from_u64(3));
+    let store = place.open().await;
+    let mut rng = StdRng::seed_from_u64(3);
     let mut writes: Vec<Write> = (0..2_000)
         .map(|offset| {
             let spread = [100_000, 50_000_000, 4_000_000_000][offset as usize % 3];
@@ -95,7 +96,8 @@ pub async fn taken_back(place: &Location) {
 }
 
 pub async fn order(place: &Location) {
-    let (store, other_gateway) = (place.open().await, place.open().await);
+    let store = place.open().await;
+    let other_gateway = place.open().await;
     for (partition, (erases, is_late)) in
         (0..).zip([(true, true), (true, false), (false, true), (false, false)])
     {
@@ -105,7 +107,8 @@ pub async fn order(place: &Location) {
         let writes: Vec<_> = amounts
             .map(|(at, amount)| Write { tenant: tenant(&name), ..write(at, event("a", "m", amount, 5)) })
             .collect();
-        let (first, log) = (selected(&writes[0]), batch(partition, 0, 4, writes));
+        let first = selected(&writes[0]);
+        let log = batch(partition, 0, 4, writes);
         if is_late {
             store.apply(log.clone()).await.unwrap();
         }

@@ -9,7 +9,8 @@ use strandline_ingest::store::*;
 /// Even equal ids do not make two tenants share anything.
 pub async fn tenants(place: &Location) {
     let store = place.open().await;
-    let (acme, other) = (tenant("acme"), tenant("o'ther"));
+    let acme = tenant("acme");
+    let other = tenant("o'ther");
     let same = || event("a", "m", "2", 5);
     let writes = [write(0, same()), write(1, same()), write(2, same()), rejected(3), rejected(4)];
     let owners = [&acme, &other, &other, &acme, &other];

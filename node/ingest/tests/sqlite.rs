@@ -77,7 +77,8 @@ async fn the_redrive_of_a_later_copy_of_an_undated_event_does_not_count_again() 
     let directory = tempfile::tempdir().unwrap();
     let store = Location::File(directory.path().join("ingest.sqlite")).open().await;
     let first = Write { undated: true, ..write(0, event("a", "m", "1", 1_000)) };
-    let (id, later) = (first.id, event("a", "m", "1", 2_000));
+    let id = first.id;
+    let later = event("a", "m", "1", 2_000);
     let copy = Write { id, undated: true, ..failed(1, later.clone()) };
     store.apply(batch(0, 0, 2, vec![first, copy])).await.unwrap();
     store.apply(batch(0, 2, 3, vec![Write { id, redriven: true, ..write(2, later) }])).await.unwrap();

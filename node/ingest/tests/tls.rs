@@ -110,12 +110,14 @@ fn is_as_expected(result: &Result<bool, String>, expected: Result<bool, &str>) -
 
 #[test]
 fn connections_are_encrypted_as_the_connection_string_demands() {
-    let (own, other) = (authority(), authority());
+    let own = authority();
+    let other = authority();
     let server = issue(&own, |_| ());
     let named = |params: &mut CertificateParams| {
         params.distinguished_name.push(DnType::CommonName, "certified");
     };
-    let (client, stranger) = (issue(&own, named), issue(&other, named));
+    let client = issue(&own, named);
+    let stranger = issue(&other, named);
     let files = [
         ("ca.pem", own.pem()),
         ("other.pem", other.pem()),

@@ -176,8 +176,8 @@ impl fmt::Display for Amount {
         if units < 0 {
             f.write_str("-")?;
         }
-        let (whole, mut part) =
-            (units.unsigned_abs() / u128::from(ONE), units.unsigned_abs() % u128::from(ONE));
+        let whole = units.unsigned_abs() / u128::from(ONE);
+        let mut part = units.unsigned_abs() % u128::from(ONE);
         write!(f, "{whole}")?;
         if part == 0 {
             return Ok(());
@@ -199,7 +199,8 @@ fn plain(text: &str) -> Option<i128> {
         rest => (false, rest),
     };
     let point = rest.iter().position(|byte| *byte == b'.').unwrap_or(rest.len());
-    let (whole, part) = (&rest[..point], rest.get(point + 1..).unwrap_or_default());
+    let whole = &rest[..point];
+    let part = rest.get(point + 1..).unwrap_or_default();
     if whole.len() + part.len() == 0 || whole.len().max(part.len()) > MAX_DIGITS as usize {
         return None;
     }
@@ -399,7 +400,8 @@ mod tests {
             let numbers: Vec<BigDecimal> = texts.iter().map(|text| text.parse().unwrap()).collect();
             let amounts: Vec<Amount> = texts.iter().map(|text| Amount::from_stored(text).unwrap()).collect();
             proptest::prop_assert_eq!(amounts[0].cmp(&amounts[1]), numbers[0].cmp(&numbers[1]));
-            let (mut sum, mut expected) = (Amount::zero(), BigDecimal::default());
+            let mut sum = Amount::zero();
+            let mut expected = BigDecimal::default();
             for (amount, number) in amounts.iter().zip(&numbers) {
                 proptest::prop_assert_eq!(amount.to_string(), number.normalized().to_plain_string());
                 sum.add(amount);

@@ -139,7 +139,8 @@ mod tests {
         }
         let text = "naïve 𝄞\n".repeat(5);
         for size in 1..8 {
-            let (mut reader, mut read) = (CheckedReader::new(text.as_bytes(), "ask"), Vec::new());
+            let mut reader = CheckedReader::new(text.as_bytes(), "ask");
+            let mut read = Vec::new();
             let mut buffer = vec![0; size];
             while let Ok(count @ 1..) = reader.read(&mut buffer) {
                 read.extend_from_slice(&buffer[..count]);

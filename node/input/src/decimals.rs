@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn only_unambiguous_cells_show_the_decimal_sign() {
-        let (comma, point) = (Evidence::Sign(DecimalSign::Comma), Evidence::Sign(DecimalSign::Point));
+        let comma = Evidence::Sign(DecimalSign::Comma);
+        let point = Evidence::Sign(DecimalSign::Point);
         for (cell, shown) in [
             ("12,50", comma),
             ("1.200,50", comma),

@@ -84,7 +84,8 @@ pub(super) fn look_at(head: &[u8], separators: &[u8], is_field: &impl Fn(&str) -
         true => 0,
         false => row.iter().map(trimmed).filter(|cell| !cell.is_empty() && is_field(cell)).count(),
     };
-    let (mut found, mut best) = (Head::Titles, None);
+    let mut found = Head::Titles;
+    let mut best = None;
     for &separator in separators {
         let mut rows = rows_of(head, separator).map(|row| (fields(&row), cells(&row), row)).enumerate();
         match rows.find(|(_, (fields, cells, _))| *fields > 0 || *cells > 1) {

@@ -97,7 +97,8 @@ impl Tally {
 
     /// Counts the members and elements of JSON, which need not be valid.
     pub fn json(&mut self, json: &[u8]) -> Result<(), Excess> {
-        let (mut is_quoted, mut is_escaped) = (false, false);
+        let mut is_quoted = false;
+        let mut is_escaped = false;
         for byte in json {
             match byte {
                 _ if is_escaped => is_escaped = false,

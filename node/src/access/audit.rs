@@ -160,8 +160,12 @@ fn write(decision: &Decision, repeated: u64) {
     } = decision;
     // Fields without a value are left out.
     let given = |text: &str| (!text.is_empty()).then(|| text.escape_debug().to_string());
-    let (request, change, reason) = (given(request), given(change), given(reason));
-    let (request, change, reason) = (request.as_deref(), change.as_deref(), reason.as_deref());
+    let request = given(request);
+    let change = given(change);
+    let reason = given(reason);
+    let request = request.as_deref();
+    let change = change.as_deref();
+    let reason = reason.as_deref();
     let gateway = gateway.as_deref().and_then(given);
     let repeated = (repeated > 0).then_some(repeated);
     let operation = operation.map_or_else(|| "Login".to_owned(), |operation| format!("{operation:?}"));

@@ -100,7 +100,8 @@ async fn send(
 
 /// Reads the authorities that the system trusts, and those of `tls.ca.file`.
 async fn authorities(access: &Access) -> Result<RootCertStore, String> {
-    let (env, disk) = (access.env.clone(), access.env.disk());
+    let env = access.env.clone();
+    let disk = access.env.disk();
     let own = access.config.tls_ca_file.clone();
     let read = move || {
         let mut roots = RootCertStore::empty();

@@ -126,7 +126,8 @@ async fn read(access: &Access, source: &str) -> Result<Vec<u8>, String> {
     if source.starts_with("https://") {
         return super::fetch::get(access, source, MAX_BYTES as usize).await;
     }
-    let (disk, path) = (access.env.disk(), source.strip_prefix("file://").unwrap_or(source).to_owned());
+    let disk = access.env.disk();
+    let path = source.strip_prefix("file://").unwrap_or(source).to_owned();
     let read = access.reads.run(move || disk.read_file(Path::new(&path), MAX_BYTES)).await;
     read.ok_or("this node is shutting down")?.map_err(|error| error.to_string())
 }

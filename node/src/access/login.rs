@@ -117,7 +117,8 @@ fn not_newest() -> LoginError {
 
 impl Logins {
     pub fn new(rng: &mut StdRng) -> Self {
-        let (mut key, mut own_secret) = ([0; 32], [0; 32]);
+        let mut key = [0; 32];
+        let mut own_secret = [0; 32];
         rng.fill_bytes(&mut key);
         rng.fill_bytes(&mut own_secret);
         Logins {
@@ -382,7 +383,8 @@ impl Access {
     /// Reads the first password of super users, if its file has changed.
     pub(super) async fn read_first_password(&self) -> Result<(), String> {
         let Some(path) = self.config.super_user_password_file.clone() else { return Ok(()) };
-        let (disk, file) = (self.env.disk(), path.clone());
+        let disk = self.env.disk();
+        let file = path.clone();
         let read = self.reads.run(move || disk.read_file(Path::new(&file), MAX_PASSWORD_BYTES as u64)).await;
         let read = read.ok_or("this node is shutting down")?;
         let text = read.map_err(|error| format!("cannot read super.user.password.file {path}: {error}"))?;
@@ -426,7 +428,8 @@ mod tests {
     #[test]
     fn failures_of_an_address_are_delayed_longer_each_time_and_forgiven() {
         let logins = Logins::new(&mut StdRng::seed_from_u64(1));
-        let (one, other): (Arc<str>, Arc<str>) = ("10.0.0.1".into(), "10.0.0.2".into());
+        let one: Arc<str> = "10.0.0.1".into();
+        let other: Arc<str> = "10.0.0.2".into();
         let delays: Vec<u128> = (0..7).map(|n| logins.failed(&one, n).as_millis()).collect();
         assert_eq!(delays, [100, 200, 400, 800, 1500, 1500, 1500]);
         assert_eq!(logins.failed(&other, 7), FIRST_DELAY);
@@ -458,7 +461,8 @@ mod tests {
         let user = |proven: [Proven; 2]| -> UserCredentials {
             proven.map(|proven| (proven.mechanism, proven.credential)).into()
         };
-        let (one, other) = (ScramMechanism::Sha256, ScramMechanism::Sha512);
+        let one = ScramMechanism::Sha256;
+        let other = ScramMechanism::Sha512;
         let digest = logins.digest("alice", "secret");
         assert_ne!(digest, logins.digest("alices", "ecret"));
         let proven = of(other, b"1");

@@ -152,7 +152,8 @@ impl Access {
         let is_forwarded = who.gateway.is_some()
             && !self.sees(&Identity { gateway: None, ..who.clone() }, operation, resource);
         let lacking = if is_forwarded { who } else { who.sender() };
-        let (principal, name) = (lacking.principal.clone(), resource.name().into());
+        let principal = lacking.principal.clone();
+        let name = resource.name().into();
         ServeError::Denied { principal, operation, resource: resource.kind(), name, is_forwarded }
     }
 

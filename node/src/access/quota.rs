@@ -194,7 +194,8 @@ fn applies(image: &Image, traffic: Traffic, of: Client<'_>) -> Option<(BucketKey
         return None;
     }
     let key = traffic.key();
-    let (user, client) = (nameable(of.user), nameable(of.id));
+    let user = nameable(of.user);
+    let client = nameable(of.id);
     let named = |name: &Arc<str>| Some(QuotaName::Named(name.clone()));
     let any = || Some(QuotaName::Default);
     let order = [
@@ -252,7 +253,8 @@ mod tests {
 
     #[test]
     fn a_client_above_its_rate_is_throttled_until_its_debt_is_paid() {
-        let (quotas, image) = (Quotas::default(), image(&[(None, Some("fast"), 1000)]));
+        let quotas = Quotas::default();
+        let image = image(&[(None, Some("fast"), 1000)]);
         let take = |bytes, now| quotas.count(&image, Produced, anonymous("fast"), bytes, now).as_millis();
         assert_eq!(take(1000, 0), 0, "a second's worth is there at first");
         assert_eq!(take(500, 0), 500);
@@ -270,7 +272,8 @@ mod tests {
 
     #[test]
     fn a_debt_is_shared_by_all_connections_of_the_client_until_it_is_paid() {
-        let (quotas, image) = (Quotas::default(), image(&[(Some("alice"), None, 1000)]));
+        let quotas = Quotas::default();
+        let image = image(&[(Some("alice"), None, 1000)]);
         let debt = |id, now| quotas.debt(&image, Produced, Client { user: "alice", id }, now).as_millis();
         assert_eq!(debt("a", 0), 0, "nothing was counted");
         quotas.count(&image, Produced, Client { user: "alice", id: "a" }, 3000, 0);
@@ -279,7 +282,8 @@ mod tests {
 
     #[test]
     fn any_number_of_writers_share_the_rate() {
-        let (quotas, image) = (Quotas::default(), image(&[(None, Some("c"), 1000)]));
+        let quotas = Quotas::default();
+        let image = image(&[(None, Some("c"), 1000)]);
         let admit = |now| quotas.admit(&image, Produced, anonymous("c"), 50_000, MAX_MUTE, now).is_ok();
         let admitted = (0..100_000).filter(|attempt| admit(attempt / 100 * 1000)).count();
         assert_eq!(admitted, 21, "1000 seconds pay for 20 requests");

@@ -70,7 +70,8 @@ pub fn advice(name: &str, value: &str, notation: Notation) -> Option<String> {
         let is_valid = key.set(&mut NodeConfig::default(), value).is_ok();
         is_valid.then(|| format!("write `{}`", notation.line(key.name, value)))
     };
-    let (name, value) = (name.to_lowercase(), value.trim());
+    let name = name.to_lowercase();
+    let value = value.trim();
     if let Some(row) = TOPIC_CONFIGS.iter().find(|row| row.name == name && row.node_default.is_some()) {
         return Some(format!(
             "it is a key of topics; for their default, {}",

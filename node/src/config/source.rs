@@ -192,7 +192,8 @@ impl Merge {
     fn environment(&mut self, env: &BTreeMap<String, String>) {
         let names = || KEYS.iter().map(|key| key.name).chain(ALIASES.iter().map(|alias| alias.name));
         for (variable, value) in env.iter().filter(|(variable, _)| variable.starts_with(PREFIX)) {
-            let (origin, value) = (Origin::Env(variable.clone()), unquoted(value));
+            let origin = Origin::Env(variable.clone());
+            let value = unquoted(value);
             if let Some(name) = names().find(|name| Notation::Variable.name(name) == *variable) {
                 self.set(name, value, origin);
             } else if let Some(name) = super::listeners::key_of_variable(variable) {

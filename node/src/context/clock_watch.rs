@@ -78,7 +78,8 @@ mod tests {
         };
         let mut image = Image::default();
         machine::apply(&mut image, 1, &form, &mut Delta::default());
-        let (mut leader, mut next) = (ClockWatch::default(), ClockWatch::default());
+        let mut leader = ClockWatch::default();
+        let mut next = ClockWatch::default();
         assert_eq!(leader.due(0, 1000, interval), None);
         next.look(0, 7);
         let elapsed_ms = leader.due(0, 1012, interval).unwrap();

@@ -79,7 +79,8 @@ impl Contacts {
 /// Reads the delays of a heartbeat.
 pub fn reported(delays: &peer::Delays) -> DelayReport {
     let read = |delay: &peer::Delay| Delay { lasting_ms: delay.lasting_ms, rising_ms: delay.rising_ms };
-    let (pauses, disk) = (delays.pauses.as_ref().map(read), delays.disk.as_ref().map(read));
+    let pauses = delays.pauses.as_ref().map(read);
+    let disk = delays.disk.as_ref().map(read);
     let mut report = DelayReport { pauses, disk, ..DelayReport::default() };
     for other in &delays.others {
         let entry = |delay: &peer::Delay| (BrokerId(other.broker_id), read(delay));

@@ -152,7 +152,8 @@ pub fn size(bytes: u64) -> String {
 impl Observed {
     /// Says what is wrong, with the values and the configuration key that decides, then what to do.
     fn reason(&self, config: &NodeConfig) -> String {
-        let (path, sample) = (config.data_dir.display(), &self.sample);
+        let path = config.data_dir.display();
+        let sample = &self.sample;
         let free = format!("{} of {} are free", size(sample.free_bytes), size(sample.total_bytes));
         match self.monitor.health() {
             DiskHealth::Healthy => String::new(),

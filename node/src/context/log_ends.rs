@@ -73,7 +73,9 @@ mod tests {
 
     #[test]
     fn an_end_only_grows_and_holds_for_one_directory() {
-        let (old, new, ends) = (Uuid::from_u128(1), Uuid::from_u128(2), DurableLogEnds::default());
+        let old = Uuid::from_u128(1);
+        let new = Uuid::from_u128(2);
+        let ends = DurableLogEnds::default();
         let end = |directory: Uuid, index| DurableLogEnd {
             broker_id: 3,
             directory: Bytes::copy_from_slice(directory.as_bytes()),

@@ -298,7 +298,8 @@ mod tests {
 
     #[test]
     fn errors_have_the_names_of_their_protocol() {
-        let (grpc, kafka) = (Grpc::default(), Kafka::default());
+        let grpc = Grpc::default();
+        let kafka = Kafka::default();
         grpc.failed(ErrorCode::NotLeader);
         [0, 6, 6, -1, 30_000].into_iter().for_each(|code| kafka.answered(code));
         assert_eq!(grpc.errors().collect::<Vec<_>>(), [("not_leader".to_owned(), 1)]);

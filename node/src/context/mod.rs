@@ -140,7 +140,8 @@ impl Context {
         let rng = Mutex::new(StdRng::seed_from_u64(env.fork_seed("node")));
         let run: [u8; 16] = rand::RngExt::random(&mut StdRng::seed_from_u64(env.fork_seed("run")));
         let identity = Identity::new(uuid::Builder::from_random_bytes(run).into_uuid(), &env.host());
-        let (config, metadata) = (Arc::new(config), Metadata(raft.clone()));
+        let config = Arc::new(config);
+        let metadata = Metadata(raft.clone());
         let secret_seed = env.secret_seed();
         let reads = Arc::new(DiskReads::new(&*env.workers()));
         let clock = Arc::new(Clock::new(env.clone(), &store));

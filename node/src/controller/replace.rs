@@ -143,7 +143,8 @@ pub fn awaited(image: &Image, leaving: BrokerId) -> Option<String> {
     if held().any(|(tp, _)| reassignment::copies(image, *tp)) {
         return None;
     }
-    let (mut nodes, mut partitions) = (BTreeSet::new(), Vec::new());
+    let mut nodes = BTreeSet::new();
+    let mut partitions = Vec::new();
     for (tp, _) in held() {
         let mut awaited = reassignment::awaited(image, *tp);
         awaited.retain(|id| image.broker(*id).is_some_and(|broker| !broker.draining));

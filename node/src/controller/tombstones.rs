@@ -40,7 +40,8 @@ pub async fn run(context: Arc<Context>) {
 }
 
 async fn lead(context: &Context) {
-    let (mut images, mut seen) = (context.raft.images(), FirstSeen::new());
+    let mut images = context.raft.images();
+    let mut seen = FirstSeen::new();
     let step = (context.config.remote_log_delete_delay / AGE_STEPS).max(MIN_PAUSE);
     loop {
         let image = context.image();
@@ -69,7 +70,8 @@ async fn mark_ended(context: &Context) {
     if context.config.remote_log_delete_delay.is_zero() {
         return std::future::pending().await;
     }
-    let (mut images, mut marked) = (context.raft.images(), BTreeSet::<(TopicId, TierId)>::new());
+    let mut images = context.raft.images();
+    let mut marked = BTreeSet::<(TopicId, TierId)>::new();
     loop {
         let image = context.image();
         marked.retain(|key| image.tiers.tombstones.contains_key(key));
@@ -100,7 +102,8 @@ async fn expire(
 ) -> Result<(), String> {
     let delay_ms = context.config.remote_log_delete_delay.as_millis() as u64;
     seen.retain(|key, _| image.tiers.tombstones.contains_key(key));
-    let (mut ages, mut due) = (Vec::new(), Vec::new());
+    let mut ages = Vec::new();
+    let mut due = Vec::new();
     for (&(topic, tier), tombstone) in &image.tiers.tombstones {
         let (since, before_ms) = *seen.entry((topic, tier)).or_insert((Instant::now(), tombstone.age_ms));
         let age_ms = before_ms.saturating_add(since.elapsed().as_millis() as u64);

@@ -70,7 +70,8 @@ impl Clock {
     /// Compares the wall clock with the cluster's time, as received from the controller (`None`: there is
     /// none), and tells the store if the time is unknown or has jumped.
     pub fn compare(&self, cluster_ms: Option<i64>, store: &Store) -> Option<ClockNotice> {
-        let (wall_ms, now_ms) = (self.env.wall_clock_ms(), self.now_ms());
+        let wall_ms = self.env.wall_clock_ms();
+        let now_ms = self.now_ms();
         let (was_known, notice) = {
             let mut clock = self.state.lock();
             let was_known = clock.known_ms(wall_ms, now_ms).is_some();

@@ -41,7 +41,8 @@ mod tests {
         let answers = Arc::new(Mutex::new(answers));
         let stuck: Vec<_> = (0..READERS - 1)
             .map(|_| {
-                let (reads, answers) = (reads.clone(), answers.clone());
+                let reads = reads.clone();
+                let answers = answers.clone();
                 tokio::spawn(async move { reads.run(move || answers.lock().recv().is_ok()).await })
             })
             .collect();

@@ -63,7 +63,8 @@ impl Metadata {
         patience: Duration,
         read: impl Future<Output = T>,
     ) -> Option<T> {
-        let (mut read, began) = (Box::pin(read), tokio::time::Instant::now());
+        let mut read = Box::pin(read);
+        let began = tokio::time::Instant::now();
         loop {
             let done = tokio::time::timeout(patience, &mut read).await.ok();
             if done.is_some() || !self.0.awaits_slow_majority() || began.elapsed() >= PROPOSE_DEADLINE {

@@ -63,7 +63,8 @@ impl Throttle {
 
     fn refill(&self) -> parking_lot::MutexGuard<'_, State> {
         let mut state = self.state.lock();
-        let (rate, now) = (self.rate() as f64, Instant::now());
+        let rate = self.rate() as f64;
+        let now = Instant::now();
         let earned = rate * (now - state.updated).as_secs_f64();
         state.balance = (state.balance + earned).min(rate * BURST.as_secs_f64());
         state.updated = now;

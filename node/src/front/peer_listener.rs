@@ -53,8 +53,11 @@ async fn accept(
     let accepting = async {
         loop {
             let io = acceptor.next().await;
-            let (broker, streams, grpc) = (broker.clone(), streams.clone(), grpc.clone());
-            let (stopping, gateways) = (stopping.clone(), gateways.clone());
+            let broker = broker.clone();
+            let streams = streams.clone();
+            let grpc = grpc.clone();
+            let stopping = stopping.clone();
+            let gateways = gateways.clone();
             crate::env::spawn(async move {
                 tokio::select! {
                     biased;

@@ -212,7 +212,8 @@ impl Peer for PeerService {
         let controller = self.controller.clone();
         let stopping = self.context().stopping.clone();
         crate::env::spawn(async move {
-            let (mut session, mut tx) = (None, Some(tx));
+            let mut session = None;
+            let mut tx = Some(tx);
             loop {
                 let beat = tokio::select! {
                     biased;

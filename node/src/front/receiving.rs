@@ -162,7 +162,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_request_with_room_has_less_time_while_others_wait_for_some() {
         let budget = Budget::new(MIB);
-        let (mut first, small) = (budget.part(), budget.part());
+        let mut first = budget.part();
+        let small = budget.part();
         first.grow(FREE + 1, MIB).await;
         let began = Instant::now();
         first.overdue(Duration::ZERO, PATIENCE, 2 * MIB).await;

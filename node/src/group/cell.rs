@@ -248,7 +248,9 @@ impl Groups {
         if !state.proposing.begin(state.incarnation, &command, id) {
             return;
         }
-        let (groups, cell, incarnation) = (self.clone(), cell.clone(), state.incarnation);
+        let groups = self.clone();
+        let cell = cell.clone();
+        let incarnation = state.incarnation;
         crate::env::spawn(async move {
             let outcome = groups.context.metadata.propose(command.clone(), PROPOSE_DEADLINE).await;
             let mut state = cell.state.lock();
@@ -323,7 +325,9 @@ mod tests {
     #[test]
     fn after_a_panic_the_group_continues_from_its_committed_state() {
         let limits = Limits { classic: GroupLimits::default(), consumer: ConsumerGroupLimits::default() };
-        let (name, image, now) = ("g".into(), Image::default(), Now { mono_ms: 0, wall_ms: 0 });
+        let name = "g".into();
+        let image = Image::default();
+        let now = Now { mono_ms: 0, wall_ms: 0 };
         let cell = Cell::adopt(&name, &image, &limits, now);
         let mut state = cell.state.lock();
         let (tx, mut waiting) = oneshot::channel();

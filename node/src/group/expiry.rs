@@ -21,7 +21,8 @@ impl Groups {
     pub(super) fn expire_offsets(self: &Arc<Self>, image: &Image, now_ms: u64) {
         let Some(retention) = retention(&self.context, image) else { return };
         let interval = self.context.config.offsets_retention_check_interval;
-        let (clock_ms, retention_ms) = (image.offset_clock.now_ms(), retention.as_millis() as u64);
+        let clock_ms = image.offset_clock.now_ms();
+        let retention_ms = retention.as_millis() as u64;
         let mut watch = self.expiry.lock();
         if image.metadata_version < MetadataVersion::V2 {
             watch.look(clock_ms, now_ms);

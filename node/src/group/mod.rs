@@ -419,7 +419,8 @@ impl Groups {
                 members: Vec::new(),
             },
         })?;
-        let (image, id) = (self.context.image(), Arc::from(group));
+        let image = self.context.image();
+        let id = Arc::from(group);
         if described.phase == GroupPhase::Dead
             && (image.group_offsets(&id).next().is_some()
                 || image.transactions.pending_offsets(&id).next().is_some())

@@ -133,7 +133,8 @@ impl ShareMembers {
     fn needs_metadata(&self, image: &Image, beat: &ShareHeartbeat, member: &ShareMember) -> bool {
         let partitions = subscribed(image, member).filter_map(|tp| image.partition(tp));
         let epochs: i64 = partitions.map(|agreed| i64::from(agreed.leader_epoch.0)).sum();
-        let (mut groups, now_ms) = (self.groups.lock(), self.context.now_ms());
+        let mut groups = self.groups.lock();
+        let now_ms = self.context.now_ms();
         let Some(sessions) = groups.get_mut(&beat.group) else { return false };
         let seen = sessions.leaders.entry(beat.member.clone()).or_default();
         if !std::mem::replace(&mut seen.was_answered, true) {
@@ -181,7 +182,8 @@ impl ShareMembers {
     }
 
     fn command(&self, image: &Image, group: &Arc<str>, members: Changes) -> Command {
-        let (epoch, changed_at_ms) = (next_epoch(image, group), self.context.clock.wall_ms());
+        let epoch = next_epoch(image, group);
+        let changed_at_ms = self.context.clock.wall_ms();
         let change = ShareGroupChange { epoch, members, changed_at_ms, ..ShareGroupChange::default() };
         let expected = image.share_group(group).map(|group| group.version);
         Command::AlterShareGroup { group: group.clone(), expected, change }
@@ -206,7 +208,8 @@ impl ShareMembers {
     pub(super) fn tick(&self) {
         let mut groups = self.groups.lock();
         // Read under the lock, so that it is no older than the image from which a group was adopted.
-        let (image, now_ms) = (self.context.image(), self.context.now_ms());
+        let image = self.context.image();
+        let now_ms = self.context.now_ms();
         let is_left_behind = self.context.contacts.left_behind().is_some();
         groups.retain(|name, sessions| {
             let group =
@@ -231,7 +234,8 @@ impl ShareMembers {
             if !silent.is_empty()
                 && let Ok(changing) = sessions.changing.clone().try_lock_owned()
             {
-                let (command, metadata) = (self.command(&image, name, silent), self.context.metadata.clone());
+                let command = self.command(&image, name, silent);
+                let metadata = self.context.metadata.clone();
                 crate::env::spawn(async move {
                     // After a failure, a later tick finds these members again.
                     let _ = metadata.propose(command, PROPOSE_DEADLINE).await;

@@ -77,8 +77,8 @@ impl Sampler {
 
     /// The mean time of the syncs since the last tick, or the age of one that has not returned. `None`: there was none.
     fn disk_wait_ms(&mut self, context: &Context, ran_ms: u64, paused_ms: u64) -> Option<u64> {
-        let (entries, is_waiting) =
-            (context.store.flushed_entries(), context.store.journal_pending_bytes() > 0);
+        let entries = context.store.flushed_entries();
+        let is_waiting = context.store.journal_pending_bytes() > 0;
         if std::mem::replace(&mut self.entries, entries) == entries {
             self.journal_stands_ms = is_waiting.then_some(self.journal_stands_ms.map_or(0, |ms| ms + ran_ms));
             return self.journal_stands_ms;

@@ -59,7 +59,8 @@ impl Speed {
 /// The upper bound of 99 % of the values between two readings, in microseconds.
 fn p99(before: &Reading, now: &Reading) -> u64 {
     let count = now.count.saturating_sub(before.count);
-    let (mut seen, mut bound) = (0, 0.0);
+    let mut seen = 0;
+    let mut bound = 0.0;
     for ((upper, after), (_, before)) in now.buckets.iter().zip(&before.buckets) {
         // Values above the last finite bound count as if they were there.
         if upper.is_finite() {
@@ -127,7 +128,8 @@ impl<'a> SpaceMeasurement<'a> {
 /// Breaks the connections of a node whose threads wait for the disk. Its session has ended by then, and others lead;
 /// but clients would wait for answers until the process ends.
 fn break_connections_when_stuck(context: &Context, disk: &Arc<dyn Disk>) {
-    let (pulse, clock) = (context.disk.pulse.clone(), disk.clone());
+    let pulse = context.disk.pulse.clone();
+    let clock = disk.clone();
     let when_stuck = move || {
         let last = Duration::from_millis(pulse.load(Ordering::Relaxed));
         let stuck = clock.clock().saturating_sub(last) > PULSE_LOST;
@@ -151,7 +153,8 @@ pub async fn watch(context: Arc<Context>) {
 /// Keeps the size of `orphaned/` up to date. A person may delete it at any time.
 async fn count_orphaned(context: &Context) {
     loop {
-        let (disk, data_dir) = (context.env.disk(), context.config.data_dir.clone());
+        let disk = context.env.disk();
+        let data_dir = context.config.data_dir.clone();
         if let Some(bytes) =
             context.reads.run(move || crate::partition::orphans::bytes(&*disk, &data_dir)).await
         {
@@ -304,7 +307,8 @@ mod tests {
 
     #[test]
     fn a_journal_that_waits_for_a_long_sync_is_no_stall() {
-        let (disk, seconds) = (SimDisk::new(1), Duration::from_secs);
+        let disk = SimDisk::new(1);
+        let seconds = Duration::from_secs;
         let stalled_ms = |journal| {
             let mut sample = DiskSample::default();
             let (detail, _) = add_condition(&disk, &mut sample, Duration::ZERO, journal);

@@ -39,7 +39,8 @@ impl Inspect {
         addresses: Arc<Addresses>,
         gateways: InternalListener,
     ) -> Self {
-        let (context, broker) = (links.context.clone(), links.broker.clone());
+        let context = links.context.clone();
+        let broker = links.broker.clone();
         Inspect { context, broker, links, shares, addresses, gateways }
     }
 
@@ -102,7 +103,8 @@ impl Inspect {
     /// Whether this process is registered, and its replicas are in sync wherever the partition has a leader.
     /// Replicas that were just added do not count: copying them may take hours, and the others are enough.
     pub fn in_sync(&self) -> bool {
-        let (id, image) = (self.node(), self.image());
+        let id = self.node();
+        let image = self.image();
         self.broker_epoch().is_some_and(|epoch| image.unfenced(id, epoch))
             && image.partitions.iter().all(|(tp, partition)| {
                 partition.leader.is_none()

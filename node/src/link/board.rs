@@ -92,7 +92,8 @@ impl Board {
         state: LinkState,
         change: impl FnOnce(&mut Progress),
     ) {
-        let (mut partitions, pulls) = (self.partitions.lock(), state.pulls());
+        let mut partitions = self.partitions.lock();
+        let pulls = state.pulls();
         let entry = partitions.entry(tp).or_insert(Entry { epoch, pulls, progress: Progress::default() });
         if entry.epoch < epoch {
             *entry = Entry { epoch, pulls, progress: entry.inherited(pulls) };

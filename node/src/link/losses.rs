@@ -22,7 +22,8 @@ pub async fn note_missed(
     let image = context.image();
     let linked = image.links.topic(tp.topic).filter(|_| image.metadata_version >= MetadataVersion::V8);
     let Some(link) = linked.map(|linked| linked.link.clone()) else { return Ok(()) };
-    let (mut span, mut remove) = (offsets, Vec::new());
+    let mut span = offsets;
+    let mut remove = Vec::new();
     for note in image.links.notes_of(&link) {
         if let LinkNote::Missed { topic, partition, from, to, is_back } = *note
             && (topic, partition, is_back) == (tp.topic, tp.partition, back)
@@ -59,8 +60,9 @@ pub fn missed(image: &Image, link: &str) -> BTreeMap<TopicId, Vec<(bool, String)
     let mut found: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for note in image.links.notes_of(link) {
         if let LinkNote::Missed { topic, partition, from, to, is_back } = *note {
-            let (number, last, way) =
-                (partition.0, to.0.saturating_sub(1), if is_back { " back" } else { "" });
+            let number = partition.0;
+            let last = to.0.saturating_sub(1);
+            let way = if is_back { " back" } else { "" };
             let text = format!(
                 "offsets between {from} and {last} of partition {number} were deleted before they were copied{way}"
             );

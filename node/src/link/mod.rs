@@ -119,7 +119,8 @@ impl Links {
     where
         T: Future<Output = ()> + Send + 'static,
     {
-        let (mut changes, mut tasks) = (self.changes(), JoinSet::new());
+        let mut changes = self.changes();
+        let mut tasks = JoinSet::new();
         // The time of creation tells a link from an earlier one of the same name.
         let mut running: BTreeMap<(Arc<str>, i64), AbortHandle> = BTreeMap::new();
         loop {

@@ -210,7 +210,8 @@ impl Verifier<'_> {
 
     /// Compares one read of both sides.
     async fn compare_next(&mut self, cursor: &mut Cursor) -> Result<(), ServeError> {
-        let (tp, from) = (self.partition.tp(), Offset(cursor.position));
+        let tp = self.partition.tp();
+        let from = Offset(cursor.position);
         let data = match self.fetch(from, cursor).await? {
             Read::Records(data) => data,
             Read::BeginsAt(start) => {
@@ -304,7 +305,8 @@ impl Verifier<'_> {
         // It may also have removed the value and its tombstone from this side since the value was read.
         match self.read(side, offset, cursor).await? {
             Read::Records(batches) => {
-                let (end, bytes) = (batches.end(), batches.bytes().len());
+                let end = batches.end();
+                let bytes = batches.bytes().len();
                 let list = move || batches.records().map(|record| record.offset).collect::<BTreeSet<_>>();
                 let present = off_runtime(&self.links.context, bytes, list).await?;
                 if present.contains(&offset) {
@@ -349,7 +351,8 @@ impl Verifier<'_> {
         from: Offset,
         cursor: &mut Cursor,
     ) -> Result<Read<CommittedBatches>, ServeError> {
-        let (context, skips) = (&self.links.context, skips_of(&self.linked, self.partition.tp().partition));
+        let context = &self.links.context;
+        let skips = skips_of(&self.linked, self.partition.tp().partition);
         let read = match side {
             Side::Here => {
                 match self.partition.read_for_copy(self.epoch, from, READ_BYTES, ReadUpTo::StableEnd).await {
@@ -379,7 +382,8 @@ impl Verifier<'_> {
     async fn fetch(&mut self, from: Offset, cursor: &mut Cursor) -> Result<Read<PartitionData>, ServeError> {
         let most = if cursor.position < cursor.whole_from { SAMPLE_BYTES } else { READ_BYTES };
         let max_bytes = cursor.read_bytes.clamp(READ_BYTES_MIN, most);
-        let (topic, number) = (self.partition.topic(), self.partition.tp().partition.get());
+        let topic = self.partition.topic();
+        let number = self.partition.tp().partition.get();
         let fetch = self.remote.fetch(topic, number, from.get(), max_bytes as i32, Isolation::Committed);
         let fetched = timeout(READ_TIME, fetch).await;
         match fetched {

@@ -189,7 +189,8 @@ async fn ask(plain: Connect, tls: Option<&NodeTls>, id: u64, address: &str, aske
     let accepted = Arc::new(AtomicBool::new(false));
     let noted = accepted.clone();
     let mut connect: Connect = Arc::new(move |address| {
-        let (opening, noted) = (plain(address), noted.clone());
+        let opening = plain(address);
+        let noted = noted.clone();
         Box::pin(async move { opening.await.inspect(|_| noted.store(true, Ordering::Relaxed)) })
     });
     if let Some(tls) = tls {

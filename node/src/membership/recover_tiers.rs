@@ -76,7 +76,8 @@ async fn catch_up(
                 Err(BucketError::Damaged(_)) => Vec::new(),
                 Err(error) => return Err(error.to_string()),
             };
-            let (max_timestamp_ms, age_time_ms) = (name.max_timestamp_ms, name.age_time_ms);
+            let max_timestamp_ms = name.max_timestamp_ms;
+            let age_time_ms = name.age_time_ms;
             // Retention must not count records that a later run has replaced.
             let bytes = if end < name.end { 0 } else { bytes };
             log.add(Run { name: run, end, objects: 1, bytes, max_timestamp_ms, age_time_ms }, &epochs)?;

@@ -203,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_process_that_wakes_up_learns_that_another_one_serves_in_its_place() {
-        let (own, mine) = (own(), Uuid::from_u128(1));
+        let own = own();
+        let mine = Uuid::from_u128(1);
         let replaced = |reply: &ProbeReply| says_replaced(reply, &own, |run| run == mine);
         let taken = ProbeReply {
             cluster_id: "c".into(),

@@ -70,7 +70,8 @@ pub fn client_server(idle: Duration, queued_bytes: u64) -> Server {
 /// Returns a channel to `host:port` that connects on first use and reconnects after a failure.
 pub fn channel(to: &Connect, addr: &str) -> Result<Channel, tonic::transport::Error> {
     let to = to.clone();
-    let (target, attempts) = (addr.to_owned(), ConnectAttempts::default());
+    let target = addr.to_owned();
+    let attempts = ConnectAttempts::default();
     let endpoint = Endpoint::from_shared(format!("http://{addr}"))?
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)

@@ -139,7 +139,8 @@ impl Partition {
     ) -> Result<CopyEnds, CopyError> {
         self.check_pulls(state, epoch)?;
         self.check_room_for_backlog(state)?;
-        let (records, bytes) = (batches.count(), batches.bytes().len());
+        let records = batches.count();
+        let bytes = batches.bytes().len();
         let appended = self.log.append_copy(batches, epoch, self.context.clock.wall_ms());
         self.log_grew(state, self.log.log_end(), deferred);
         match appended {
@@ -158,7 +159,8 @@ impl Partition {
         let mut state = self.state.lock();
         self.check_pulls(&mut state, epoch)?;
         let leading = self.leading(&mut state, None)?;
-        let (to, local_start) = (there.min(leading.core.high_watermark()), leading.core.log_start());
+        let to = there.min(leading.core.high_watermark());
+        let local_start = leading.core.log_start();
         match state.log_start(local_start) {
             log_start if log_start < to => Ok(self.move_log_start(&mut state, to)?),
             log_start => Ok(log_start),
@@ -204,7 +206,8 @@ impl Partition {
         offset: Offset,
         patience: Duration,
     ) -> Result<CopyEnds, ServeError> {
-        let (waiter, deadline) = (FetchWaiter::new(), tokio::time::Instant::now() + patience);
+        let waiter = FetchWaiter::new();
+        let deadline = tokio::time::Instant::now() + patience;
         loop {
             self.wake_on_change(&waiter);
             let ends = self.ends_in(&mut self.state.lock(), Some(epoch))?;
@@ -241,7 +244,8 @@ impl Partition {
     }
 
     fn ends_in(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<CopyEnds, ServeError> {
-        let (link_state, is_compacted) = (state.link.state, state.settings.log.compaction.is_some());
+        let link_state = state.link.state;
+        let is_compacted = state.settings.log.compaction.is_some();
         // Retention tells the core only afterwards.
         let log_start = state.log_start(self.log.log_start());
         let core = &self.leading(state, epoch)?.core;

@@ -74,8 +74,11 @@ impl Partition {
     }
 
     pub(super) fn report_deletion(&self, span: &RecordSpan, rule: &str, in_seconds: bool) {
-        let (topic, partition) = (&*self.topic, self.tp.partition.get());
-        let (log_start, first, last) = (span.offsets.end.get(), time(span.first_ms), time(span.last_ms));
+        let topic = &*self.topic;
+        let partition = self.tp.partition.get();
+        let log_start = span.offsets.end.get();
+        let first = time(span.first_ms);
+        let last = time(span.last_ms);
         let records = log_start - span.offsets.start.get();
         if in_seconds {
             tracing::warn!(%topic, partition, records, %first, %last, log_start, rule,

@@ -115,7 +115,8 @@ mod tests {
     #[test]
     fn offsets_are_sent_again_on_a_new_stream() {
         let session = || Arc::new(ReplicaSession::new(BrokerId(2), BrokerEpoch(7)));
-        let (older, newer) = (session(), session());
+        let older = session();
+        let newer = session();
         let mut feeds = BTreeMap::new();
         let offsets = (Offset(6), Offset(1));
         let outstanding = Some(Outstanding { number: 1, from: Offset(6) });

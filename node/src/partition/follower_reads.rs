@@ -81,7 +81,8 @@ impl Partition {
             let leader = agreed.and_then(|agreed| agreed.leader).filter(|leader| *leader != self.context.id);
             return Err(ServeError::NotLeader { leader, epoch });
         };
-        let (core, leader) = (&following.core, following.leader);
+        let core = &following.core;
+        let leader = following.leader;
         let current = core.epoch();
         match asked {
             Some(asked) if asked < current => return Err(ServeError::FencedLeaderEpoch { asked, current }),

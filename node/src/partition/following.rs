@@ -309,7 +309,8 @@ impl Partition {
     /// Reports that batches of the leader cannot be appended, and returns the key of the problem. It is reported
     /// with each attempt, and logged once.
     fn cannot_append(&self, base: Offset, error: &AppendError) -> Option<String> {
-        let (topic, partition) = (&self.topic, self.tp.partition);
+        let topic = &self.topic;
+        let partition = self.tp.partition;
         if let AppendError::Stopped = error {
             return None; // The node is about to end, for a reason that is logged elsewhere.
         }
@@ -373,7 +374,8 @@ fn visible_end(state: &State) -> Option<Offset> {
 }
 
 fn outcome(data: &ReplicaDataPartition) -> FetchOutcome {
-    let (high_watermark, log_start) = (Offset(data.high_watermark), Offset(data.log_start_offset));
+    let high_watermark = Offset(data.high_watermark);
+    let log_start = Offset(data.log_start_offset);
     match data.outcome() {
         Wire::Data if data.batch_bytes == 0 => FetchOutcome::OffsetsOnly { high_watermark, log_start },
         Wire::Data => FetchOutcome::Data { base: Offset(data.base_offset), high_watermark, log_start },

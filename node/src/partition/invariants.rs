@@ -8,7 +8,8 @@ impl Partition {
         if !cfg!(debug_assertions) {
             return;
         }
-        let (state, tp) = (self.state.lock(), self.tp);
+        let state = self.state.lock();
+        let tp = self.tp;
         let (epoch, high_watermark, log_end) = match &state.role {
             RoleState::Idle => return,
             RoleState::Leader(leading) => {

@@ -44,8 +44,10 @@ impl Partition {
         let (epoch, mut end) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, leader_epoch)?;
-            let (epoch, end) = (leading.core.epoch(), leading.core.high_watermark());
-            let (local_start, is_current) = (leading.core.log_start(), leading.core.offsets_available());
+            let epoch = leading.core.epoch();
+            let end = leading.core.high_watermark();
+            let local_start = leading.core.log_start();
+            let is_current = leading.core.offsets_available();
             let log_start = state.log_start(local_start);
             match timestamp_ms {
                 EARLIEST => return Ok((Some(log_start), -1, epoch)),

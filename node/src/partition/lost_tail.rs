@@ -21,8 +21,9 @@ impl Partition {
         state.rewind.is_running = true;
         crate::env::spawn(async move {
             partition.perform(deferred);
-            let (topic, number, last) =
-                (&partition.topic, partition.tp.partition, partition.log.log_end().plus(-1));
+            let topic = &partition.topic;
+            let number = partition.tp.partition;
+            let last = partition.log.log_end().plus(-1);
             let lacks =
                 format!("the leader of topic {topic}, partition {number} lacks offsets {from} to {last}");
             let text = format!(

@@ -93,7 +93,8 @@ mod tests {
 
     #[test]
     fn a_log_is_deleted_only_if_enough_other_replicas_have_its_records() {
-        let (id, mut image) = (TopicId(uuid::Uuid::nil()), Image::default());
+        let id = TopicId(uuid::Uuid::nil());
+        let mut image = Image::default();
         assert_eq!(fate(&image, tp(id, 0), None), Fate::SetAside);
         let topic =
             Topic { id, name: "t".into(), partitions: 1, configs: Default::default(), created_at_ms: 0 };

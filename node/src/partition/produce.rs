@@ -389,7 +389,8 @@ mod tests {
             duplicate: false,
             repeats: Vec::new(),
         };
-        let (first, second) = (call.completion(0), call.completion(1));
+        let first = call.completion(0);
+        let second = call.completion(1);
         second.complete(Ok(produced(7)));
         assert!(rx.try_recv().is_err());
         first.complete(Ok(produced(3)));

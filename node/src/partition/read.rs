@@ -147,9 +147,12 @@ impl Partition {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, request.leader_epoch)?;
             let core = &leading.core;
-            let (local_start, end, log_end) = (core.log_start(), core.high_watermark(), core.log_end());
-            let (local, is_current, epoch) =
-                (core.read_check(request.from), core.offsets_available(), core.epoch());
+            let local_start = core.log_start();
+            let end = core.high_watermark();
+            let log_end = core.log_end();
+            let local = core.read_check(request.from);
+            let is_current = core.offsets_available();
+            let epoch = core.epoch();
             let log_start = state.log_start(local_start);
             let check = match request.from {
                 from if from < log_start => ReadCheck::OutOfRange { log_start, log_end },
@@ -434,13 +437,16 @@ mod tests {
             marker_offset: Offset(marker),
         };
         let batches = [batch(2, 10), batch(1, 14), batch(3, 15)].concat();
-        let (ends, begins) = (aborted(2, 3, 10), aborted(3, 15, 40));
-        let (removed, around) = (aborted(1, 11, 13), aborted(4, 0, 50));
+        let ends = aborted(2, 3, 10);
+        let begins = aborted(3, 15, 40);
+        let removed = aborted(1, 11, 13);
+        let around = aborted(4, 0, 50);
         let mut listed = vec![ends, removed, begins, around];
         retain_present(&mut listed, &batches);
         assert_eq!(listed, [ends, begins]);
 
-        let (second, third) = (aborted(1, 2, 30), aborted(3, 1, 20));
+        let second = aborted(1, 2, 30);
+        let third = aborted(3, 1, 20);
         let mut listed = vec![ends, third, second];
         retain_present(&mut listed, &batches);
         assert_eq!(listed, [ends, second, third], "in the order in which a reader meets them");

@@ -34,7 +34,8 @@ impl Partition {
                         leading.feeds.remove(&session.broker);
                     }
                     if fetch.cannot_append {
-                        let (broker, broker_epoch) = (session.broker, session.broker_epoch);
+                        let broker = session.broker;
+                        let broker_epoch = session.broker_epoch;
                         leading.core.follower_cannot_append(broker, broker_epoch, epoch, now_ms)
                     } else {
                         Effects::default()
@@ -125,7 +126,8 @@ impl Partition {
         let (epoch, outstanding, end, fetched) = {
             let mut state = self.state.lock();
             let leading = self.leading(&mut state, None).ok()?;
-            let (epoch, end) = (leading.core.epoch(), leading.core.log_end());
+            let epoch = leading.core.epoch();
+            let end = leading.core.log_end();
             let feed =
                 leading.feeds.get_mut(&session.broker).filter(|feed| Arc::ptr_eq(&feed.session, session))?;
             let outstanding = feed.outstanding?;
@@ -166,7 +168,8 @@ impl Partition {
         if leading.core.epoch() != epoch {
             return None;
         }
-        let (high_watermark, log_start) = (leading.core.high_watermark(), leading.core.log_start());
+        let high_watermark = leading.core.high_watermark();
+        let log_start = leading.core.log_start();
         // Followers may lead next, so they keep the records that have yet to be copied to another cluster.
         let held_by_all = leading.core.min_flushed_end().unwrap_or(Offset::ZERO).min(uncopied);
         let feed = leading.feeds.get_mut(&session.broker)?;

@@ -73,7 +73,8 @@ impl Partition {
             partition.drop_spare(rewind.leader_epoch, Some(copied)).await;
             let command = Command::RewindPartition { tp: partition.tp, leader_epoch, offset };
             let proposed = partition.context.metadata.propose(command, PROPOSE_DEADLINE).await;
-            let (topic, number) = (&partition.topic, partition.tp.partition.get());
+            let topic = &partition.topic;
+            let number = partition.tp.partition.get();
             match &proposed {
                 Ok(_) => tracing::warn!(%topic, partition = number, from = %offset, until = %rewind.offset,
                     "the topic has opened before cut records were copied again; `strandline migrate lost` prints them"),
@@ -180,7 +181,8 @@ impl Partition {
                 }
                 Err(_) if state.stopped => {}
                 Err(error) => {
-                    let (topic, partition) = (&self.topic, self.tp.partition);
+                    let topic = &self.topic;
+                    let partition = self.tp.partition;
                     let text = format!(
                         "cannot cut topic {topic}, partition {partition} at offset {offset} and keep the cut records in \
                          orphaned/: {error}; the partition is unavailable until that succeeds"

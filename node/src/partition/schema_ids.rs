@@ -134,7 +134,8 @@ impl SchemaIdJudge for Judge<'_> {
 
 impl Judge<'_> {
     fn look_up(&self, part: RecordPart, id: SchemaId) -> Result<(), String> {
-        let (topic, name) = (&self.topic.name, part.as_str());
+        let topic = &self.topic.name;
+        let name = part.as_str();
         let strategy = SubjectNameStrategy::of(&self.topic.configs, part);
         let is_accepted = |id: u32| match strategy {
             SubjectNameStrategy::Topic => self.is_under(&format!("{topic}-{name}"), id),
@@ -206,7 +207,8 @@ impl Postponed {
         match self.0.get(&stamp.id).copied() {
             Some((epoch, _)) if stamp.epoch < epoch => return Ok(()),
             Some((epoch, first)) if stamp.epoch == epoch && stamp.base_sequence > first => {
-                let (producer, found) = (stamp.id.get(), stamp.base_sequence);
+                let producer = stamp.id.get();
+                let found = stamp.base_sequence;
                 let gap = AppendError::OutOfOrderSequence { producer, expected: first, found };
                 return Err(ServeError::OutOfOrderSequence(gap.to_string()));
             }

@@ -73,7 +73,8 @@ impl Schedule {
 impl Broker {
     /// Handles the time-outs of all partitions that may have one. Call it about every 100 ms.
     pub fn tick(&self, now_ms: u64) {
-        let (context, schedule) = (self.context(), self.schedule());
+        let context = self.context();
+        let schedule = self.schedule();
         let is_stalled = context.disk.is_stalled();
         if schedule.was_stalled.swap(is_stalled, Ordering::Relaxed) != is_stalled {
             self.partitions().iter().for_each(|partition| partition.schedule_tick());
@@ -154,7 +155,8 @@ impl Partition {
                     leading.take_all(&mut deferred.done);
                 }
                 self.context.contacts.awaited(leading.core.waits(now_ms), now_ms);
-                let (high_watermark, log_start) = (leading.core.high_watermark(), leading.core.log_start());
+                let high_watermark = leading.core.high_watermark();
+                let log_start = leading.core.log_start();
                 self.log.set_retention_bound(high_watermark);
                 if state.settings.log.compaction.is_some() {
                     self.log.set_tombstone_bound(leading.core.min_flushed_end().unwrap_or(Offset::ZERO));

@@ -113,7 +113,8 @@ impl Call<'_> {
                 _ => self.may_alter_scope(&scope, &edit.describe())?,
             }
             let before = ScopeView::of(&image.registry, scope.clone());
-            let (change, max_bytes) = (edit.change(&before)?, self.registry.config.registry_max_bytes);
+            let change = edit.change(&before)?;
+            let max_bytes = self.registry.config.registry_max_bytes;
             let command =
                 Command::AlterRegistryScope { scope: scope.clone(), change, seen: image.index, max_bytes };
             let rehearsed = rehearse(&image, &command)?;

@@ -167,7 +167,8 @@ impl<'a> Candidate<'a> {
         };
         let settings = InForce::of(registry, subject);
         let normalize = content.normalize || settings.normalizes();
-        let (kind, text) = (schema.as_ref().map_or(kind, Schema::kind), &content.text);
+        let kind = schema.as_ref().map_or(kind, Schema::kind);
+        let text = &content.text;
         Ok(Candidate { job, registry, subject, settings, kind, text, schema, references, sent, normalize })
     }
 
@@ -323,12 +324,14 @@ impl<'a> Candidate<'a> {
         references: &[SchemaReference],
         contract: &Contract,
     ) -> Result<StoredSchema, RegistryError> {
-        let (metadata, rule_set) = (contract.metadata_text(), contract.rule_set_text());
+        let metadata = contract.metadata_text();
+        let rule_set = contract.rule_set_text();
         // Merged rules may clash, and a schema that cannot be read back would block its subject.
         Contract::parse(metadata.as_deref(), rule_set.as_deref())?;
         let tree =
             |text: &Option<Arc<str>>| text.as_deref().map(Json::parse).transpose().map_err(invalid_schema);
-        let (metadata_tree, rule_tree) = (tree(&metadata)?, tree(&rule_set)?);
+        let metadata_tree = tree(&metadata)?;
+        let rule_tree = tree(&rule_set)?;
         let identity = Identity {
             kind: self.kind,
             text,

@@ -49,7 +49,8 @@ pub(super) fn problems(
     (new, contract): (&Schema, &Contract),
     versions: impl Iterator<Item = u32>,
 ) -> Result<Vec<String>, RegistryError> {
-    let (level, policy) = (settings.level(), settings.policy());
+    let level = settings.level();
+    let policy = settings.policy();
     if !level.backward && !level.forward {
         return Ok(Vec::new());
     }

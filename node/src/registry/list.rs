@@ -115,7 +115,8 @@ impl Call<'_> {
         let rest = positions.filter(|position| after.as_ref().is_none_or(|after| position > after));
         let mut rest = rest.skip(request.offset).peekable();
         let most = if request.rows == Rows::Schemas { PAGE_SCHEMAS } else { PAGE_ROWS };
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let mut page = Page::default();
+        let mut bytes = 0;
         for _ in 0..request.limit.map_or(most, |limit| limit.min(most)) {
             let Some((subject, number)) = rest.next() else { break };
             page.next = format!("{number} {subject}");

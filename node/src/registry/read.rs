@@ -118,8 +118,8 @@ impl Call<'_> {
         let mut text = None;
         if !format.is_empty() {
             let _admitted = self.admit(format.len())?;
-            let (key, schema) =
-                (SchemaKey::new(entry.subject.context.clone(), entry.version.id), entry.schema.clone());
+            let key = SchemaKey::new(entry.subject.context.clone(), entry.version.id);
+            let schema = entry.schema.clone();
             text = self.work(image, move |job| Ok(job.parsed(&key, &schema)?.formatted(&format))).await?;
         }
         let text = text.map_or_else(|| stored::text(&entry.schema), Ok)?;
@@ -288,7 +288,8 @@ impl Call<'_> {
             return Ok(None);
         }
         let references = self.references(&image.registry, subject, content).await?;
-        let (subject, content) = (subject.clone(), content.clone());
+        let subject = subject.clone();
+        let content = content.clone();
         self.work(image, move |job| Candidate::parse(job, &subject, &content, references)?.look_up(&numbers))
             .await
     }

@@ -66,7 +66,8 @@ impl Call<'_> {
             }
             let references = self.references(&image.registry, &subject, &request.content).await?;
             let limits = (self.registry.clock.wall_ms(), self.registry.config.registry_max_bytes);
-            let (asked, target) = (request.clone(), subject.clone());
+            let asked = request.clone();
+            let target = subject.clone();
             let plan = self.work(&image, move |job| plan(job, &target, &asked, references, limits)).await;
             if matches!(plan, Err(RegistryError::Refused(Code::Incompatible, _))) {
                 meters.incompatible.inc();

@@ -16,7 +16,8 @@ impl Call<'_> {
     /// Whether the caller has a right on a subject, by a rule for it or for its topic. Nothing is audited.
     pub(super) fn sees(&self, operation: AclOperation, subject: &Subject) -> bool {
         let Some(who) = &self.identity else { return true };
-        let (access, rights) = (&self.registry.access, self.registry.config.registry_topic_rights);
+        let access = &self.registry.access;
+        let rights = self.registry.config.registry_topic_rights;
         let topic = ["-key", "-value"].into_iter().find_map(|suffix| subject.name.strip_suffix(suffix));
         let operations = match topic.filter(|_| subject.in_default_context() && rights != TopicRights::None) {
             Some(topic) => {

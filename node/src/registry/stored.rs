@@ -128,7 +128,8 @@ impl Walk<'_> {
             if !self.names.insert(reference.name.clone()) {
                 continue;
             }
-            let (subject, number) = (reference.target(context), reference.version);
+            let subject = reference.target(context);
+            let number = reference.version;
             let (_, schema) = at(self.registry, &subject, number)
                 .map_err(|_| Refusal::MissingReference(subject.clone(), number))?;
             let text = text(schema)?;

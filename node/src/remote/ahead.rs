@@ -28,7 +28,8 @@ struct LastRead {
 impl Streaks {
     /// Notes a read, and returns the bytes of its sequence; 0 for a first read.
     fn extend(&self, tp: TopicPartition, read: &Range<Offset>, bytes: u64) -> u64 {
-        let (mut streaks, mut before) = (self.0.lock(), 0);
+        let mut streaks = self.0.lock();
+        let mut before = 0;
         // A reader of pages continues inside its last read.
         if let Some((&(of, end), &last)) = streaks.range((tp, read.start)..).next()
             && of == tp

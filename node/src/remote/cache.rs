@@ -107,7 +107,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
         let (entries, by_use) = Default::default();
         let state = State { capacity, entries, by_use, bytes: 0, ahead_bytes: 0, is_swept: false };
         let (turn, released) = Default::default();
-        let (meters, stopping) = (meters.clone(), stopping.clone());
+        let meters = meters.clone();
+        let stopping = stopping.clone();
         Arc::new(Cache { state: Mutex::new(state), turn, released, meters, stopping })
     }
 
@@ -126,7 +127,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
         if self.stopping.is_cancelled() {
             return Err(Miss::Failed("this node is shutting down".to_owned()));
         }
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         if let Some(known) = state.touch(key, need) {
             return known;
         }
@@ -136,8 +138,12 @@ impl<V: Clone + Send + 'static> Cache<V> {
         if !may_load || !state.make_room(ahead_bytes, 1) {
             return Err(Miss::Failed("too many reads wait for it; try again".to_owned()));
         }
-        let (load, rank) = (Load(self.stopping.child_token()), state.rank_last(key));
-        let (value, used_at, loaded_at, held_until) = (Err(Miss::Loading(load.clone())), now, now, now);
+        let load = Load(self.stopping.child_token());
+        let rank = state.rank_last(key);
+        let value = Err(Miss::Loading(load.clone()));
+        let used_at = now;
+        let loaded_at = now;
+        let held_until = now;
         state
             .entries
             .insert(key, Entry { value, bytes: 0, ahead_bytes, rank, used_at, loaded_at, held_until });
@@ -146,7 +152,9 @@ impl<V: Clone + Send + 'static> Cache<V> {
         if !std::mem::replace(&mut state.is_swept, true) {
             crate::env::spawn(self.clone().sweep());
         }
-        let (cache, own, loader) = (self.clone(), load.clone(), loader());
+        let cache = self.clone();
+        let own = load.clone();
+        let loader = loader();
         crate::env::spawn(async move {
             tokio::select! {
                 biased;
@@ -202,7 +210,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
         if let Err(why) = &loaded {
             self.meters.load_failed(why);
         }
-        let (mut state, now) = (self.state.lock(), Instant::now());
+        let mut state = self.state.lock();
+        let now = Instant::now();
         let Some(entry) = state.entries.get_mut(&key).filter(|_| !own.0.is_cancelled()) else { return };
         entry.value = loaded.map(|(value, _)| value).map_err(Miss::Failed);
         (entry.loaded_at, entry.held_until) = (now, now + LOAD_WAIT);
@@ -232,7 +241,9 @@ impl<V: Clone + Send + 'static> Cache<V> {
     /// Drops idle entries, and ends when there are no others.
     async fn sweep(self: Arc<Self>) {
         while self.stopping.run_until_cancelled(sleep(LINGER)).await.is_some() {
-            let (state, now, mut idle) = (&mut *self.state.lock(), Instant::now(), Vec::new());
+            let state = &mut *self.state.lock();
+            let now = Instant::now();
+            let mut idle = Vec::new();
             for (key, entry) in state.entries.iter_mut().filter(|(_, it)| it.used_at + LOAD_WAIT <= now) {
                 state.ahead_bytes -= std::mem::take(&mut entry.ahead_bytes);
                 idle.extend((entry.used_at + IDLE <= now).then_some(*key));
@@ -249,7 +260,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
 impl<V: Clone> State<V> {
     /// Notes a use of an entry. `None` if it must be loaded.
     fn touch(&mut self, key: Key, need: Need) -> Option<Result<V, Miss>> {
-        let (entry, now) = (self.entries.get(&key)?, Instant::now());
+        let entry = self.entries.get(&key)?;
+        let now = Instant::now();
         if matches!(entry.value, Err(Miss::Failed(_))) && entry.loaded_at + RETRY <= now {
             self.remove(key);
             return None;
@@ -273,7 +285,8 @@ impl<V: Clone> State<V> {
 
     /// Displaces values until further bytes and entries fit. A value above the capacity gets the cache alone.
     fn make_room(&mut self, bytes: u64, entries: usize) -> bool {
-        let (now, mut next_rank) = (Instant::now(), 0);
+        let now = Instant::now();
+        let mut next_rank = 0;
         while bytes > 0 && self.bytes > self.capacity.saturating_sub(bytes)
             || self.entries.len() + entries > ENTRIES_MAX
         {

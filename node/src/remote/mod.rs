@@ -52,7 +52,8 @@ impl Remote {
         sizes: Sizes,
         stopping: &CancellationToken,
     ) -> Self {
-        let (meters, sixteenth) = (Arc::<RemoteMeters>::default(), config.remote_log_cache_bytes / 16);
+        let meters = Arc::<RemoteMeters>::default();
+        let sixteenth = config.remote_log_cache_bytes / 16;
         let rate = Throttle::new(config.remote_log_fetch_bytes_per_second.unwrap_or(0));
         Remote {
             sizes,
@@ -79,7 +80,8 @@ impl Remote {
         let Some((cluster, id)) = image.cluster_id.zip(image.tiers.bucket) else {
             return Err("the cluster has not agreed on its bucket yet".to_owned());
         };
-        let (path, expected) = (id_path(cluster, id), id.to_string());
+        let path = id_path(cluster, id);
+        let expected = id.to_string();
         match bucket.get_range(&path, 0..expected.len() as u64).await {
             Ok(content) if content == expected => Ok(()),
             Ok(_) => Err(format!("{path} in the bucket is damaged: it should contain {expected}")),

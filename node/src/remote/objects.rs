@@ -79,7 +79,8 @@ impl RemotePart<'_> {
 
     /// Returns name and size of the object that has an offset of the run.
     pub(super) fn object(&self, run: &Run, offset: Offset, need: Need) -> Result<(ObjectName, u64), Miss> {
-        let (cache, key) = (&self.remote.listings, self.key(run, Offset::ZERO, Offset::ZERO));
+        let cache = &self.remote.listings;
+        let key = self.key(run, Offset::ZERO, Offset::ZERO);
         loop {
             let Listing { end, objects } = &*self.listing(run, need)?;
             let found = objects.get(objects.partition_point(|(name, _)| name.end <= offset));
@@ -98,7 +99,9 @@ impl RemotePart<'_> {
     }
 
     fn listing(&self, run: &Run, need: Need) -> Result<Arc<Listing>, Miss> {
-        let (bucket, dir, run) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, *run);
+        let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
+        let dir = self.dir;
+        let run = *run;
         let size = |objects: usize| ENTRY_BYTES + objects * size_of::<(ObjectName, u64)>();
         let list = async move {
             let agreed = |listed: &Listed| match dir.parse(&listed.path)? {
@@ -112,12 +115,15 @@ impl RemotePart<'_> {
             let bytes = size(objects.len());
             Ok((Arc::new(Listing { end: run.end, objects }), bytes))
         };
-        let (key, bytes) = (self.key(&run, Offset::ZERO, Offset::ZERO), size(run.objects as usize) as u64);
+        let key = self.key(&run, Offset::ZERO, Offset::ZERO);
+        let bytes = size(run.objects as usize) as u64;
         self.use_once(&self.remote.listings, key, need, bytes, list)
     }
 
     pub(super) fn header(&self, run: &Run, name: ObjectName, need: Need) -> Result<Arc<Header>, Miss> {
-        let (bucket, dir, of) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, run.name);
+        let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
+        let dir = self.dir;
+        let of = run.name;
         let read = async move {
             let header = Header::read(&*bucket, &dir.object(of, &name), &name).await?;
             let bytes = ENTRY_BYTES + size_of_val(&*header.blocks) + size_of_val(&*header.aborted);
@@ -128,7 +134,9 @@ impl RemotePart<'_> {
 
     /// Returns a verified block, which the cache holds until it is released.
     pub(super) fn block(&self, run: &Run, name: ObjectName, block: Block, need: Need) -> Result<Bytes, Miss> {
-        let (bucket, dir, of) = (self.remote.bucket().map_err(Miss::Failed)?.clone(), self.dir, run.name);
+        let bucket = self.remote.bucket().map_err(Miss::Failed)?.clone();
+        let dir = self.dir;
+        let of = run.name;
         let read = async move {
             let path = dir.object(of, &name);
             let bytes = bucket.get_range(&path, block.range()).await?;

@@ -51,7 +51,9 @@ impl RemotePart<'_> {
         };
         let (name, _) = self.object(run, from, Need::Now)?;
         let header = self.header(run, name, Need::Now)?;
-        let (mut parts, mut taken, mut next) = (Vec::new(), 0, from);
+        let mut parts = Vec::new();
+        let mut taken = 0;
+        let mut next = from;
         for block in header.blocks.iter().filter(|block| block.end > from && block.base < run.end) {
             let key = self.key(run, block.base, block.end);
             let bytes = match self.remote.blocks.get_loaded(key) {
@@ -59,9 +61,11 @@ impl RemotePart<'_> {
                 None if taken > 0 => break,
                 None => self.block(run, name, *block, Need::Now)?,
             };
-            let (mut range, end) = (0..0, block.end.min(run.end));
+            let mut range = 0..0;
+            let end = block.end.min(run.end);
             for (batch, _) in BatchIter::new(&bytes).flatten() {
-                let (size, after) = (batch.size_in_bytes(), batch.next_offset());
+                let size = batch.size_in_bytes();
+                let after = batch.next_offset();
                 if after <= from {
                     range = range.end + size..range.end + size;
                 } else if after <= end && read.takes(taken, size, after) {

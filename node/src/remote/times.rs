@@ -41,7 +41,8 @@ impl RemotePart<'_> {
         let mut runs = self.runs();
         runs.sort_by_key(|run| run.max_timestamp_ms);
         while let Some(run) = runs.pop_if(|run| run.max_timestamp_ms > largest) {
-            let (mut at, mut names) = (self.log.log_start.max(run.name.base), Vec::new());
+            let mut at = self.log.log_start.max(run.name.base);
+            let mut names = Vec::new();
             while let Some(name) = self.next_object(&run, &mut at).await? {
                 names.push(name);
             }

@@ -100,7 +100,8 @@ pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
 pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
     let mut interval = every(MAINTENANCE);
     let retention_every = context.config.log_retention_check_interval.as_millis() as u64;
-    let (mut retained_at, mut saved_at) = (0, 0);
+    let mut retained_at = 0;
+    let mut saved_at = 0;
     while context.unless_stopping(interval.tick()).await.is_some() {
         let now_ms = context.now_ms();
         context.store.set_uptime(Duration::from_millis(now_ms));
@@ -109,8 +110,9 @@ pub async fn maintain(context: Arc<Context>, broker: Arc<Broker>) {
         let full = context.store.is_full();
         if full || now_ms.saturating_sub(retained_at) >= retention_every {
             retained_at = now_ms;
-            let (store, roles, clock_ms) =
-                (context.store.clone(), broker.clone(), context.clock.trusted_ms());
+            let store = context.store.clone();
+            let roles = broker.clone();
+            let clock_ms = context.clock.trusted_ms();
             let leads = move |tp| roles.partition(tp).is_some_and(|partition| partition.leads());
             let deletions = read_until_stopped(&context, move || store.maintain(clock_ms, leads)).await;
             for deletion in deletions.into_iter().flatten() {

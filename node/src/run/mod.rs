@@ -222,7 +222,8 @@ async fn run_node(
                 "idempotency keys",
                 dedup::keep_keys(context.clone(), broker.clone(), session.clone()),
             );
-            let (keeper, kept) = (session.clone(), context.clone());
+            let keeper = session.clone();
+            let kept = context.clone();
             tasks.spawn("session", async move { keeper.run(kept).await });
             tokio::select! {
                 biased;

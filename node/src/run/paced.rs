@@ -98,9 +98,11 @@ pub async fn scrub(context: Arc<Context>, broker: Arc<Broker>) {
 }
 
 async fn scrub_small_files(context: &Arc<Context>) {
-    let (mut save_at, mut raft_at) = (Instant::now(), Instant::now());
+    let mut save_at = Instant::now();
+    let mut raft_at = Instant::now();
     while context.unless_stopping(sleep(SMALL_FILES_EVERY)).await.is_some() {
-        let (store, saves) = (context.store.clone(), is_due(&mut save_at, SAVE_EVERY));
+        let store = context.store.clone();
+        let saves = is_due(&mut save_at, SAVE_EVERY);
         let check = move || {
             store.scrub_small_files();
             if saves {
@@ -118,7 +120,9 @@ async fn scrub_small_files(context: &Arc<Context>) {
 async fn scrub_journal(context: &Context, pace: &mut Pace) {
     let mut cursor = JournalCursor::default();
     while context.unless_stopping(pace.wait()).await.is_some() {
-        let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
+        let store = context.store.clone();
+        let step_bytes = pace.step_bytes();
+        let mut next = cursor;
         let step = read_until_stopped(context, move || (store.scrub_journal(&mut next, step_bytes), next));
         let Some((Some(bytes), next)) = step.await else { return };
         cursor = next;
@@ -139,7 +143,9 @@ async fn scrub_rounds(context: &Context, broker: &Broker, mut pace: Pace) {
             }
             began = Instant::now();
         }
-        let (store, step_bytes, mut next) = (context.store.clone(), pace.step_bytes(), cursor);
+        let store = context.store.clone();
+        let step_bytes = pace.step_bytes();
+        let mut next = cursor;
         let step = read_until_stopped(context, move || (store.scrub(&mut next, step_bytes), next));
         let Some((damaged, next)) = step.await else {
             pace.rest();
@@ -170,7 +176,8 @@ pub async fn compact(context: Arc<Context>) {
     let Some(mut pace) = Pace::new(context.config.log_cleaner_io_max_bytes_per_second) else {
         return context.stopping.cancelled().await;
     };
-    let (mut looked_at, mut counted) = (Instant::now(), 0);
+    let mut looked_at = Instant::now();
+    let mut counted = 0;
     while context.unless_stopping(pace.wait()).await.is_some() {
         let look = looked_at.elapsed() >= context.config.log_cleaner_backoff.max(IDLE);
         if !look && !context.store.is_compacting() {
@@ -197,7 +204,8 @@ mod tests {
     /// Returns the steps of ten seconds, each of which takes `bytes`.
     async fn steps(pace: &mut Pace, bytes: u64) -> u64 {
         pace.wait().await;
-        let (began, mut steps) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut steps = 0;
         while began.elapsed() < Duration::from_secs(10) {
             pace.spent(bytes);
             pace.wait().await;
@@ -220,7 +228,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_rest_ends_with_the_writes_or_at_its_limit() {
         for (busy_seconds, rest_seconds) in [(0, 1), (5, 6), (100, 60)] {
-            let (pace, began) = (Pace::new(MIB).unwrap(), Instant::now());
+            let pace = Pace::new(MIB).unwrap();
+            let began = Instant::now();
             let entries = || began.elapsed().as_secs().min(busy_seconds) * BUSY_ENTRIES;
             pace.rest_while_busy(began + Duration::from_millis(60_500), entries).await;
             assert_eq!(began.elapsed().as_secs(), rest_seconds);

@@ -22,11 +22,13 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(600);
 
 /// Runs until the node stops. It proposes nothing in a cluster without transactional ids.
 pub async fn watch(context: Arc<Context>) {
-    let (mut timeouts, mut clock) = (Timeouts::default(), ClockWatch::default());
+    let mut timeouts = Timeouts::default();
+    let mut clock = ClockWatch::default();
     let mut next_store_ms = 0;
     let mut interval = every(INTERVAL);
     while context.unless_stopping(interval.tick()).await.is_some() {
-        let (image, now_ms) = (context.image(), context.now_ms());
+        let image = context.image();
+        let now_ms = context.now_ms();
         let check =
             timeouts.check(&image.transactions, |id| coordinator(&image, id) == Some(context.id), now_ms);
         context.meters.transactions.oldest_ms.store(check.oldest_ms, Ordering::Relaxed);
@@ -56,7 +58,8 @@ async fn store(context: Arc<Context>, command: Command) {
 }
 
 async fn abort(context: Arc<Context>, aborts: Vec<Command>) {
-    let (began, deadline) = (Instant::now(), Duration::from_millis(ABORT_AGAIN_MS));
+    let began = Instant::now();
+    let deadline = Duration::from_millis(ABORT_AGAIN_MS);
     let answers = match context.metadata.propose(Command::Batch(aborts.clone()), deadline).await {
         Ok(Response::Batch(answers)) => answers,
         other => {
@@ -83,7 +86,8 @@ fn expire_ids(context: &Arc<Context>, image: &Image, clock: &mut ClockWatch, now
     }
     let expiration = context.config.transactional_id_expiration;
     let interval = (expiration / EXPIRY_CHECKS).clamp(EXPIRY_INTERVAL_MIN, EXPIRY_INTERVAL_MAX);
-    let (clock_ms, expiration_ms) = (image.transaction_clock.now_ms(), expiration.as_millis() as u64);
+    let clock_ms = image.transaction_clock.now_ms();
+    let expiration_ms = expiration.as_millis() as u64;
     clock.advance(context, clock_ms, now_ms, interval, |elapsed_ms| Command::ExpireTransactionalIds {
         clock_ms,
         elapsed_ms,

@@ -62,7 +62,8 @@ impl Caller {
         resource: Resource<'_>,
         change: &str,
     ) -> Result<(), ServeError> {
-        let (who, allowed) = (self.identity(), self.sees(operation, resource));
+        let who = self.identity();
+        let allowed = self.sees(operation, resource);
         self.context().access.audit(
             who,
             Asked { request: self.request, change },

@@ -194,7 +194,8 @@ impl OffsetChange<'_> {
         let commit_time_ms = self.caller.context().clock.wall_ms();
         let mut committed = Vec::with_capacity(offsets.len());
         for (tp, offset, leader_epoch, metadata) in offsets {
-            let (offset, origin) = (Offset(offset), Default::default());
+            let offset = Offset(offset);
+            let origin = Default::default();
             let metadata = (!metadata.is_empty()).then(|| metadata.into());
             committed.push((tp, CommittedOffset { offset, leader_epoch, metadata, commit_time_ms, origin }));
         }

@@ -69,7 +69,8 @@ impl Service {
 
     /// Returns an acceptor with the listener's TLS and limits, and adds it to the metrics.
     pub fn acceptor(&self, socket: Box<dyn crate::env::Listener>) -> Acceptor {
-        let (context, listener) = (self.context(), &self.listener);
+        let context = self.context();
+        let listener = &self.listener;
         let metadata = context.metadata.clone();
         let cluster = Arc::new(move || metadata.image().cluster_id);
         let acceptor = Acceptor::new(listener.label(), socket, Limits::new(listener.max_connections))

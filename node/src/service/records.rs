@@ -100,7 +100,8 @@ impl<'a> Appends<'a> {
         }
         match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
             Ok(partition) => {
-                let (acks, deadline_ms) = (self.acks, self.deadline_ms);
+                let acks = self.acks;
+                let deadline_ms = self.deadline_ms;
                 let append = std::pin::pin!(partition.produce(
                     batch,
                     acks,

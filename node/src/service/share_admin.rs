@@ -80,7 +80,8 @@ impl Caller {
         groups: &[&str],
     ) -> Vec<Result<ShareGroupDescription, ServeError>> {
         // Repetitions would let a short request cause a response of any size.
-        let (mut wanted, mut allowed) = (BTreeSet::new(), Vec::new());
+        let mut wanted = BTreeSet::new();
+        let mut allowed = Vec::new();
         for group in groups {
             allowed.push(self.may(Describe, Resource::Group(group)).and_then(|()| {
                 let twice = || ServeError::InvalidRequest("it names a group twice".to_owned());
@@ -132,7 +133,8 @@ impl Caller {
             self.may(AlterConfigs, Resource::Group(group))?;
         }
         let image = self.image_for(Read, group).await?;
-        let (own, mut defaults) = (own_configs(&image, group), shared(defaults));
+        let own = own_configs(&image, group);
+        let mut defaults = shared(defaults);
         defaults.retain(|key, _| !own.contains_key(key));
         match self
             .change_group(Command::create_share_group(group.into(), defaults, self.context().clock.wall_ms()))
@@ -183,7 +185,8 @@ impl Caller {
         validate_only: bool,
     ) -> Result<(), ServeError> {
         let image = self.image_for(AlterConfigs, group).await?;
-        let (set, unset) = (shared(set), unset.into_iter().map(Arc::from).collect());
+        let set = shared(set);
+        let unset = unset.into_iter().map(Arc::from).collect();
         altered_group_configs(&own_configs(&image, group), &set, &unset)
             .and_then(|next| self.context().config.consumer_timeouts().check(&next))
             .map_err(ServeError::Rejected)?;
@@ -276,8 +279,10 @@ impl ShareChange<'_> {
         &self,
         changes: BTreeMap<TopicPartition, Option<SharePosition>>,
     ) -> Result<(), ServeError> {
-        let (group, changes) = (self.group.into(), changes.into_iter().collect());
-        let (seen, now_ms) = (self.image.index, self.caller.context().clock.wall_ms());
+        let group = self.group.into();
+        let changes = changes.into_iter().collect();
+        let seen = self.image.index;
+        let now_ms = self.caller.context().clock.wall_ms();
         self.caller.change_group(Command::ResetShareProgress { group, changes, seen, now_ms }).await
     }
 }

@@ -86,7 +86,9 @@ impl Caller {
 
     /// Removes repeated partitions, and those that the client may not read. Returns the latter.
     fn take_denied(&self, partitions: &mut Vec<TopicPartition>) -> Vec<(TopicPartition, ServeError)> {
-        let (image, mut denied, mut all) = (self.context().image(), Vec::new(), std::mem::take(partitions));
+        let image = self.context().image();
+        let mut denied = Vec::new();
+        let mut all = std::mem::take(partitions);
         all.sort_unstable();
         all.dedup();
         for of_topic in all.chunk_by(|one, next| one.topic == next.topic) {

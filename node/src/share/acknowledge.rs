@@ -127,7 +127,8 @@ async fn check(queue: &Queue, receipts: &[(Receipt, Outcome)]) -> Result<Vec<Res
 }
 
 async fn check_late(queue: &Queue, receipt: &Receipt) -> Result<Result<(), Stale>, ServeError> {
-    let (offset, offsets) = (receipt.offset, queue.partition.offsets());
+    let offset = receipt.offset;
+    let offsets = queue.partition.offsets();
     if offset >= offsets.log_end
         || queue.partition.epoch_at(offset).is_some_and(|it| it != receipt.record_epoch)
     {
@@ -145,6 +146,7 @@ async fn check_late(queue: &Queue, receipt: &Receipt) -> Result<Result<(), Stale
 }
 
 fn refusal(queue: &Queue, offset: Offset, why: impl Display) -> ServeError {
-    let (topic, number) = (queue.partition.topic(), queue.partition.tp().partition);
+    let topic = queue.partition.topic();
+    let number = queue.partition.tp().partition;
     ServeError::InvalidRecordState(format!("cannot acknowledge offset {offset} of {topic}/{number}: {why}"))
 }

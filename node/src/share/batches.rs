@@ -120,7 +120,8 @@ impl Batch {
 
     fn new(header: BatchHeader, is_hidden: bool, bytes: &[u8]) -> Batch {
         // A copy, because the buffer may be much larger.
-        let (memory, bytes) = (ENTRY_BYTES + bytes.len(), Bytes::copy_from_slice(bytes));
+        let memory = ENTRY_BYTES + bytes.len();
+        let bytes = Bytes::copy_from_slice(bytes);
         Batch { header, is_hidden, bytes, index: None, extracted: Vec::new(), memory }
     }
 
@@ -128,7 +129,9 @@ impl Batch {
     fn indexed(&self, max_decompressed_bytes: usize, visit: &mut dyn FnMut(Record)) -> Option<Batch> {
         let decoded =
             decode_verified_batch(self.bytes.clone(), DecodeLimits { max_decompressed_bytes }).ok()?;
-        let (header, mut rest, mut index) = (decoded.header(), decoded.iter(), Vec::new());
+        let header = decoded.header();
+        let mut rest = decoded.iter();
+        let mut index = Vec::new();
         for number in 0..header.count() as usize {
             let place = (number % INDEX_STEP == 0).then(|| rest.clone());
             let record = rest.next()?.ok()?;
@@ -145,7 +148,9 @@ impl Batch {
     fn decoded(&self, max_decompressed_bytes: usize, after: Option<Due>) -> Option<(Batch, Option<Batch>)> {
         let most =
             (self.header.count() as usize / EXTRACT_RATIO).min(EXTRACT_BYTES_MAX / size_of::<Record>());
-        let (mut next, mut first_ms, mut last_ms) = (BTreeMap::<Due, Record>::new(), i64::MAX, i64::MIN);
+        let mut next = BTreeMap::<Due, Record>::new();
+        let mut first_ms = i64::MAX;
+        let mut last_ms = i64::MIN;
         let whole = self.indexed(max_decompressed_bytes, &mut |record| {
             let Some(time_ms) = after.and_then(|_| deliver_at(&record).ok()?) else { return };
             (first_ms, last_ms) = (first_ms.min(time_ms), last_ms.max(time_ms));
@@ -278,7 +283,8 @@ impl Cached {
     }
 
     fn insert(&mut self, view: View, batch: Batch, room: usize) -> Arc<Batch> {
-        let (key, batch) = ((view, batch.header.last_offset()), Arc::new(batch));
+        let key = (view, batch.header.last_offset());
+        let batch = Arc::new(batch);
         self.memory += batch.memory;
         match self.batches.insert(key, batch.clone()) {
             Some(replaced) => self.memory -= replaced.memory,
@@ -316,7 +322,8 @@ mod tests {
         let whole = stored.decoded(INLINE_BYTES, None).unwrap().0;
         let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
         let view = View { tp, epoch: LeaderEpoch(3), is_committed: false };
-        let (cache, mut decodes) = (BatchCache::default(), 0);
+        let cache = BatchCache::default();
+        let mut decodes = 0;
         for due in (0..400).map(due).collect::<std::collections::BTreeSet<_>>() {
             let batch = cache.extract(view, &[due.offset, Offset(470)]).unwrap_or_else(|| {
                 decodes += 1;

@@ -57,7 +57,8 @@ impl Shares {
 
     /// If another node has a backlog, returns the wait for the time since it moved, and that for the members.
     fn wait_beside_backlog(&self, request: &Receive) -> Option<(Duration, Duration)> {
-        let (image, now_ms) = (self.common.context.image(), self.common.context.clock.wall_ms());
+        let image = self.common.context.image();
+        let now_ms = self.common.context.clock.wall_ms();
         let members = &image.share_group(&request.group)?.members;
         let topics = &members.get(request.member.as_ref()?)?.topics;
         // A leader keeps one record of a backlog open, and each acknowledgement saves it.
@@ -87,7 +88,8 @@ impl Shares {
     /// If a member holds records from an earlier term of this node, returns those of their partitions that it
     /// leads again.
     pub fn returned_partitions(&self, group: &str, member: &str) -> Option<Vec<TopicPartition>> {
-        let (image, own) = (self.common.context.image(), self.common.context.id);
+        let image = self.common.context.image();
+        let own = self.common.context.id;
         let mut held = image.inherited_locks(group, member);
         held.retain(|(_, node)| *node == own);
         (!held.is_empty())
@@ -108,7 +110,8 @@ impl Shares {
 
 /// The first other partition of the queue's group in which a member holds a suspect.
 pub(super) fn other_suspect(queue: &Queue, member: &str) -> Option<TopicPartition> {
-    let (image, now_ms) = (queue.common.context.image(), queue.common.now().wall_ms);
+    let image = queue.common.context.image();
+    let now_ms = queue.common.now().wall_ms;
     let rules = queue.inspect(|core| core.rules());
     // A partition without a leader keeps its locks beyond their time.
     let is_suspect = |lock: &SavedLock| rules.is_suspect(lock.delivery) && lock.until_ms > now_ms;

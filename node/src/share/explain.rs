@@ -53,8 +53,8 @@ fn unreadable(core: &SharePartition, offset: Offset, available: u64, now: Now) -
 }
 
 fn own_hold(core: &SharePartition, Hold { cause, records, offset }: Hold, now: Now) -> QueueHold {
-    let (rules, state) =
-        (core.rules(), core.job(offset, now).map_or_else(|| "is finished".to_owned(), phrase));
+    let rules = core.rules();
+    let state = core.job(offset, now).map_or_else(|| "is finished".to_owned(), phrase);
     match cause {
         HoldCause::Key => {
             let why = format!("an earlier job of the same key is unfinished; offset {offset} {state}");

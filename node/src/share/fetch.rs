@@ -52,7 +52,8 @@ impl Shares {
         Box::pin(async move {
             let context = &self.common.context;
             let deadline = context.clock.shared_deadline(request.wait);
-            let (random, duration_ms) = (context.random_u64(), lock.as_millis() as u64);
+            let random = context.random_u64();
+            let duration_ms = lock.as_millis() as u64;
             let serial = (random & !LOCK_MS_MASK) | duration_ms;
             let mut fetch = Fetch {
                 request,
@@ -87,7 +88,8 @@ impl Shares {
                 }
             }
             let mut results: Vec<_> = errors.into_iter().map(|(tp, error)| (tp, Err(error))).collect();
-            let (waiter, memory) = (FetchWaiter::new(), context.responses.reservation(&request.recipient));
+            let waiter = FetchWaiter::new();
+            let memory = context.responses.reservation(&request.recipient);
             let began = Instant::now();
             let mut move_on = std::pin::pin!(self.work_is_elsewhere(request));
             loop {
@@ -126,7 +128,9 @@ impl Shares {
 /// The error of a queue whose open list is full of records that nobody can work on.
 fn full(queue: &Queue) -> Option<ServeError> {
     let (offset, most) = queue.inspect(|core| Some((core.stuck_at()?, core.rules().open_max)))?;
-    let (group, topic, number) = (&queue.group, queue.partition.topic(), queue.partition.tp().partition);
+    let group = &queue.group;
+    let topic = queue.partition.topic();
+    let number = queue.partition.tp().partition;
     Some(ServeError::QueueFull(format!(
         "group {group} has reached the limit of {most} unfinished records in {topic}/{number}, from offset \
          {offset} on; they wait for a backoff, their key or their dead letter, and later records wait in the \
@@ -259,7 +263,9 @@ impl Fetch<'_> {
     }
 
     fn acquire(&mut self, queue: &Arc<Queue>, prepared: Prepared) -> Result<(), ServeError> {
-        let (reset, leader_epoch, serial) = (queue.reset, queue.epoch, self.lock.serial);
+        let reset = queue.reset;
+        let leader_epoch = queue.epoch;
+        let serial = self.lock.serial;
         let (rules, _) = queue.rules()?;
         self.lock.origin = Some((queue.common.context.id, leader_epoch));
         let mut acquired: Vec<Acquired> = Vec::new();

@@ -22,7 +22,8 @@ impl Shares {
         acknowledgements: &Acknowledgements,
     ) -> Option<()> {
         let Acknowledgements::ByMember(member, outcomes) = acknowledgements else { return None };
-        let (context, image) = (&self.common.context, self.common.context.image());
+        let context = &self.common.context;
+        let image = self.common.context.image();
         let leader = image.broker(image.partition(tp)?.leader?)?;
         if leader.id == context.id || !self.has_saved_lock(group, member, tp) {
             return None;
@@ -35,7 +36,8 @@ impl Shares {
                 Outcome::Reject { reason } => (range::Outcome::Reject, &**reason),
                 Outcome::Renew => (range::Outcome::Renew, ""),
             };
-            let (first, last) = (offsets.start().0, offsets.end().0);
+            let first = offsets.start().0;
+            let last = offsets.end().0;
             ranges.push(Range { first, last, outcome: outcome as i32, reason: reason.to_owned() });
         }
         let request = ForwardOutcomesRequest {

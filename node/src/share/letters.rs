@@ -62,7 +62,8 @@ pub async fn write(
     reset: u64,
     letters: Vec<Letter>,
 ) -> Result<(), String> {
-    let (context, image) = (broker.context(), broker.context().image());
+    let context = broker.context();
+    let image = broker.context().image();
     let Some(name) = &settings.dead_letter_topic else { return Ok(()) };
     let (target, mut max_bytes) = target(context, &image, name, source.partition)?;
     let partition = broker.partition_or_error(source).map_err(|error| error.to_string())?;
@@ -158,8 +159,11 @@ impl Sender<'_> {
 
     /// Returns a letter as a record: with the copy, or with the reason why it has none.
     fn record(&self, letter: &Letter, copy: Result<&LetterCopy, String>) -> LetterCopy {
-        let (group, reset, offset) = (self.group, self.reset, letter.offset.0);
-        let (topic_id, number) = (self.partition.tp().topic.0, self.partition.tp().partition.0);
+        let group = self.group;
+        let reset = self.reset;
+        let offset = letter.offset.0;
+        let topic_id = self.partition.tp().topic.0;
+        let number = self.partition.tp().partition.0;
         // After an unclean election, the offset may have another record, whose letter is no repetition.
         let epoch = self.partition.epoch_at(letter.offset).map_or(-1, |epoch| epoch.0);
         let own = [
@@ -187,7 +191,8 @@ impl Sender<'_> {
 
 /// Gives a batch to the leader of `target`.
 async fn send(broker: &Broker, target: TopicPartition, batch: Bytes) -> Result<WriteLettersReply, Status> {
-    let (context, image) = (broker.context(), broker.context().image());
+    let context = broker.context();
+    let image = broker.context().image();
     let topic_id = target.topic.0.as_bytes().to_vec().into();
     let request = WriteLettersRequest { topic_id, partition: target.partition.0, batch };
     match image.partition(target).and_then(|agreed| image.broker(agreed.leader?)) {
@@ -207,8 +212,8 @@ pub async fn append(broker: &Broker, request: WriteLettersRequest) -> Result<Wri
         let _budget = broker.produce_budget(request.batch.len()).await;
         let (sender, results) = oneshot::channel();
         let done = ProduceCall::new(1, Box::new(move |results| drop(sender.send(results)))).completion(0);
-        let (deadline_ms, mut scope) =
-            (broker.context().now_ms() + APPEND_MS, ProduceScope::for_dead_letters());
+        let deadline_ms = broker.context().now_ms() + APPEND_MS;
+        let mut scope = ProduceScope::for_dead_letters();
         partition.produce(request.batch, Acks::All, None, deadline_ms, &mut scope, done).await;
         results.await.ok().and_then(|mut results| results.pop()).unwrap_or(Err(ServeError::Deposed))
     };

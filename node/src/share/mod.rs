@@ -153,7 +153,8 @@ impl Shares {
     /// whose last fetch here fails would give up its session, and the acknowledgements of its running jobs.
     pub async fn wind_down(&self, limit: Duration) -> Duration {
         self.common.is_winding_down.store(true, Ordering::Relaxed);
-        let (queues, limit) = (self.running(), WIND_DOWN.min(limit / 4));
+        let queues = self.running();
+        let limit = WIND_DOWN.min(limit / 4);
         let end = tokio::time::Instant::now() + limit;
         let is_busy = || queues.iter().any(|queue| queue.inspect(|core| core.has_busy_members()));
         while is_busy() && tokio::time::Instant::now() < end {
@@ -194,7 +195,8 @@ impl Shares {
     async fn follow(&self) {
         loop {
             self.image_changed.notified().await;
-            let (mut is_complete, image) = (self.open_all(), self.common.context.image());
+            let mut is_complete = self.open_all();
+            let image = self.common.context.image();
             for (id, group) in &image.share_groups {
                 let names: BTreeSet<_> = group.members.values().flat_map(|member| &member.topics).collect();
                 let mut partitions = Vec::new();
@@ -247,7 +249,8 @@ impl Shares {
         let partition = self.broker.partition_or_error(tp)?;
         let epoch = partition.leader_epoch()?;
         let mut queues = self.queues.lock();
-        let (image, key) = (self.common.context.image(), (tp, group.clone()));
+        let image = self.common.context.image();
+        let key = (tp, group.clone());
         if self.common.context.stopping.is_cancelled() {
             return Err(ServeError::ShuttingDown);
         }
@@ -257,7 +260,8 @@ impl Shares {
             _ => return Err(self.common.not_leader(tp)),
         }
         let progress = image.share_progress(group, tp).ok_or_else(|| {
-            let (topic, number) = (partition.topic(), tp.partition);
+            let topic = partition.topic();
+            let number = tp.partition;
             ServeError::InvalidRecordState(format!(
                 "group {group} has no progress in {topic}/{number}; it was deleted"
             ))
@@ -273,8 +277,8 @@ impl Shares {
                 queue.take_over(&previous);
             }
         }
-        let (task, env) =
-            (crate::env::spawn(queue.clone().run(self.broker.clone())), self.common.context.env.clone());
+        let task = crate::env::spawn(queue.clone().run(self.broker.clone()));
+        let env = self.common.context.env.clone();
         crate::env::spawn(async move {
             if task.await.is_err_and(|error| error.is_panic()) {
                 env.die("queue", &std::io::Error::other("the task panicked"));
@@ -292,7 +296,8 @@ impl Shares {
     ) -> BTreeMap<TopicPartition, ServeError> {
         let context = &self.common.context;
         let is_missing = |tp: TopicPartition| context.image().share_progress(group, tp).is_none();
-        let (mut saves, mut errors) = (Vec::new(), BTreeMap::new());
+        let mut saves = Vec::new();
+        let mut errors = BTreeMap::new();
         if !partitions.iter().any(|tp| is_missing(*tp)) {
             return errors;
         }
@@ -322,7 +327,8 @@ impl Shares {
 
     /// Finds the offset at which a group begins, by its `share.auto.offset.reset`.
     async fn first_save(&self, group: &Arc<str>, tp: TopicPartition) -> Result<ShareSave, ServeError> {
-        let (partition, context) = (self.broker.partition_or_error(tp)?, &self.common.context);
+        let partition = self.broker.partition_or_error(tp)?;
+        let context = &self.common.context;
         let settings = context.image().share_settings(group);
         let isolation = if settings.read_committed { Isolation::Committed } else { Isolation::Uncommitted };
         let bound = if settings.start == ShareStart::Earliest { -2 } else { -1 };

@@ -51,7 +51,8 @@ async fn decide(
     action: &JobAction,
     validate_only: bool,
 ) -> Result<JobStatus, ServeError> {
-    let (mut turn, mut facts) = (None, None);
+    let mut turn = None;
+    let mut facts = None;
     if queue.inspect(|core| core.has_admitted(offset)) != Some(true) {
         let reader = turn.insert(Reader::new(queue).await?);
         if offset >= reader.end() {

@@ -108,7 +108,9 @@ impl Queue {
             partition.end_of_epoch(last, Some(epoch))?.map_or(cursor.next, |(_, end)| end)
         };
         if cut < cursor.next {
-            let (topic, number, next) = (partition.topic(), partition.tp().partition, cursor.next);
+            let topic = partition.topic();
+            let number = partition.tp().partition;
+            let next = cursor.next;
             tracing::warn!(
                 "group {group} had reached offset {next} of {topic}/{number}, but the log lacks those \
                  records from {cut} on; the group continues there"
@@ -116,7 +118,8 @@ impl Queue {
         }
         let (rules, _) = rules(image, &group, &partition);
         let mut core = SharePartition::new(rules, progress.revision, cursor, &mut progress.open(), cut);
-        let (members, now) = (image.share_group(&group).cloned().unwrap_or_default(), common.now());
+        let members = image.share_group(&group).cloned().unwrap_or_default();
+        let now = common.now();
         core.inherit_locks(&mut progress.open(), now);
         core.members_left(&|member| !members.members.contains_key(member), now);
         if cursor.next_epoch.is_none() && !is_copy {
@@ -158,7 +161,8 @@ impl Queue {
 
     /// Whether `image` has the next leader epoch with the same leader and reset, as after a reassignment.
     pub fn is_continued_in(&self, image: &Image) -> bool {
-        let (tp, next) = (self.partition.tp(), (Some(self.common.context.id), self.epoch.0 + 1));
+        let tp = self.partition.tp();
+        let next = (Some(self.common.context.id), self.epoch.0 + 1);
         image.partition(tp).is_some_and(|agreed| (agreed.leader, agreed.leader_epoch.0) == next)
             && image.share_progress(&self.group, tp).is_some_and(|progress| progress.reset == self.reset)
     }
@@ -357,7 +361,8 @@ impl Queue {
 
     /// After every event: keeps a record available, and wakes the fetches that have waited longest.
     async fn serve(&self) {
-        let (mut reported, mut report_at_ms) = (0, 0);
+        let mut reported = 0;
+        let mut report_at_ms = 0;
         loop {
             self.partition.wake_on_change(&self.events);
             let filled = async { Reader::new(self).await?.fill(1).await }.await;
@@ -366,11 +371,12 @@ impl Queue {
                 self.save_time();
                 sleep_ms = Some(sleep_ms.map_or(SAVE_TIME_MS, |ms| ms.min(SAVE_TIME_MS)));
             }
-            let (removed, now_ms) =
-                (self.inspect(|core| core.counters().removed), self.common.context.now_ms());
+            let removed = self.inspect(|core| core.counters().removed);
+            let now_ms = self.common.context.now_ms();
             if removed > reported && now_ms >= report_at_ms {
-                let (group, topic, number) =
-                    (&self.group, self.partition.topic(), self.partition.tp().partition);
+                let group = &self.group;
+                let topic = self.partition.topic();
+                let number = self.partition.tp().partition;
                 let count = removed - reported;
                 tracing::warn!(
                     "{count} records of {topic}/{number} were deleted before group {group} had finished them"
@@ -426,7 +432,8 @@ impl Queue {
     /// Wakes as many fetches as the available records suffice for. Returns the milliseconds until the next
     /// call.
     fn offer(&self) -> Option<u64> {
-        let (state, now) = (&mut *self.state.lock(), self.common.now());
+        let state = &mut *self.state.lock();
+        let now = self.common.now();
         if state.core.dead().next().is_some() {
             self.has_dead.notify_one();
         }
@@ -475,7 +482,9 @@ impl Queue {
     async fn read_letters(&self, with_copies: bool) -> Result<Vec<Letter>, ServeError> {
         let mut reader = Reader::beside(self).await?;
         let dead: Vec<_> = self.inspect(|core| core.dead().take(LETTERS_MAX).collect());
-        let (mut letters, mut bytes, mut is_readable) = (Vec::new(), 0, true);
+        let mut letters = Vec::new();
+        let mut bytes = 0;
+        let mut is_readable = true;
         for (offset, deliveries, reason) in dead {
             let record = if with_copies {
                 reader.record(offset).await?

@@ -207,7 +207,8 @@ impl<'a> Reader<'a> {
         max_bytes: usize,
         is_first: bool,
     ) -> Result<Prepared, ServeError> {
-        let (mut prepared, began) = (Prepared::default(), tokio::time::Instant::now());
+        let mut prepared = Prepared::default();
+        let began = tokio::time::Instant::now();
         let last = offsets.last().copied();
         while !offsets.is_empty() && (prepared.bytes == 0 || began.elapsed() < PREPARE_TIME) {
             let ahead = (offsets.len() * RECORD_BYTES).min(READ_BYTES.start);

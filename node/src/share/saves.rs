@@ -41,7 +41,9 @@ impl Saves {
     }
 
     fn take(&self) -> (Vec<Arc<Queue>>, Vec<ShareSave>) {
-        let (mut queues, mut saves, mut ranges) = (Vec::new(), Vec::new(), 0);
+        let mut queues = Vec::new();
+        let mut saves = Vec::new();
+        let mut ranges = 0;
         while ranges < RANGES_MAX {
             let Some(queue) = self.waiting.lock().pop_front() else { break };
             if let Some(queue) = queue.upgrade()
@@ -72,7 +74,8 @@ pub(super) async fn propose(
 
 impl Shares {
     pub(super) async fn save(&self) {
-        let (context, all) = (&self.common.context, &self.common.saves);
+        let context = &self.common.context;
+        let all = &self.common.saves;
         loop {
             let (queues, saves) = all.take();
             if queues.is_empty() {

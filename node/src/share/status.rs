@@ -68,7 +68,8 @@ pub async fn answer(broker: &Broker, shares: &Shares, request: QueuesRequest) ->
     let image = context.metadata.image_at(request.metadata_index, DEADLINE).await;
     let image = image.map_err(|error| Status::unavailable(error.to_string()))?;
     shares.open_all();
-    let (mut queues, deadline) = (Vec::new(), Instant::now() + SURVEY_TIME);
+    let mut queues = Vec::new();
+    let deadline = Instant::now() + SURVEY_TIME;
     let mut to_list = if request.groups.len() == 1 { ALL_LISTED_MAX } else { 0 };
     for group in &request.groups {
         let partitions: Vec<_> = image.progress.of_group(group).collect();
@@ -97,7 +98,8 @@ pub async fn answer(broker: &Broker, shares: &Shares, request: QueuesRequest) ->
 /// Describes a queue with at most `jobs` records. Until `deadline`, it reads a short backlog to leave out the
 /// offsets that transactions have used up.
 async fn describe(queue: &Queue, jobs: usize, deadline: Instant) -> v1::QueueStatus {
-    let (mut status, next) = (queue.status(), queue.inspect(|core| core.next_offset()));
+    let mut status = queue.status();
+    let next = queue.inspect(|core| core.next_offset());
     if queue.has_transactions.load(Ordering::Relaxed)
         && status.available <= SURVEYED_MAX
         && Instant::now() < deadline

@@ -135,7 +135,8 @@ impl Side {
 
     /// The offsets and values of all committed records of a partition.
     pub async fn records(&self, topic: &str, partition: i32) -> Vec<(i64, String)> {
-        let (mut records, mut from) = (Vec::new(), 0);
+        let mut records = Vec::new();
+        let mut from = 0;
         loop {
             let data = self.fetch(topic, partition, from).await;
             if data.error_code == ResponseError::OffsetOutOfRange.code() && data.log_start_offset > from {
@@ -218,7 +219,8 @@ impl Side {
 
     /// Compares a whole partition with the other side's. Returns the number of equal records and the first different offset.
     pub async fn verify(&self, topic: &str, partition: i32) -> (u64, Option<i64>) {
-        let (link, topic) = (LINK.to_owned(), topic.to_owned());
+        let link = LINK.to_owned();
+        let topic = topic.to_owned();
         let mut request = v1::VerifyLinkRequest { link, topic, partition, all: true, cursor: Bytes::new() };
         let mut records = 0;
         loop {

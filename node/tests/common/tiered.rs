@@ -44,7 +44,8 @@ pub fn on_tiered_cluster_with(
 }
 
 fn start(count: u64, change: fn(&mut Node)) -> (Side, SimBucket) {
-    let (mut nodes, bucket) = (steady_cluster(count, 13), SimBucket::default());
+    let mut nodes = steady_cluster(count, 13);
+    let bucket = SimBucket::default();
     for node in &mut nodes {
         node.use_bucket(&bucket);
         change(node);

@@ -87,7 +87,8 @@ impl Transactional {
 
     /// A request with a batch of any sequence.
     pub fn produce_request_at(&self, partition: i32, base_sequence: i32, value: &str) -> ProduceRequest {
-        let (id, epoch) = (strandline_record::ProducerId(self.id.0), ProducerEpoch(self.epoch));
+        let id = strandline_record::ProducerId(self.id.0);
+        let epoch = ProducerEpoch(self.epoch);
         let mut builder = BatchBuilder::default();
         builder.set_producer(Some(ProducerStamp { id, epoch, base_sequence }));
         builder.set_transactional(true).append(TIMESTAMP_MS, None, Some(value.as_bytes()), &[]);
@@ -104,7 +105,8 @@ impl Transactional {
         if self.flow == TransactionFlow::Explicit {
             assert_eq!(self.add(3, &[("t", partition)]).await, [0]);
         }
-        let (version, request) = (self.version(9, 12), self.produce_request(partition, value));
+        let version = self.version(9, 12);
+        let request = self.produce_request(partition, value);
         let produced = leader.unwrap_or(&mut self.wire).produce_until_taken(version, &request).await;
         assert_eq!(produced.error_code, 0, "{produced:?}");
         *self.sequences.entry(partition).or_default() += 1;

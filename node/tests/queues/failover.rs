@@ -35,7 +35,8 @@ fn a_lock_outlasts_a_reassignment_a_planned_stop_and_a_crash_and_ends_at_its_tim
     let mut bed = Bed::new(3, 1, &[], &[ORDERED]);
     let (leader, mut held) = block_on(async {
         bed.send(["a1", "b1", "c1", "a2"].map(|value| record(value).key(&value[..1]))).await;
-        let (leader, first) = (bed.leader().await, bed.one().await);
+        let leader = bed.leader().await;
+        let first = bed.one().await;
         let replicas = |count: u64| (0..count).map(|n| (leader as u64 + n) % 3 + 1).collect::<Vec<_>>();
         for count in [2, 3] {
             bed.client.admin().reassign(&first_partition(), replicas(count)).await.unwrap();
@@ -98,7 +99,8 @@ fn waits_and_acknowledgements_leave_a_frozen_leader_within_a_second_of_the_elect
         let bed = Bed::on(cluster(3, seed), 1, &[], &[]);
         block_on(async {
             bed.send(["held", "accepted"].map(record)).await;
-            let (old, leader) = (bed.receive(2, SECOND).await, bed.leader().await);
+            let old = bed.receive(2, SECOND).await;
+            let leader = bed.leader().await;
             let mut queue = builder(&bed.nodes).seed(seed).build().unwrap().queue("t", "g").await.unwrap();
             let mut witness = client(&bed.nodes[(leader + 1) % 3], 3).await;
             bed.nodes[leader].hang(60 * SECOND);
@@ -126,7 +128,8 @@ fn a_frozen_leader_does_not_hold_up_the_jobs_of_the_others() {
     let bed = Bed::new(3, 3, &[], &[]);
     block_on(async {
         bed.send((0..90).map(|n| record(n).partition(n % 3))).await;
-        let (mut queue, mut jobs) = (bed.queue().await, Vec::new());
+        let mut queue = bed.queue().await;
+        let mut jobs = Vec::new();
         sleep(SECOND).await;
         bed.nodes[bed.leader().await].hang(60 * SECOND);
         let began = Instant::now();
@@ -202,7 +205,8 @@ fn keys_keep_their_order_while_workers_fail_and_leaders_move() {
 fn after_an_unclean_election_new_records_are_delivered_at_the_offsets_of_lost_ones() {
     let mut bed =
         Bed::new(3, 1, &[("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")], &[]);
-    let (leader, admin) = (block_on(bed.leader()), bed.client.admin());
+    let leader = block_on(bed.leader());
+    let admin = bed.client.admin();
     let follower = (leader + 1) % 3;
     let lost = block_on(async {
         admin.reassign(&first_partition(), vec![leader as u64 + 1, follower as u64 + 1]).await.unwrap();

@@ -170,7 +170,8 @@ fn receiving_and_acknowledging_need_read_on_group_and_topic_and_a_receipt_grants
             };
             let bed = Bed { nodes: Vec::new(), client: log_in("admin") };
             let admin = bed.client.admin();
-            let (read, describe) = (AclOperation::Read, AclOperation::Describe);
+            let read = AclOperation::Read;
+            let describe = AclOperation::Describe;
             for (user, topic, group) in
                 [("both", read, read), ("topic", read, describe), ("group", describe, read)]
             {
@@ -184,7 +185,8 @@ fn receiving_and_acknowledging_need_read_on_group_and_topic_and_a_receipt_grants
             bed.send(["a", "b"].map(record)).await;
             let job = next(&mut log_in("both").queue("t", "g").await.unwrap()).await;
             for user in ["topic", "group"] {
-                let (client, accept) = (log_in(user), vec![(job.receipt().clone(), Outcome::Accept)]);
+                let client = log_in(user);
+                let accept = vec![(job.receipt().clone(), Outcome::Accept)];
                 let denied = |result: Result<()>| refused(result, Reason::AccessDenied, user);
                 denied(client.queue("t", "g").await.map(drop));
                 denied(client.receive("t", "g", ReceiveOptions::default()).await.map(drop));
@@ -225,7 +227,8 @@ fn a_worker_over_its_quota_waits_before_its_locks_begin() {
             bed.send([record("x".repeat(100_000)).partition(0)]).await;
         }
         let slow = builder(&bed.nodes).client_id("slow").build().unwrap();
-        let (mut queue, began) = (slow.queue("t", "g").await.unwrap(), Instant::now());
+        let mut queue = slow.queue("t", "g").await.unwrap();
+        let began = Instant::now();
         for _ in 0..4 {
             let job = next(&mut queue).await;
             assert_eq!((job.deliveries(), bed.status().await.locked), (1, 1));

@@ -80,7 +80,8 @@ impl Bed {
     }
 
     async fn send(&self, records: impl IntoIterator<Item = Record>) {
-        let (producer, mut handles) = (self.client.producer().build().unwrap(), Vec::new());
+        let producer = self.client.producer().build().unwrap();
+        let mut handles = Vec::new();
         for record in records {
             handles.push(producer.send(record).await.unwrap());
         }

@@ -53,7 +53,8 @@ fn each_state_of_an_open_job_has_an_exit() {
 fn a_delayed_job_that_is_settled_early_does_not_come_at_its_time_even_after_a_failover_or_an_import() {
     let mut bed = Bed::new(3, 1, &[DELAYS], &[]);
     block_on(async {
-        let (admin, due_ms) = (bed.client.admin(), wall_clock_ms() + 9000);
+        let admin = bed.client.admin();
+        let due_ms = wall_clock_ms() + 9000;
         bed.send(["run", "cancelled", "run too", "left"].map(|value| record(value).deliver_at_ms(due_ms)))
             .await;
         bed.queue().await;

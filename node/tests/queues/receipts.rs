@@ -136,7 +136,8 @@ fn requests_that_the_sdk_would_not_send_are_refused_and_finish_nothing() {
         parts.sort_by_key(|part| part.partition);
         assert_eq!(parts.iter().map(|part| part.error.is_some()).collect::<Vec<_>>(), [true, false, true]);
 
-        let (valid, accept) = (parts[1].receipts[0], v1::acknowledgement::Outcome::Accept as i32);
+        let valid = parts[1].receipts[0];
+        let accept = v1::acknowledgement::Outcome::Accept as i32;
         for (receipt, outcome, code) in [
             (None, accept, ErrorCode::InvalidRequest),
             (Some(valid), 0, ErrorCode::InvalidRequest),

@@ -118,7 +118,8 @@ fn more_delayed_records_than_a_list_holds_take_no_room_in_the_progress() {
 fn a_malformed_or_distant_time_is_refused_and_the_producer_goes_on() {
     let bed = Bed::new(1, 1, &[DELAYS], &[]);
     block_on(async {
-        let (producer, now) = (bed.client.producer().build().unwrap(), wall_clock_ms());
+        let producer = bed.client.producer().build().unwrap();
+        let now = wall_clock_ms();
         for (wrong, words) in [
             (record("a").header("deliver-at", "tomorrow"), "tomorrow"),
             (record("a").deliver_at_ms(now / 1000), "seconds"),

@@ -9,9 +9,11 @@ fn a_hundred_workers_get_each_record_once() {
     let bed = Bed::new(3, 6, &[], &[]);
     block_on(async {
         bed.send((0..1200).map(|n| record(n).partition(n % 6))).await;
-        let (done, began) = (RefCell::new(BTreeMap::new()), Instant::now());
+        let done = RefCell::new(BTreeMap::new());
+        let began = Instant::now();
         let shares = join_all((0..100).map(async |_| {
-            let (mut queue, mut share) = (bed.queue().await, 0);
+            let mut queue = bed.queue().await;
+            let mut share = 0;
             while let Ok(job) = timeout(SECOND, queue.next()).await {
                 let job = job.unwrap().unwrap();
                 assert_eq!(job.deliveries(), 1);
@@ -36,7 +38,8 @@ fn a_hundred_workers_get_each_record_once() {
 fn a_waiting_worker_has_a_record_of_any_leader_as_soon_as_its_producer_has_the_response() {
     let bed = Bed::new(3, 3, &[], &[]);
     block_on(async {
-        let (mut queue, producer) = (bed.queue().await, bed.client.producer().build().unwrap());
+        let mut queue = bed.queue().await;
+        let producer = bed.client.producer().build().unwrap();
         for n in 0..12 {
             let send = async {
                 sleep(n * 20 * MS).await;
@@ -56,7 +59,8 @@ fn a_backlog_costs_one_round_trip_for_each_job_and_all_partitions_take_turns() {
     let bed = Bed::new(3, 6, &[], &[]);
     block_on(async {
         bed.send((0..600).map(|n| record(n).partition(n % 6))).await;
-        let (mut queue, mut jobs) = (bed.queue().await, Vec::new());
+        let mut queue = bed.queue().await;
+        let mut jobs = Vec::new();
         sleep(SECOND).await;
         let began = Instant::now();
         for _ in 0..60 {
@@ -152,7 +156,8 @@ fn a_waiting_worker_sees_added_partitions_and_the_deletion_of_its_topic() {
     block_on(async {
         bed.send([record("before the group")]).await;
         let mut queue = builder(&bed.nodes).build().unwrap().queue("t", "g").await.unwrap();
-        let (admin, began) = (bed.client.admin(), Instant::now());
+        let admin = bed.client.admin();
+        let began = Instant::now();
         let (job, ()) = tokio::join!(next(&mut queue), async {
             admin.add_partitions("t", 4).await.unwrap();
             bed.send([record("added").partition(3)]).await;
@@ -197,8 +202,8 @@ fn closing_the_stream_of_a_waiting_request_ends_it_at_once_and_without_an_error(
             max_wait_ms: 20_000,
             ..Default::default()
         };
-        let (mut stub, began) =
-            (QueuesClient::new(crate::common::channel(&bed.nodes[0].grpc())), Instant::now());
+        let mut stub = QueuesClient::new(crate::common::channel(&bed.nodes[0].grpc()));
+        let began = Instant::now();
         let requests = stream::iter([request]).chain(stream::pending()).take_until(sleep(SECOND));
         let responses = stub.receive(requests).await.unwrap().into_inner();
         assert_eq!(responses.map(Result::unwrap).collect::<Vec<_>>().await, [Default::default()]);

@@ -51,7 +51,8 @@ fn all_nodes_agree_on_concurrent_registrations_and_a_lone_node_still_serves_know
     nodes[2].kill();
     block_on(async {
         let client = at(0);
-        let (subject, by) = ("one".to_owned(), Some(By::Version(1)));
+        let subject = "one".to_owned();
+        let by = Some(By::Version(1));
         let (id, guid, hinted, reference, unknown, latest) = tokio::join!(
             client.get("", By::Id(known.id)),
             client.get("", By::Guid(known.guid.clone())),

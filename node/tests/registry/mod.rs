@@ -72,7 +72,8 @@ impl Client {
     /// A client of a node, once a majority answers it.
     async fn ready(node: &Node, brokers: usize) -> Self {
         common::client(node, brokers).await;
-        let (client, until) = (Client::of(node), Instant::now() + Duration::from_secs(60));
+        let client = Client::of(node);
+        let until = Instant::now() + Duration::from_secs(60);
         while let Err(code) = client.scope("", None).await {
             assert!(Instant::now() < until, "{code}");
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -104,7 +105,8 @@ impl Client {
         id: u32,
         version: i32,
     ) -> Result<SchemaEntry, u32> {
-        let (subject, content) = (subject.to_owned(), Some(content));
+        let subject = subject.to_owned();
+        let content = Some(content);
         let request = RegisterSchemaRequest { subject, content, id, version, ..Default::default() };
         Ok(self.register_with(request).await?.schema.unwrap())
     }
@@ -124,7 +126,8 @@ impl Client {
     }
 
     async fn is_compatible(&self, subject: &str, content: SchemaContent, version: i32) -> Result<bool, u32> {
-        let (subject, content) = (subject.to_owned(), Some(content));
+        let subject = subject.to_owned();
+        let content = Some(content);
         let request = CheckSchemaRequest { subject, content, version, ..Default::default() };
         call!(self, check_schema, request).map(|answer| answer.problems.is_empty())
     }
@@ -144,7 +147,8 @@ impl Client {
     }
 
     async fn list(&self, rows: RegistryRows, subject: &str, of: Option<Of>) -> Result<Vec<String>, u32> {
-        let (rows, subject) = (rows as i32, subject.to_owned());
+        let rows = rows as i32;
+        let subject = subject.to_owned();
         self.list_with(ListRegistryRequest { rows, subject, of, limit: 2, ..Default::default() }).await
     }
 

@@ -112,7 +112,8 @@ fn a_schema_is_found_in_any_spelling_and_with_its_references_written_out() {
         }
 
         let attributes = |order: &str| text(&format!(r#"{{"type":"string",{order}}}"#));
-        let (sorted, unsorted) = (attributes(r#""a":1,"b":2"#), attributes(r#""b":2,"a":1"#));
+        let sorted = attributes(r#""a":1,"b":2"#);
+        let unsorted = attributes(r#""b":2,"a":1"#);
         assert_eq!(client.register("plain", sorted.clone()).await, Ok(1));
         assert_eq!(client.find("plain", By::Content(unsorted.clone())).await, Ok(1));
         assert_eq!(client.register("plain", unsorted.clone()).await, Ok(1));
@@ -186,7 +187,8 @@ fn contexts_have_their_own_ids_and_settings_and_are_searched_for_plain_names() {
         assert_eq!(client.alter("", Change::SetMode("IMPORT".into())).await, Err(42205));
         client.alter(":.old:", Change::SetMode("import".into())).await.unwrap();
         let guid = "00000000-0000-0000-0000-000000000007".to_owned();
-        let (subject, content) = (":.old:s".to_owned(), Some(record("b")));
+        let subject = ":.old:s".to_owned();
+        let content = Some(record("b"));
         let import = RegisterSchemaRequest {
             subject,
             content,
@@ -219,7 +221,8 @@ fn contexts_have_their_own_ids_and_settings_and_are_searched_for_plain_names() {
             client.scope(name, None).await.unwrap().settings_in_force.unwrap().compatibility.unwrap()
         };
         assert_eq!([in_force("short").await, in_force(":.old:s").await], ["FORWARD", "FULL"]);
-        let (change, unset) = (Some(set(RegistrySettings::default())), vec!["compatibility".to_owned()]);
+        let change = Some(set(RegistrySettings::default()));
+        let unset = vec!["compatibility".to_owned()];
         let unset =
             client.scope_with(RegistryScopeRequest { change, unset, ..Default::default() }).await.unwrap();
         assert_eq!((unset.settings, &*in_force("short").await), (None, "FULL"));
@@ -256,7 +259,9 @@ fn deleted_versions_leave_the_lists_and_their_ids_stay_until_they_are_removed() 
         assert_eq!(client.delete("b", 0, false).await, Err(40404));
         let list =
             async |rows: RegistryRows, subject: &str, deleted: DeletedVersions, latest_only, offset| {
-                let (rows, subject, deleted) = (rows as i32, subject.to_owned(), deleted as i32);
+                let rows = rows as i32;
+                let subject = subject.to_owned();
+                let deleted = deleted as i32;
                 let request = ListRegistryRequest {
                     rows,
                     subject,

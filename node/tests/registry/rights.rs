@@ -132,8 +132,8 @@ fn each_rule_allows_its_requests_and_no_others() {
             assert_eq!(ann.register(SUBJECT, referring("Order", "R", "base", 1)).await, Ok(1));
             let alias =
                 Change::SetSettings(RegistrySettings { alias: Some("base".into()), ..Default::default() });
-            let (own, on_base) =
-                (on_subject(AclOperation::All), |right| (Allow, right, AclResource::Subject, "base"));
+            let own = on_subject(AclOperation::All);
+            let on_base = |right| (Allow, right, AclResource::Subject, "base");
             for (rules, expected) in [
                 (vec![own], Err(40301)),
                 (vec![own, on_base(Describe)], Err(40301)),

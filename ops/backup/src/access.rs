@@ -77,7 +77,8 @@ impl From<AclRule> for RuleBackup {
 impl From<SubjectRule> for RuleBackup {
     fn from(rule: SubjectRule) -> Self {
         let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
-        let (resource, operation) = ("subject".to_owned(), operation.to_string());
+        let resource = "subject".to_owned();
+        let operation = operation.to_string();
         RuleBackup { resource, name, prefixed, principal, host, operation, allow }
     }
 }
@@ -105,7 +106,8 @@ impl RuleBackup {
 
 /// Saves the rules, or notes that this is not allowed.
 pub async fn save_rules(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
-    let (filter, subjects) = (AclFilter::default(), SubjectRuleFilter::default());
+    let filter = AclFilter::default();
+    let subjects = SubjectRuleFilter::default();
     match futures::try_join!(admin.list_acls(&filter), admin.list_subject_acls(&subjects)) {
         Ok((rules, subject_rules)) => {
             report.manifest.access.rules = rules.into_iter().map(RuleBackup::from).collect();

@@ -81,7 +81,9 @@ async fn adopt(
 ) -> Result<Option<Adopted>, Failure> {
     let name = topic.name.clone();
     let tp = |number: usize| TopicPartition::new(name.as_str(), number as i32);
-    let (mut logs, mut has_records, mut is_restored) = (Vec::new(), false, false);
+    let mut logs = Vec::new();
+    let mut has_records = false;
+    let mut is_restored = false;
     for number in 0..known.partitions.len() {
         let log = bounds(admin, &tp(number)).await?;
         has_records |= !log.is_empty();
@@ -106,7 +108,8 @@ async fn adopt(
         format!("topic {name} exists, so it counts as restored from the bucket and gets its groups")
     }));
     for (number, partition) in topic.partitions.iter_mut().enumerate() {
-        let (tp, log) = (tp(number), logs.get(number).cloned().unwrap_or(0..0));
+        let tp = tp(number);
+        let log = logs.get(number).cloned().unwrap_or(0..0);
         let last = log.end.min(partition.end) - 1;
         let is_overwritten =
             is_restored && last >= log.start && !is_marked(admin, &tp, last, producer_id).await?;
@@ -118,7 +121,8 @@ async fn adopt(
                 "{tp} lacks records of the backup, because a producer has taken their offsets"
             ));
         } else if !lost.is_empty() {
-            let (first, last) = (lost.start, lost.end - 1);
+            let first = lost.start;
+            let last = lost.end - 1;
             plan.losses.push(format!("{tp} lacks the offsets {first} to {last}, which it had at the backup"));
         }
         let appends = may_append && (lost.is_empty() || partition.records > 0);

@@ -37,7 +37,8 @@ pub(crate) async fn copy(
     // Retention may have removed everything since the end was read.
     let mut log_start = earliest[tp].offset.unwrap_or(0).min(end);
     let mut start = tier.filter(|_| no_remote).map_or(0, tiered::uploaded_end).clamp(log_start, end);
-    let (mut next, mut gaps) = (start, tier.map(lost).unwrap_or_default());
+    let mut next = start;
+    let mut gaps = tier.map(lost).unwrap_or_default();
     while next < end {
         if let Some(gap) = gaps.iter().find(|gap| gap.offsets.contains(&next)) {
             next = gap.offsets.end;

@@ -193,7 +193,8 @@ async fn run(
 
 /// Returns the partitions that have no leader and do not elect one.
 async fn leaderless(admin: &Admin, wanted: &[TopicPartition]) -> Result<BTreeSet<TopicPartition>, Failure> {
-    let (begun, wanted) = (Instant::now(), wanted.iter().collect::<BTreeSet<_>>());
+    let begun = Instant::now();
+    let wanted = wanted.iter().collect::<BTreeSet<_>>();
     loop {
         let topics = admin.list_confirmed_topics().await?;
         let partitions = topics.iter().flat_map(|topic| {
@@ -211,7 +212,8 @@ async fn leaderless(admin: &Admin, wanted: &[TopicPartition]) -> Result<BTreeSet
 
 /// Returns all topics, or an error if access rules hide some of them from the user.
 async fn every_topic(admin: &Admin) -> Result<Vec<TopicDescription>, Failure> {
-    let (mut topics, mut count) = (Vec::new(), 0);
+    let mut topics = Vec::new();
+    let mut count = 0;
     // A topic may be created between the two answers.
     for _ in 0..COUNTS {
         topics = admin.list_confirmed_topics().await?;
@@ -243,7 +245,8 @@ async fn all_effective_configs(
 ) -> Result<Vec<EffectiveConfigs>, Failure> {
     let mut asked =
         stream::iter(topics).map(|t| effective_configs(admin, &t.name)).buffered(REQUESTS_AT_ONCE);
-    let (mut all, mut denied) = (Vec::new(), Vec::new());
+    let mut all = Vec::new();
+    let mut denied = Vec::new();
     while let Some(configs) = asked.next().await {
         all.push(match configs {
             Err(error) if error.is_access_denied() => {

@@ -52,7 +52,8 @@ pub(crate) async fn read(
     let mut ends: BTreeMap<_, _> =
         high_watermarks.into_iter().map(|(tp, end)| (tp, end.map(begin))).collect();
     waiting.retain(|tp| ends[tp].is_ok());
-    let (began, mut limit) = (Instant::now(), None);
+    let began = Instant::now();
+    let mut limit = None;
     loop {
         for (tp, stable) in latest_of(admin, &waiting).await {
             let end = ends[&tp].clone().and_then(|end| Ok(End { stable: stable?, ..end }));

@@ -29,9 +29,11 @@ pub(crate) async fn fill(
     plan: &Plan<'_>,
     progress: &dyn Fn(Progress<'_>),
 ) -> Result<Vec<String>, Failure> {
-    let (restore, mut all) = (admin.begin_restore().await?, Vec::new());
+    let restore = admin.begin_restore().await?;
+    let mut all = Vec::new();
     for topic in &mut manifest.topics {
-        let (mut restore, mut ends) = (restore.clone(), &[0_i64; 0][..]);
+        let mut restore = restore.clone();
+        let mut ends = &[0_i64; 0][..];
         if let Some(adopted) = plan.adopted.get(&topic.name) {
             if adopted.ends.len() < topic.partitions.len() {
                 admin.add_partitions(&topic.name, topic.partitions.len() as i32).await?;
@@ -72,7 +74,8 @@ async fn merge(
     directory: &dyn Directory,
     plan: &Plan<'_>,
 ) -> Result<(), Failure> {
-    let (tp, present) = (copy.log.tp.clone(), Offset(copy.log.from));
+    let tp = copy.log.tp.clone();
+    let present = Offset(copy.log.from);
     let mut parts = plan.parts.get(&tp).into_iter().flatten().peekable();
     // A partition that was added after the backup has no file.
     let open = || BatchReader::open(directory, &tp.topic, tp.partition as usize, partition);
@@ -153,7 +156,8 @@ impl<'a> Appender<'a> {
     async fn send(&mut self, end: i64) -> Result<(), Failure> {
         while self.from < end {
             let next = if self.waiting.is_empty() { end.min(self.from + REQUEST_SPAN) } else { self.to };
-            let (batches, began) = (self.waiting.split().freeze(), Instant::now());
+            let batches = self.waiting.split().freeze();
+            let began = Instant::now();
             while let Err(error) = self.restore.append(&self.tp, self.from, next, batches.clone()).await {
                 let may_pass = self.is_tiered && error.code().is_some() && error.is_retriable();
                 if !may_pass || began.elapsed() >= WAIT_FOR_ROOM {

@@ -70,8 +70,8 @@ pub fn restore_from_bucket<'a>(
 ) -> LocalBoxFuture<'a, Result<BucketReport, Failure>> {
     Box::pin(async move {
         let has_warned = &Cell::new(false);
-        let (admin, source) =
-            (&client.admin(), Source { bucket, patience: options.patience, progress, has_warned });
+        let admin = &client.admin();
+        let source = Source { bucket, patience: options.patience, progress, has_warned };
         let mut report = BucketReport::default();
         let found = find(source, options, &mut report).await?;
         report.topics = found.iter().map(|topic| topic.without_records(&mut report.warnings)).collect();
@@ -115,7 +115,8 @@ impl FoundTopic {
             }
         }
         if !lifted.is_empty() {
-            let (name, lifted) = (name.escape_debug(), lifted.join(" and "));
+            let name = name.escape_debug();
+            let lifted = lifted.join(" and ");
             warnings.push(format!("topic {name} gets {lifted}, so that no restored record is deleted"));
         }
         TopicBackup {
@@ -134,7 +135,8 @@ async fn find(
     options: &BucketOptions,
     report: &mut BucketReport,
 ) -> Result<Vec<FoundTopic>, Failure> {
-    let (mut found, names) = (Vec::new(), &options.topics);
+    let mut found = Vec::new();
+    let names = &options.topics;
     let wants = |topic: &FoundTopic| names.is_empty() || names.iter().any(|name| topic.is_called(name));
     // The location may hold other things too, such as `lost+found`.
     let is_cluster = |name: &&String| name.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
@@ -145,7 +147,8 @@ async fn find(
                 continue;
             }
             if topic.has_ended {
-                let (name, path) = (topic.description.name.escape_debug(), &topic.path);
+                let name = topic.description.name.escape_debug();
+                let path = &topic.path;
                 let ended = format!("topic {name} in {path} was deleted, or its tiering disabled");
                 if !names.iter().any(|name| topic.is_named(name)) {
                     report.warnings.push(format!("{ended}; it is restored only if --topic names it"));
@@ -198,9 +201,11 @@ async fn fill(
     let progress = source.progress;
     report.warnings.extend(warn_of_fewer_replicas(admin, &report.topics).await?);
     report.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
-    let (restore, mut copies) = (admin.begin_restore().await?, Vec::new());
+    let restore = admin.begin_restore().await?;
+    let mut copies = Vec::new();
     for (topic, found) in report.topics.iter_mut().zip(found) {
-        let (empty, restore) = (topic.clone(), restore.with_producer_id(adopt::mark(found.identity())));
+        let empty = topic.clone();
+        let restore = restore.with_producer_id(adopt::mark(found.identity()));
         for (number, copied) in (0_u32..).zip(&mut topic.partitions) {
             let log = Appender::new(restore.clone(), &empty, number as usize, progress);
             match found.partitions.get(&number) {

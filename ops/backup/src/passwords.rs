@@ -106,7 +106,8 @@ mod tests {
             server_key: Bytes::from_static(&[2; 32]),
         };
         let users = [StoredUser { name: "älice".to_owned(), credentials: vec![credential] }];
-        let (directory, mut warnings) = (MemoryDirectory::default(), Vec::new());
+        let directory = MemoryDirectory::default();
+        let mut warnings = Vec::new();
         let sha256 = write(&directory, &users, &mut warnings).unwrap();
         assert_eq!(read(&directory, &sha256).unwrap(), users);
         assert!(warnings.is_empty(), "{warnings:?}");

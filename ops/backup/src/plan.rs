@@ -57,7 +57,8 @@ pub(crate) async fn with_bucket<'a>(
     is_whole: bool,
 ) -> Result<Plan<'a>, Failure> {
     let mut plan = Plan { source: Some(source), ..Plan::default() };
-    let (cluster, mut found) = (manifest.cluster_id.clone(), Vec::new());
+    let cluster = manifest.cluster_id.clone();
+    let mut found = Vec::new();
     let is_saved = |found: &FoundTopic| manifest.topics.iter().any(|topic| is_of(found, topic, &cluster));
     for path in source.directories(&cluster).await? {
         found.push(source.survey(path, &is_saved).await?);
@@ -72,7 +73,8 @@ pub(crate) async fn with_bucket<'a>(
     let is_other =
         |it: &&FoundTopic| is_whole && !it.has_ended && !it.description.name.is_empty() && !is_saved(it);
     plan.remarks.extend(found.iter().filter(is_other).map(|other| {
-        let (name, path) = (other.description.name.escape_debug(), &other.path);
+        let name = other.description.name.escape_debug();
+        let path = &other.path;
         format!("the bucket's topic {name} is not in the backup; `--from-bucket` alone restores it with --topic {path}")
     }));
     for topic in &mut manifest.topics {
@@ -109,7 +111,8 @@ impl Plan<'_> {
         newest: Option<&FoundTopic>,
         created_ms: i64,
     ) -> Result<(), Failure> {
-        let (name, by_name) = (topic.name.clone(), topic.id.is_none());
+        let name = topic.name.clone();
+        let by_name = topic.id.is_none();
         if let Some(found) = newest {
             self.remarks.extend(by_name.then(|| {
                 format!(
@@ -120,7 +123,8 @@ impl Plan<'_> {
             let partitions = topic.partitions.len().max(found.partition_count());
             topic.partitions.resize(partitions, PartitionBackup::default());
         }
-        let (mut expired, mut later) = (0, 0);
+        let mut expired = 0;
+        let mut later = 0;
         for (number, partition) in (0_u32..).zip(&mut topic.partitions) {
             let tp = TopicPartition::new(name.as_str(), number as i32);
             let now = newest.and_then(|found| found.partitions.get(&number));
@@ -188,8 +192,8 @@ impl Plan<'_> {
     /// Takes the limits of an object that is newer than the backup, if they keep more.
     fn keep_raised_retention(&mut self, topic: &mut TopicBackup, found: &FoundTopic) {
         for key in RETENTION {
-            let (saved, newer) =
-                (topic.configs.get(key).or(topic.retention.get(key)), found.description.configs.get(key));
+            let saved = topic.configs.get(key).or(topic.retention.get(key));
+            let newer = found.description.configs.get(key);
             if let Some(newer) = newer.filter(|newer| saved.is_some_and(|saved| keeps_less(saved, newer))) {
                 self.remarks
                     .push(format!("topic {} gets {key}={newer}, which it had after the backup", topic.name));

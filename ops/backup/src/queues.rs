@@ -56,7 +56,9 @@ pub(crate) async fn read(admin: &Admin, options: &Options) -> Result<(Vec<QueueB
             if with_progress.contains(&group) { export(admin, &group).await } else { Ok(BTreeMap::new()) };
         (own_configs(admin, &group).await, partitions, group)
     });
-    let (mut calls, mut queues, mut denied) = (calls.buffered(REQUESTS_AT_ONCE), Vec::new(), Denied::new());
+    let mut calls = calls.buffered(REQUESTS_AT_ONCE);
+    let mut queues = Vec::new();
+    let mut denied = Denied::new();
     while let Some((configs, partitions, group)) = calls.next().await {
         let configs = unless_denied(configs, StateKind::GroupSettings, &mut denied)?;
         let partitions = unless_denied(partitions, StateKind::ShareProgress, &mut denied)?;
@@ -182,12 +184,14 @@ pub(crate) async fn restore_progress(
     admin: &Admin,
     queues: &[QueueBackup],
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
-    let (mut remarks, mut lacks) = (Vec::new(), Vec::new());
+    let mut remarks = Vec::new();
+    let mut lacks = Vec::new();
     for QueueBackup { group, partitions, .. } in queues.iter().filter(|queue| !queue.partitions.is_empty()) {
         let encoded = partitions.iter().map(|saved| (saved.tp(), saved.position.encode().into()));
         admin.import_queue(group, encoded.collect()).await?;
         let found = export(admin, group).await?;
-        let (mut advanced, mut behind) = (Vec::new(), Vec::new());
+        let mut advanced = Vec::new();
+        let mut behind = Vec::new();
         for saved in partitions {
             match found.get(&saved.tp()).map(|bytes| SharePosition::decode(bytes)) {
                 Some(Ok(found)) if found == saved.position => {}
@@ -196,7 +200,8 @@ pub(crate) async fn restore_progress(
             }
         }
         let warning = |what: &str, all: Vec<TopicPartition>| {
-            let (first, partitions) = (all.first()?, count(all.len(), "partition"));
+            let first = all.first()?;
+            let partitions = count(all.len(), "partition");
             Some(format!("the progress of group {group:?} {what} in {partitions}, such as {first}"))
         };
         remarks.extend(warning("has already advanced through workers, dead letters or retention", advanced));
@@ -212,7 +217,8 @@ fn may_follow(found: &SharePosition, saved: &SharePosition) -> bool {
         let mut overlapping = saved.open[from..].iter().take_while(|(before, _)| before.start < range.end);
         overlapping.all(|(_, before)| before.count() <= state.count())
     });
-    let (found, saved) = (found.cursor, saved.cursor);
+    let found = found.cursor;
+    let saved = saved.cursor;
     keeps_counts && found.first == saved.first && found.next >= saved.next && found.due >= saved.due
 }
 

@@ -185,7 +185,8 @@ pub(crate) async fn warn_of_fewer_replicas(
 ) -> Result<Vec<String>, Failure> {
     let replication = admin.replication(&[]).await?;
     let warning = |topic: &TopicBackup| {
-        let (name, wanted) = (&topic.name, topic.replication_factor);
+        let name = &topic.name;
+        let wanted = topic.replication_factor;
         let known = replication.get(name)?;
         let has = known.intended.iter().copied().min().filter(|has| i64::from(*has) < i64::from(wanted))?;
         let cure = match known.awaited {

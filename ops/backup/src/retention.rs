@@ -64,7 +64,9 @@ pub(crate) async fn raise(
     directory: &dyn Directory,
     plan: &Plan<'_>,
 ) -> Result<Vec<String>, Failure> {
-    let (admin, mut warnings, mut denied) = (&client.admin(), Vec::new(), Vec::new());
+    let admin = &client.admin();
+    let mut warnings = Vec::new();
+    let mut denied = Vec::new();
     for topic in topics {
         let needs = match plan.adopted.get(&topic.name) {
             Some(adopted) if !adopted.takes_settings => Needs::default(),
@@ -90,7 +92,8 @@ async fn raise_limits_of(
     topic: &TopicBackup,
     needs: Needs,
 ) -> strandline_client::Result<Vec<String>> {
-    let (name, mut warnings) = (&topic.name, Vec::new());
+    let name = &topic.name;
+    let mut warnings = Vec::new();
     let suffices = |key: &str, least: u64| topic.configs.get(key).is_some_and(|own| limit(own) >= least);
     if needs.by_key().into_iter().all(|(key, least, _)| suffices(key, least)) {
         return Ok(warnings);
@@ -178,7 +181,8 @@ pub(crate) async fn withhold(
     known: &TopicDescription,
     is_newer: bool,
 ) -> Result<Vec<String>, Failure> {
-    let (admin, topics) = (client.admin(), std::slice::from_ref(known));
+    let admin = client.admin();
+    let topics = std::slice::from_ref(known);
     let brokers = admin.cluster_status().await?.brokers;
     let mut sizes = admin.log_sizes(&brokers, topics, SIZES_WAIT).await;
     if known.is_tiered() {
@@ -194,7 +198,8 @@ pub(crate) async fn withhold(
         needs.add(first[&tp].timestamp_ms, client.now_ms(), bytes);
     }
     // The limit in force may be a default.
-    let (in_force, mut warnings) = (admin.topic_configs(&topic.name).await?, Vec::new());
+    let in_force = admin.topic_configs(&topic.name).await?;
+    let mut warnings = Vec::new();
     for (key, least, _) in needs.by_key() {
         let saved = topic.configs.get(key).or(topic.retention.get(key));
         let present = in_force.iter().find(|config| config.name == key).map(|config| &*config.value);

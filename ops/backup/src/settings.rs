@@ -46,7 +46,8 @@ pub async fn restore_log_defaults(
     admin: &Admin,
     manifest: &Manifest,
 ) -> Result<(Vec<String>, Vec<String>), Failure> {
-    let (mut wanted, mut left_out) = (Vec::new(), Vec::new());
+    let mut wanted = Vec::new();
+    let mut left_out = Vec::new();
     for setting in &manifest.settings {
         let Some(key) = setting.log_key() else { continue };
         match shortened_topic(admin, manifest, key.name, &setting.value).await? {

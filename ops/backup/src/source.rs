@@ -99,7 +99,8 @@ impl<'a> Source<'a> {
     /// Returns the timestamp of an object's first committed batch from `from` on, or its largest one if that cannot
     /// be read.
     pub async fn first_timestamp(self, dir: &PartitionDir, piece: &Piece, from: i64) -> Result<i64, Failure> {
-        let (object, from) = (self.object(dir, piece), Offset(from));
+        let object = self.object(dir, piece);
+        let from = Offset(from);
         if let Ok(header) = self.call(async || object.header().await).await? {
             for block in header.blocks.iter().filter(|block| block.end > from) {
                 let Ok(bytes) = self.call(async || object.block(block).await).await? else { continue };
@@ -121,7 +122,8 @@ impl<'a> Source<'a> {
         let mut topic = FoundTopic { path, ..FoundTopic::default() };
         for path in self.directories(&topic.path).await? {
             let Some(dir) = PartitionDir::of(&path) else { continue };
-            let (listing, ended) = (self.list(&dir).await?, dir.ended());
+            let listing = self.list(&dir).await?;
+            let ended = dir.ended();
             topic.has_ended |= listing.iter().any(|listed| listed.path == ended);
             let survey = Survey::of(&dir, &listing);
             for piece in survey.pieces.iter().rev() {
@@ -177,7 +179,8 @@ impl<'a> PartitionCopy<'a> {
         }
         for piece in pieces {
             self.lack(piece.name.base, &"no object has them");
-            let (object, until) = (&source.object(dir, piece), piece.end.min(end));
+            let object = &source.object(dir, piece);
+            let until = piece.end.min(end);
             let header = match source.call(async || object.header().await).await? {
                 Ok(header) => header,
                 Err(error) => {

@@ -95,10 +95,12 @@ impl CheckedState {
         report: &mut Report,
         progress: &dyn Fn(Progress<'_>),
     ) -> Result<(), Failure> {
-        let (admin, manifest) = (&client.admin(), &mut report.manifest);
+        let admin = &client.admin();
+        let manifest = &mut report.manifest;
         for &kind in StateKind::ALL {
             // Remarks are about differences that the restore intends; lacks are not.
-            let (mut remarks, mut lacks) = (Vec::new(), Vec::new());
+            let mut remarks = Vec::new();
+            let mut lacks = Vec::new();
             match kind {
                 StateKind::Topics => {}
                 StateKind::TopicSettings => {

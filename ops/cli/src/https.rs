@@ -106,9 +106,11 @@ impl axum::serve::Listener for HttpListeners {
 
 /// Returns the client with which the gateway inside a node reaches it and the other nodes.
 pub fn client_of_own_node(config: &NodeConfig, node: &Node) -> ClientBuilder {
-    let (node, as_client) = (node.clone(), as_client(config));
+    let node = node.clone();
+    let as_client = as_client(config);
     let connector: Connector = Arc::new(move |address| {
-        let (node, as_client) = (node.get().cloned(), as_client.clone());
+        let node = node.get().cloned();
+        let as_client = as_client.clone();
         Box::pin(async move {
             let starting = || io::Error::new(io::ErrorKind::ConnectionRefused, "this node is starting");
             match node.ok_or_else(starting)?.connect_gateway(&address).await {

@@ -38,7 +38,8 @@ pub fn warnings(mut command: &Command, mut matches: &ArgMatches) -> Vec<String> 
         path.push(name);
         (command, matches) = (command.find_subcommand(name).unwrap_or(command), inner);
     }
-    let (path, mut warnings) = (path.join(" "), Vec::new());
+    let path = path.join(" ");
+    let mut warnings = Vec::new();
     for (_, ids, _, when) in TABLE.iter().filter(|(of, _, applies, _)| *of == path && applies(matches)) {
         for option in command.get_arguments() {
             let id = option.get_id().as_str();
@@ -75,7 +76,9 @@ mod tests {
     /// clap drops a requirement whose target conflicts with another given option.
     #[test]
     fn an_option_whose_requirement_can_be_waived_has_a_warning() {
-        let (root, mut waived, mut known) = (Cli::command(), 0, 0);
+        let root = Cli::command();
+        let mut waived = 0;
+        let mut known = 0;
         for (path, command) in leaves(&root) {
             let options: Vec<&Arg> = command.get_arguments().collect();
             let mut lenient = command.clone().mut_args(|option| match option.get_action().takes_values() {

@@ -101,7 +101,8 @@ fn escape(rest: &mut std::str::Chars<'_>) -> Result<u8, String> {
 /// Replaces the escapes of a format in `text` and returns the bytes. A backslash that begins no escape is
 /// kept.
 pub fn unescape(text: &str) -> Vec<u8> {
-    let (mut bytes, mut rest) = (Vec::new(), text.chars());
+    let mut bytes = Vec::new();
+    let mut rest = text.chars();
     while let Some(c) = rest.next() {
         let mut lookahead = rest.clone();
         match escape(&mut lookahead) {

@@ -54,7 +54,8 @@ pub struct Signals {
 impl Signals {
     /// Takes over SIGINT and SIGTERM, which then no longer end the process. Must be called inside a runtime.
     pub fn listen() -> Result<Signals, Failure> {
-        let (interrupt, terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+        let interrupt = listen(SignalKind::interrupt())?;
+        let terminate = listen(SignalKind::terminate())?;
         Ok(Signals { interrupt, terminate, hung_up: mpsc::channel(1).1, last: None })
     }
 
@@ -75,8 +76,8 @@ impl Signals {
         };
         let terminals_at_start = terminals();
         let mut hangup = listen(SignalKind::hangup())?;
-        let (mut user1, mut user2) =
-            (listen(SignalKind::user_defined1())?, listen(SignalKind::user_defined2())?);
+        let mut user1 = listen(SignalKind::user_defined1())?;
+        let mut user2 = listen(SignalKind::user_defined2())?;
         let (closed, hung_up) = mpsc::channel(1);
         let mut closed = (!under_nohup).then_some(closed);
         tokio::spawn(async move {

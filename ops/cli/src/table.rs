@@ -62,7 +62,8 @@ mod tests {
 
     #[test]
     fn a_name_adds_no_row_and_does_not_control_the_terminal() {
-        let (name, shown) = ("é\nb\x1b[2J\u{202e}", r"é\nb\u{1b}[2J\u{202e}");
+        let name = "é\nb\x1b[2J\u{202e}";
+        let shown = r"é\nb\u{1b}[2J\u{202e}";
         assert_eq!(table(["group"], [[name.into()]]), format!("GROUP\n{shown}"));
         assert_eq!(facts([("id", name.into())]), format!("id  {shown}\n"));
     }

@@ -148,7 +148,8 @@ async fn a_restored_cluster_has_the_same_records_offsets_and_configuration() {
     // A producer writes all the time.
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn({
-        let (client, stop) = (from.clone(), stop.clone());
+        let client = from.clone();
+        let stop = stop.clone();
         async move {
             let producer = client.producer().linger(Duration::ZERO).build().unwrap();
             for n in (3000..).take_while(|_| !stop.load(Ordering::Relaxed)) {

@@ -172,7 +172,8 @@ async fn a_consumer_starts_only_when_the_pending_offsets_of_its_partition_are_de
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     let single = Single::start(&[]);
-    let (cli, client) = (&single.cli, client(&single.cli.bootstrap));
+    let cli = &single.cli;
+    let client = client(&single.cli.bootstrap);
     fill(&client).await;
     assert_eq!(cli.read("t"), "a\nb\nc\n");
     assert_eq!(cli.ok(&["consume", "t", "--group", "g", "--exit-at-end"]), "a\nb\nc\n");
@@ -217,7 +218,8 @@ fn values(answer: &Value) -> Vec<&str> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn http_returns_committed_records_unless_all_are_asked_for() {
     let dev = Dev::start(1);
-    let (http, client) = (&dev.http(1), client(&dev.bootstrap()));
+    let http = &dev.http(1);
+    let client = client(&dev.bootstrap());
     fill(&client).await;
     let _held = hold(&client).await;
     let (committed, all) = (vec!["a", "b", "c"], vec!["a", "b", "x", "y", "c", "z", "open", "plain"]);
@@ -245,14 +247,16 @@ async fn http_returns_committed_records_unless_all_are_asked_for() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_transactions() {
     let single = Single::start(&[]);
-    let (cli, client) = (&single.cli, client(&single.cli.bootstrap));
+    let cli = &single.cli;
+    let client = client(&single.cli.bootstrap);
     fill(&client).await;
     let held = hold(&client).await;
     client.admin().set_group_offsets("ahead", [(tp(), OffsetAndMetadata::new(12))].into()).await.unwrap();
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("backup").to_str().unwrap().to_owned();
     let backup = tokio::task::spawn_blocking({
-        let (cli, path) = (cli.clone(), path.clone());
+        let cli = cli.clone();
+        let path = path.clone();
         move || cli.json(&["--timeout", "10s", "cluster", "backup", &path])
     });
     // The wait outlasts `--timeout`, which also limits each request and so must outlast a stall of the node.
@@ -283,8 +287,9 @@ async fn a_backup_does_not_wait_for_transactions_that_begin_after_it() {
             .await
             .unwrap();
     }
-    let (directory, options, waits) =
-        (MemoryDirectory::default(), Options::default(), tokio::sync::Notify::new());
+    let directory = MemoryDirectory::default();
+    let options = Options::default();
+    let waits = tokio::sync::Notify::new();
     let progress = |_: Progress<'_>| waits.notify_one();
     let backup = strandline_backup::create(&client, &directory, &options, Duration::from_secs(2), &progress);
     let (report, later) = tokio::join!(backup, async {
@@ -303,7 +308,8 @@ async fn a_backup_does_not_wait_for_transactions_that_begin_after_it() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_ingest_pipeline_counts_streams_and_archives_only_committed_events() {
     let single = Single::start(&["--ingest-store", "none"]);
-    let (cli, client) = (&single.cli, client(&single.cli.bootstrap));
+    let cli = &single.cli;
+    let client = client(&single.cli.bootstrap);
     let config = config(single.dir.path(), "archive", "jsonl");
     let start_gateway = || Gateway::start_with(&cli.bootstrap, &["--ingest-config", &config]);
     let gateway = start_gateway();

@@ -227,7 +227,8 @@ fn an_existing_file_is_replaced_only_on_request() {
 fn an_imported_node_serves_and_demands_the_logins_that_the_broker_did() {
     for protocol in ["PLAINTEXT", "SASL_PLAINTEXT"] {
         let grpc = free_ports(3);
-        let (kafka, peer) = (grpc + 1, grpc + 2);
+        let kafka = grpc + 1;
+        let peer = grpc + 2;
         let file = format!(
             "process.roles=broker,controller\nnode.id=0\nlog.dirs=data\ncontroller.quorum.voters=0@127.0.0.1:{peer}\n\
              listeners=CLIENT://127.0.0.1:{kafka},CONTROLLER://127.0.0.1:{peer}\n\

@@ -23,7 +23,9 @@ fn a_key_is_written_once_on_every_node_and_after_crashes() {
     let payment = |id: &str, value: u64| {
         json!({"partition": 0, "headers": {"payment": id}, "value": value}).to_string()
     };
-    let (one, two, three) = (dev.http(1), dev.http(2), dev.http(3));
+    let one = dev.http(1);
+    let two = dev.http(2);
+    let three = dev.http(3);
     let first = written(&one, "payments", &payment("a", 1));
     assert_eq!(first, json!({"topic": "payments", "partition": 0, "offset": 0}));
     let again = json!({"topic": "payments", "partition": 0, "offset": 0, "duplicate": true});

@@ -86,8 +86,8 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
     assert_eq!(number(&faster, "/here/ratePerMinute"), 60_000);
     let ended = stop(&first);
     assert_eq!((&ended["state"], &ended["here"]["ended"]), (&"stopped".into(), &"stopped".into()));
-    let (acknowledged, unknown) =
-        (number(&ended, "/here/written/acknowledged"), number(&ended, "/here/written/unknown"));
+    let acknowledged = number(&ended, "/here/written/acknowledged");
+    let unknown = number(&ended, "/here/written/unknown");
     let there = written(&first);
     assert!((acknowledged..=acknowledged + unknown).contains(&there), "{there} records: {ended}");
     let orders = &ended["here"]["groups"][0];

@@ -187,7 +187,8 @@ fn nodes_that_start_before_the_volume_of_their_logs_is_mounted_lose_nothing() {
     cli.produce_ok(&["t", "--key-separator", ":"], &lines);
     running.into_iter().for_each(Node::kill);
     for node in &nodes {
-        let (logs, away) = (node.dir.join("logs"), node.dir.join("away"));
+        let logs = node.dir.join("logs");
+        let away = node.dir.join("away");
         std::fs::rename(&logs, &away).expect("it moves");
         std::fs::create_dir(&logs).expect("a mount point");
         node.refused(1, &["logs is empty or new", "mount its volume"]);

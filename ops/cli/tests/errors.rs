@@ -137,7 +137,8 @@ fn a_port_in_use_is_named_before_anything_is_touched() {
 
     let cli = Cli { bootstrap: String::new() };
     let data = dir.path().join("dev");
-    let (port, peer) = (port.to_string(), flags.peer.to_string());
+    let port = port.to_string();
+    let peer = flags.peer.to_string();
     let mut dev = vec!["dev", "--nodes", "1", "--grpc-port", &port, "--peer-port", &peer];
     dev.extend(["--data-dir", data.to_str().unwrap()]);
     cli.refuses(&dev, "", 1, &[&format!("port {port} of node 1"), "nothing was started"]);
@@ -296,7 +297,8 @@ fn produce_creates_a_topic_only_where_the_cluster_allows_it() {
 #[test]
 fn the_port_of_another_listener_is_refused_at_once() {
     let port = free_ports(2);
-    let (kafka, http) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    let kafka = format!("127.0.0.1:{port}");
+    let http = format!("127.0.0.1:{}", port + 1);
     let single = Single::start(&["--listen-kafka", &kafka, "--listen-http", &http]);
     let peer = format!("127.0.0.1:{}", single.flags.peer);
     let begun = std::time::Instant::now();
@@ -458,7 +460,9 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     single.cli.ok(&["topic", "create", "big", "--partitions", "1"]);
     let timeout = Duration::from_secs(3);
     let producer = client.producer().delivery_timeout(timeout).build().unwrap();
-    let (mut acknowledged, mut unanswered, mut attempts) = (0_u64, 0_u64, 0..512);
+    let mut acknowledged = 0_u64;
+    let mut unanswered = 0_u64;
+    let mut attempts = 0..512;
     let error = loop {
         // The node checks the free space again only after some megabytes.
         assert!(attempts.next().is_some(), "256 MiB were not refused by a disk that is full");
@@ -537,7 +541,8 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
     assert_eq!(cli.read("other"), other);
 
     // With an empty directory instead, the node is refused, because it has forgotten what it promised.
-    let (grpc, peer) = (dev.grpc_port + follower as u16 - 1, dev.peer_port() + follower as u16 - 1);
+    let grpc = dev.grpc_port + follower as u16 - 1;
+    let peer = dev.peer_port() + follower as u16 - 1;
     let dir = dev.data_dir().join(format!("node-{follower}"));
     let flags = NodeFlags { id: follower, dir: dir.with_extension("empty"), grpc, peer, more: Vec::new() };
     let says = &["another data directory", &format!("strandline cluster replace-node {follower}")];

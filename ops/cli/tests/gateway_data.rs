@@ -16,7 +16,9 @@ fn send(address: &str, path: &str, kind: &str, body: &str) -> Answer {
 #[test]
 fn events_go_in_and_come_out_of_any_node() {
     let dev = Dev::start(3);
-    let (one, two, three) = (dev.http(1), dev.http(2), dev.http(3));
+    let one = dev.http(1);
+    let two = dev.http(2);
+    let three = dev.http(3);
     the_default_topic_appears_by_itself(&one, &two);
     batches_are_answered_in_their_order(&two, &three);
     topics_and_offsets(&three, &one);
@@ -165,7 +167,8 @@ fn a_retry_returns_the_first_answer(one: &str) {
         let headers = ["content-type: application/json", "idempotency-key: event-1"];
         http::request(one, "POST", "/api/events", &headers, r#"{"client":"once","amount":1}"#)
     };
-    let (first, again) = (event(), event());
+    let first = event();
+    let again = event();
     assert_eq!((first.status, &first.body), (again.status, &again.body));
     assert_eq!(again.expect(200)["results"][0]["isDuplicate"], false);
     post(one, "/v1/topics", r#"{"name":"once"}"#).expect(201);
@@ -311,7 +314,8 @@ fn excess_requests_get_429_before_their_body_is_read() {
         slow.write_all(head.as_bytes()).unwrap();
         slow
     };
-    let (mut slow, mut answer) = (begin(), None);
+    let mut slow = begin();
+    let mut answer = None;
     wait_for("the slow body to take its bytes", || {
         let found = post(&address, "/produce", &body);
         let refused = found.status == 429;
@@ -358,7 +362,8 @@ fn excess_requests_get_429_before_their_body_is_read() {
 fn a_client_that_stops_reading_gives_up_the_memory_of_its_response_when_others_need_it() {
     // Each response is larger than the parts of the gateway and of the node.
     let dev = Dev::start_with_env(1, &[], &[("STRANDLINE_FETCH_INFLIGHT_MAX_BYTES", "1MiB")]);
-    let (address, value) = (dev.http(1), "x".repeat(900_000));
+    let address = dev.http(1);
+    let value = "x".repeat(900_000);
     for _ in 0..2 {
         post(&address, "/produce", &json!({ "value": value }).to_string()).expect(200);
     }

@@ -206,7 +206,8 @@ fn records_that_cannot_be_decoded_come_as_they_are_stored(site: &Site, order: &V
 
 fn a_batch_with_a_wrong_event_writes_nothing(site: &Site, order: &Value) {
     site.create("strict");
-    let (id, guid) = (&order["id"], &order["guid"]);
+    let id = &order["id"];
+    let guid = &order["guid"];
     for (event, status, says) in [
         (json!({"value": {"id": "one"}, "valueSchema": {"id": id}}), 400, "id"),
         (json!({"value": {"id": u64::MAX}, "valueSchema": {"id": id}}), 400, "id"),
@@ -245,7 +246,8 @@ fn answers_and_requests_stay_small_when_records_grow(site: &Site) {
     site.write("wide", &json!(vec![binary(&framed(wide, &[2])); 100]).to_string()).expect(200);
     let poll = site.join("wide");
     for is_group in [false, true] {
-        let (mut offsets, mut next) = (Vec::new(), json!(0));
+        let mut offsets = Vec::new();
+        let mut next = json!(0);
         while offsets.len() < 100 {
             let answer = match is_group {
                 true => site.get(&format!("{poll}?decode=true&wait_ms=30000")),

@@ -142,7 +142,8 @@ fn each_outcome_takes_effect_through_any_gateway() {
 fn a_stale_receipt_fails_alone_and_finishes_nothing() {
     let (dev, worker) = start(1, &[]);
     worker.post(RECORDS, json!([{ "value": 0 }, { "value": 1 }])).expect(200);
-    let (held, expired) = (worker.take(1, "").remove(0), worker.take(1, "lock_ms=1000").remove(0));
+    let held = worker.take(1, "").remove(0);
+    let expired = worker.take(1, "lock_ms=1000").remove(0);
     let again = &worker.take(1, "")[0];
     assert_eq!([&expired["lockMs"], &again["offset"], &again["deliveryCount"]], [1000, 1, 2]);
 

@@ -123,7 +123,8 @@ fn a_snapshot_of_the_metadata_leader_waits_for_the_third_voter() {
     let snapshot = copy(&dir, cluster.dir.path().join("snapshot"));
     cli.ok(&["topic", "create", "a", "--partitions", "1", "--replication", "3"]);
     // This node has never led. It has learnt how far the leader is with the heartbeats that let it back into service.
-    let (restarts, stays) = (id % 3 + 1, (id + 1) % 3 + 1);
+    let restarts = id % 3 + 1;
+    let stays = (id + 1) % 3 + 1;
     assert_eq!(cluster.nodes[restarts - 1].take().unwrap().stop(), Some(0));
     cluster.restart(restarts);
     cli.ok(&["cluster", "status", "--wait=2m"]);
@@ -156,7 +157,8 @@ fn the_only_node_with_committed_changes_keeps_them_if_a_snapshot_has_elected_ano
             break (cluster, keeps, snapshot);
         }
     };
-    let (restored, missed) = (keeps % 3 + 1, (keeps + 1) % 3 + 1);
+    let restored = keeps % 3 + 1;
+    let missed = (keeps + 1) % 3 + 1;
     cluster.kill(keeps);
     cluster.kill(restored);
     let dir = cluster.flags[restored - 1].dir.clone();
@@ -235,7 +237,8 @@ fn a_directory_of_another_cluster_does_not_run_beside_the_one_that_join_names() 
     let alone = |name: &str| {
         let plain = NodeFlags::new(1, dir.path().join(name), &[]);
         let forming = plain.with(&["--form-cluster", &format!("1=127.0.0.1:{}", plain.peer)]);
-        let (node, cli) = (Node::start(&forming), Cli { bootstrap: format!("127.0.0.1:{}", plain.grpc) });
+        let node = Node::start(&forming);
+        let cli = Cli { bootstrap: format!("127.0.0.1:{}", plain.grpc) };
         let mut id = String::new();
         wait_for("a cluster", || {
             let output = cli.run(&["--json", "cluster", "status", "--timeout", "5s"]);
@@ -302,7 +305,8 @@ fn a_command_leaves_another_cluster_at_the_advertised_address_alone() {
         flags.wait_listening();
         node
     });
-    let (near, far) = (Cli::of(&near), Cli::of(&far));
+    let near = Cli::of(&near);
+    let far = Cli::of(&far);
     for cli in [&near, &far] {
         cli.ok(&["topic", "create", "orders", "--partitions", "1"]);
     }

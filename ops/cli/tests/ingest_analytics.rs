@@ -51,7 +51,9 @@ impl Stream {
 
     /// Name and data of the next message; `None` at the end of the stream.
     fn message(&mut self) -> Option<(String, Value)> {
-        let (mut name, mut data, began) = (String::new(), None, Instant::now());
+        let mut name = String::new();
+        let mut data = None;
+        let began = Instant::now();
         loop {
             assert!(began.elapsed() < LIMIT, "the stream has only keep-alives");
             match self.lines.next()?.expect("a line in time").split_once(": ") {
@@ -223,7 +225,9 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
     let login = |user: &str, password: &str| {
         format!("authorization: Basic {}", STANDARD.encode(format!("{user}:{password}")))
     };
-    let (admin, ann, ben) = (login("admin", ADMIN_PASSWORD), login("ann", "x"), login("ben", "x"));
+    let admin = login("admin", ADMIN_PASSWORD);
+    let ann = login("ann", "x");
+    let ben = login("ben", "x");
     let post = |login: &str, path: &str, body: &str| {
         wait_for(path, || (200..300).contains(&http::request(&address, "POST", path, &[login], body).status));
     };
@@ -255,8 +259,8 @@ fn a_tenant_follows_its_own_events_within_its_quota_until_the_rules_move_it() {
     post(&ben, "/api/events", &events(3..800));
     runtime().block_on(async {
         let client = cluster.client("admin", ADMIN_PASSWORD).build().expect("a client");
-        let (user, limits) =
-            (Some(QuotaName::Named("ben".into())), [("consumer_byte_rate".into(), 100_000)].into());
+        let user = Some(QuotaName::Named("ben".into()));
+        let limits = [("consumer_byte_rate".into(), 100_000)].into();
         client.admin().set_quota(&Quota { user, client_id: None, limits }).await.expect("the quota is set");
     });
     wait_for("the quota to slow the stream", || {

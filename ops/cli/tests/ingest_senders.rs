@@ -20,7 +20,8 @@ fn workbook(sheets: &[&str]) -> Vec<u8> {
     let texts = |texts: &[&str]| -> String {
         texts.iter().map(|text| format!(r#"<c t="inlineStr"><is><t>{text}</t></is></c>"#)).collect()
     };
-    let (header, buy) = (texts(&["client", "type", "order_id", "amount", "date"]), texts(&["book", "buy"]));
+    let header = texts(&["client", "type", "order_id", "amount", "date"]);
+    let buy = texts(&["book", "buy"]);
     let rows = format!(
         r#"<row>{header}</row><row>{buy}<c><v>1.705314600123E+12</v></c><c s="2"><f>A1</f><v>12.499999999999998</v></c>
         <c s="1"><v>45306</v></c></row><row r="5">{buy}<c><v>7</v></c><c><v>3</v></c><c s="1"><v>45307</v></c></row>"#
@@ -87,7 +88,9 @@ fn tables(dev: &Dev) {
     let address = &dev.http(1);
     let ids = |answer: &Value| json!([answer["results"][0]["id"], answer["results"][1]["id"]]);
     let clean = http::post(address, "/api/events", CSV).expect(200);
-    let (book, several, packed) = (workbook(&["Sales"]), workbook(&["Notes", "Sales"]), gzip(CSV.as_bytes()));
+    let book = workbook(&["Sales"]);
+    let several = workbook(&["Notes", "Sales"]);
+    let packed = gzip(CSV.as_bytes());
     for (path, body) in
         [("/api/events", &book), ("/api/events", &packed), ("/api/events?sheet=Sales", &several)]
     {
@@ -175,8 +178,8 @@ fn logs(dev: &Dev) {
         [line("1767225600500000000", "one"), line("1767225600500000000", "two"), line("soon", "three")];
     let export =
         json!({ "resourceLogs": [{ "resource": resource, "scopeLogs": [{ "logRecords": lines }] }] });
-    let (headers, body) =
-        (["content-type: application/json", "content-encoding: gzip"], gzip(export.to_string().as_bytes()));
+    let headers = ["content-type: application/json", "content-encoding: gzip"];
+    let body = gzip(export.to_string().as_bytes());
     for _ in 0..2 {
         assert_eq!(send(address, "/v1/topics/logs/v1/logs", &headers, &body).expect(200), json!({}));
         let answer = send(address, "/v1/logs", &headers, &body).expect(200);

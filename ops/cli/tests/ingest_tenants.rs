@@ -102,7 +102,8 @@ fn start() -> (Secured, String) {
         }
     });
     let cluster = Secured::start_with(|directory| {
-        let (path, archive) = (directory.join("ingest.toml"), directory.join("archive"));
+        let path = directory.join("ingest.toml");
+        let archive = directory.join("archive");
         std::fs::create_dir(&archive).expect("it is created");
         let config = format!(
             "[ingest]\npartitions = 2\nattempts = 2\ndevelopment = true\nwait_ms = 30000\n\
@@ -120,8 +121,9 @@ fn start() -> (Secured, String) {
 #[test]
 fn two_tenants_with_equal_events_have_their_own_results_through_every_route() {
     let (cluster, receiver) = start();
-    let (admin, ann, bob) =
-        (User::admin(&cluster), User::tenant(&cluster, "ann"), User::tenant(&cluster, "bob"));
+    let admin = User::admin(&cluster);
+    let ann = User::tenant(&cluster, "ann");
+    let bob = User::tenant(&cluster, "bob");
     admin.post("/api/events", &events([1])).expect(200);
     admin.post("/api/events?tenant=acme", &events([1])).expect(400);
     assert!(ann.get("/api/events").expect(403)["type"].to_string().contains("no-tenant"));
@@ -178,7 +180,8 @@ fn reading(admin: &User, ann: &User, bob: &User) {
     admin.await_sum("", 1, 1);
     admin.await_sum("tenant=acme", 5, 36);
     for (user, tenant, count, sum, duplicates) in [(ann, "acme", 5, 36, 0), (bob, "bob", 6, 136, 2)] {
-        let (mut listed, mut before) = (Vec::new(), String::new());
+        let mut listed = Vec::new();
+        let mut before = String::new();
         loop {
             let page = user.read(&format!("/api/events?limit=3&before={before}"));
             listed.extend_from_slice(list(&page["events"]));
@@ -362,8 +365,9 @@ fn a_quota_holds_across_gateways_and_stops_no_other_tenant() {
         std::time::UNIX_EPOCH.elapsed().is_ok_and(|now| now.as_secs() % 86_400 < 86_300)
     });
     let cluster = Secured::start();
-    let (admin, ann, bob) =
-        (User::admin(&cluster), User::tenant(&cluster, "ann"), User::tenant(&cluster, "bob"));
+    let admin = User::admin(&cluster);
+    let ann = User::tenant(&cluster, "ann");
+    let bob = User::tenant(&cluster, "bob");
     admin.set_rules(json!({ "tenants": { "from_login": true, "field": null, "named": null, "max": 2, "quota": { "per_day": 10 } } }));
     ann.post("/api/events", &events(1..=11)).expect(413);
     // Duplicates use nothing up.

@@ -175,8 +175,8 @@ fn abandoned_claims(cluster: &Cluster) {
     let ids = [1, 2, 3].map(|n| http::post(address, "/produce?topic=claimed", &json!({ "value": n }).to_string()).expect(422)["id"].clone());
     cluster.set_rules(json!({ "schemas": [] }));
     let claim = |at_ms: i64, ids: Value| json!({ "claim": { "at_ms": at_ms, "ends": { "claimed": [0] }, "ids": ids } });
-    let (old, running) =
-        (claim(0, json!([[ids[0], null], [ids[1], null]])), claim(i64::MAX, json!([[ids[2], null]])));
+    let old = claim(0, json!([[ids[0], null], [ids[1], null]]));
+    let running = claim(i64::MAX, json!([[ids[2], null]]));
     cluster.dev.cli().produce_ok(&[RESUBMITTED], &format!("{old}\n{running}\n"));
     let written = json!({ "value": 1, "headers": { "ingest-resubmitted": ids[0] } });
     http::post(address, "/produce?topic=claimed", &written.to_string()).expect(200);

@@ -137,7 +137,9 @@ fn whoami_names_the_user_of_a_certificate_before_logins_are_required() {
     let node = Single::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
     let file = |name: &str| directory.path().join(name).display().to_string();
     node.cli.ok(&["cert", "client", "billing", "--dir", &file("")]);
-    let (ca, certificate, key) = (file("ca.pem"), file("billing.pem"), file("billing.key"));
+    let ca = file("ca.pem");
+    let certificate = file("billing.pem");
+    let key = file("billing.key");
     let whoami =
         ["user", "whoami", "--ca-file", &ca, "--client-certificate", &certificate, "--client-key", &key];
     assert_says(&node.cli.ok(&whoami), &["billing"]);

@@ -35,8 +35,11 @@ fn outcome(cli: &Cli, args: &[&str]) -> (Option<i32>, Value) {
 
 #[test]
 fn a_move_keeps_offsets_and_can_go_back() {
-    let (old, new) = (with_orders(), Dev::start(3));
-    let (there, here, from) = (old.cli(), new.cli(), kafka(&old));
+    let old = with_orders();
+    let new = Dev::start(3);
+    let there = old.cli();
+    let here = new.cli();
+    let from = kafka(&old);
     there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
     here.refuses(&["migrate", "status"], "", 3, &["no link", "migrate start"]);
     let check = here.json(&["migrate", "check", "--from", &from]);
@@ -80,8 +83,10 @@ fn a_move_keeps_offsets_and_can_go_back() {
 
 #[test]
 fn check_names_obstacles_and_a_cluster_that_does_not_answer() {
-    let (old, new) = (with_orders(), with_orders());
-    let (here, from) = (new.cli(), kafka(&old));
+    let old = with_orders();
+    let new = with_orders();
+    let here = new.cli();
+    let from = kafka(&old);
     let (code, check) = outcome(&here, &["migrate", "check", "--from", &from]);
     assert_eq!((code, &check["findings"][0]["kind"]), (Some(8), &json!("name-exists")), "{check}");
     here.ok(&["migrate", "check", "--from", &from, "--exclude-topic", "ord*"]);
@@ -96,8 +101,10 @@ fn check_names_obstacles_and_a_cluster_that_does_not_answer() {
 
 #[test]
 fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
-    let (old, new) = (with_orders(), Dev::start(1));
-    let (there, here) = (old.cli(), new.cli());
+    let old = with_orders();
+    let new = Dev::start(1);
+    let there = old.cli();
+    let here = new.cli();
     here.ok(&["migrate", "start", "--from", &kafka(&old), "--link", "old"]);
     here.refuses(&["mirror", "finish", "--force"], "", 6, &["a migration from Kafka"]);
     here.ok(&["migrate", "pause"]);
@@ -123,8 +130,10 @@ fn a_paused_link_copies_nothing_and_a_recreated_topic_is_copied_again() {
 
 #[test]
 fn a_group_that_moves_while_the_link_is_paused_keeps_its_offsets() {
-    let (old, new) = (with_orders(), Dev::start(1));
-    let (there, here) = (old.cli(), new.cli());
+    let old = with_orders();
+    let new = Dev::start(1);
+    let there = old.cli();
+    let here = new.cli();
     here.ok(&["migrate", "start", "--from", &kafka(&old)]);
     here.ok(&["migrate", "pause"]);
     there.ok(&["group", "reset", "billing", "--topic", "orders", "--to", "60", "--create"]);
@@ -134,8 +143,11 @@ fn a_group_that_moves_while_the_link_is_paused_keeps_its_offsets() {
 
 #[test]
 fn a_move_obeys_its_start_time_filter_rate_and_pause_and_verify_finds_a_difference() {
-    let (old, new) = (with_orders(), Dev::start(1));
-    let (there, here, from) = (old.cli(), new.cli(), kafka(&old));
+    let old = with_orders();
+    let new = Dev::start(1);
+    let there = old.cli();
+    let here = new.cli();
+    let from = kafka(&old);
     // Timestamps have whole milliseconds.
     std::thread::sleep(Duration::from_millis(5));
     let since = jiff::Timestamp::now().to_string();
@@ -182,8 +194,10 @@ fn a_move_obeys_its_start_time_filter_rate_and_pause_and_verify_finds_a_differen
 
 #[test]
 fn strays_stop_the_way_back_and_can_be_added() {
-    let (old, new) = (with_orders(), Dev::start(1));
-    let (there, here) = (old.cli(), new.cli());
+    let old = with_orders();
+    let new = Dev::start(1);
+    let there = old.cli();
+    let here = new.cli();
     here.ok(&["migrate", "start", "--from", &kafka(&old)]);
     here.ok(&["migrate", "cutover", "--quiet", "200ms"]);
     assert_eq!(here.ok(&["migrate", "strays"]), "");
@@ -226,8 +240,10 @@ async fn users_of_a_dump_keep_their_credentials() {
 
 #[test]
 fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
-    let (east_dev, west_dev) = (with_orders(), Dev::start(1));
-    let (east, west) = (east_dev.cli(), west_dev.cli());
+    let east_dev = with_orders();
+    let west_dev = Dev::start(1);
+    let east = east_dev.cli();
+    let west = west_dev.cli();
     west.refuses(&["mirror", "start", "--from", &west.bootstrap], "", 6, &["its own mirror"]);
     west.ok(&["mirror", "start", "--from", &east.bootstrap]);
     west.ok(&["mirror", "pause"]);
@@ -251,7 +267,8 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     assert_eq!((&cut["deleted_records"], east.read("orders")), (&json!(120 - safe), lines(0..120)), "{cut}");
     east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
     // Less than the interval of the catalog's thorough rounds. A stall counts as one second.
-    let (mut waited, mut checked) = (Duration::ZERO, std::time::Instant::now());
+    let mut waited = Duration::ZERO;
+    let mut checked = std::time::Instant::now();
     wait_for("the warning to end", || {
         waited += checked.elapsed().min(Duration::from_secs(1));
         checked = std::time::Instant::now();
@@ -271,7 +288,8 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
 
 #[test]
 fn a_rejoin_takes_the_cut_events_out_of_the_sums() {
-    let (east, west) = (Dev::start(1), Dev::start(1));
+    let east = Dev::start(1);
+    let west = Dev::start(1);
     let gateway = |dev: &Dev| format!("127.0.0.1:{}", dev.grpc_port + 3);
     let send = |dev: &Dev, amount: u32| {
         let event = json!({ "client": "c", "amount": amount, "date": "2024-01-01" }).to_string();
@@ -307,8 +325,10 @@ fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
     run(&east, &["produce", "orders"], "first\n");
     run(&east, &["user", "add", "ann"], "her password\n");
     run(&east, &["acl", "add", "--user", "ann", "--topic", "orders", "--allow", "read"], "");
-    let (from, settings) = (east.bootstrap(), file(&east, "env"));
-    let (forth, back) = (file(&east, "java.properties"), file(&west, "librdkafka.properties"));
+    let from = east.bootstrap();
+    let settings = file(&east, "env");
+    let forth = file(&east, "java.properties");
+    let back = file(&west, "librdkafka.properties");
     let command = ["--from", &from, "--from-client-config", &settings];
     let nodes = ["--from-config", &forth, "--back-login-file", &back];
     let mut shown = run(&west, &[&["mirror", "start"], &command[..], &nodes].concat(), "");
@@ -371,8 +391,11 @@ fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_l
 
 #[test]
 fn a_switch_takes_along_a_topic_that_is_created_while_it_runs() {
-    let (east, west) = (with_orders(), Dev::start(1));
-    let (there, here, from) = (east.cli(), west.cli(), east.bootstrap());
+    let east = with_orders();
+    let west = Dev::start(1);
+    let there = east.cli();
+    let here = west.cli();
+    let from = east.bootstrap();
     for _ in 0..4 {
         there.produce_ok(&["orders"], &lines(0..10_000));
     }
@@ -392,8 +415,11 @@ fn a_switch_takes_along_a_topic_that_is_created_while_it_runs() {
 
 #[test]
 fn a_taken_name_stops_a_switch_until_it_is_excluded() {
-    let (east, west) = (with_orders(), Dev::start(1));
-    let (there, here, from) = (east.cli(), west.cli(), east.bootstrap());
+    let east = with_orders();
+    let west = Dev::start(1);
+    let there = east.cli();
+    let here = west.cli();
+    let from = east.bootstrap();
     there.produce_ok(&["local"], "east\n");
     here.produce_ok(&["local"], "west\n");
     here.ok(&["mirror", "start", "--from", &from, "--no-wait"]);

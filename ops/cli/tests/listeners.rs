@@ -17,7 +17,8 @@ fn address() -> String {
 
 /// Starts nodes, and waits until all are in service.
 fn start(flags: &[NodeFlags]) -> (Vec<Node>, Cli) {
-    let (nodes, cli) = (flags.iter().map(Node::start).collect(), Cli::of(flags));
+    let nodes = flags.iter().map(Node::start).collect();
+    let cli = Cli::of(flags);
     flags.iter().for_each(NodeFlags::wait_listening);
     wait_for("all nodes to serve", || {
         let status: Value =
@@ -44,7 +45,9 @@ fn diagnose(cli: &Cli) -> (Vec<String>, String) {
 #[test]
 fn gateways_serve_although_no_advertised_address_is_reachable_and_show_those_of_their_listener() {
     let dir = tempfile::tempdir().unwrap();
-    let (closed, inside, outside) = (address(), [0; 3].map(|_| address()), [0; 3].map(|_| address()));
+    let closed = address();
+    let inside = [0; 3].map(|_| address());
+    let outside = [0; 3].map(|_| address());
     // For each node: gRPC, Kafka and HTTP. Nothing listens there.
     let far = [0; 3].map(|_| [0; 3].map(|_| format!("localhost:{}", free_ports(1))));
     let flags = NodeFlags::cluster::<3>(dir.path(), &["--advertise-grpc", &closed]).map(|node| {
@@ -91,7 +94,8 @@ fn gateways_serve_although_no_advertised_address_is_reachable_and_show_those_of_
 
 #[test]
 fn ingestion_gives_up_after_the_request_timeout() {
-    let (dir, http) = (tempfile::tempdir().unwrap(), address());
+    let dir = tempfile::tempdir().unwrap();
+    let http = address();
     let mut flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     flags[0] = flags[0].with(&["--listen-http", &http, "--http-request-timeout-ms", "2s"]);
     let (nodes, _) = start(&flags);
@@ -108,9 +112,11 @@ fn ingestion_gives_up_after_the_request_timeout() {
 #[test]
 fn each_listener_has_its_own_certificate_and_logins() {
     let dir = tempfile::tempdir().unwrap();
-    let (own, password) = (dir.path().join("own"), dir.path().join("password"));
+    let own = dir.path().join("own");
+    let password = dir.path().join("password");
     std::fs::write(&password, "a long secret").unwrap();
-    let (common, other) = (certificate_flags(&dir.path().join("common")), certificate_flags(&own));
+    let common = certificate_flags(&dir.path().join("common"));
+    let other = certificate_flags(&own);
     let [open, guarded, first, second] = [0; 4].map(|_| address());
     let settings = format!("second.tls.certificate.file={};second.tls.key.file={}", other[1], other[3]);
     let listeners = format!("GUARDED://{guarded},FIRST://{first},SECOND://{second}");
@@ -143,7 +149,9 @@ fn each_listener_has_its_own_certificate_and_logins() {
 
 #[test]
 fn an_anonymous_http_listener_does_not_open_the_others() {
-    let (dir, open, guarded) = (tempfile::tempdir().unwrap(), address(), address());
+    let dir = tempfile::tempdir().unwrap();
+    let open = address();
+    let guarded = address();
     let [flags] =
         NodeFlags::cluster(dir.path(), &["--client-authentication", "required", "--listen-http", &guarded]);
     let flags =
@@ -161,7 +169,8 @@ fn the_doctor_finds_addresses_that_lead_elsewhere_and_leaves_other_networks_alon
     let stranger_kafka = address();
     let _stranger = Single::start(&["--listen-kafka", &stranger_kafka]);
     let dir = tempfile::tempdir().unwrap();
-    let (kafka, closed) = ([0; 3].map(|_| address()), [0; 3].map(|_| address()));
+    let kafka = [0; 3].map(|_| address());
+    let closed = [0; 3].map(|_| address());
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]).map(|node| {
         let at = node.id as usize - 1;
         let advertised = [&kafka[0], &stranger_kafka, &kafka[1]][at];

@@ -91,8 +91,8 @@ fn refusals_are_counted_and_a_limit_is_found_below_them() {
     let url = format!("http://{}", gateway.address);
     let report = load(&dev, &["--url", &url, "--rate", "200"]);
     let requests = &report["requests"];
-    let (acknowledged, refused) =
-        (requests["acknowledged"].as_u64().unwrap(), requests["refused"].as_u64().unwrap());
+    let acknowledged = requests["acknowledged"].as_u64().unwrap();
+    let refused = requests["refused"].as_u64().unwrap();
     // How many requests are sent depends on the machine; how many pass depends on the token bucket.
     let allowed = 5.0 + 5.0 * (report["seconds"].as_f64().unwrap() + 0.1);
     assert!(acknowledged >= 5 && acknowledged as f64 <= allowed && refused > 0, "{report}");

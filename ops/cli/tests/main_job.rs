@@ -31,7 +31,8 @@ fn check(sent: &str, received: &str) {
         let (key, value) = line.split_once(':').unwrap();
         found.entry(key).or_default().push(value);
     }
-    let (sent_lines, got_lines) = (sent.lines().count(), received.lines().count());
+    let sent_lines = sent.lines().count();
+    let got_lines = received.lines().count();
     assert_eq!(sent_lines, got_lines, "lines sent and lines read back");
     for (key, wanted) in wanted {
         let found = found.remove(key).unwrap_or_default();
@@ -55,7 +56,8 @@ fn produce_during(dev: &Dev, text: &str, faults: impl FnOnce() + Send) -> String
     };
     let more = (0..).map(|n| format!("more-{}:{n}\n", n % 50));
     let mut lines = text.split_inclusive('\n').map(str::to_owned).chain(more);
-    let (before, mut sent) = (written(), String::new());
+    let before = written();
+    let mut sent = String::new();
     let mut send = || {
         let piece: String = lines.by_ref().take(quick_or_whole(200, 1000)).collect();
         input.write_all(piece.as_bytes()).unwrap();

@@ -36,9 +36,11 @@ fn exchange(address: &str, bytes: &[u8]) -> String {
 fn clients_of_another_protocol_and_proxy_headers_are_named_once() {
     const API_VERSIONS: &[u8] = b"\0\0\0\x0e\0\x12\0\0\0\0\0\x01\0\x04test";
     let port = free_ports(2);
-    let (kafka, web) = (format!("127.0.0.1:{port}"), format!("127.0.0.1:{}", port + 1));
+    let kafka = format!("127.0.0.1:{port}");
+    let web = format!("127.0.0.1:{}", port + 1);
     let mut node = Single::start(&["--listen-kafka", &kafka, "--listen-http", &web]);
-    let (grpc, peer) = (node.cli.bootstrap.clone(), format!("127.0.0.1:{}", node.flags.peer));
+    let grpc = node.cli.bootstrap.clone();
+    let peer = format!("127.0.0.1:{}", node.flags.peer);
     wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
     for _ in 0..3 {
         for address in [&grpc, &peer, &kafka] {
@@ -80,7 +82,8 @@ fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_th
     let flags = certificate_flags(dir.path());
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a file");
     let write = |name: &str, content: &[u8]| std::fs::write(dir.path().join(name), content).expect("a file");
-    let (ca, key) = (read("ca.pem"), read("node.key"));
+    let ca = read("ca.pem");
+    let key = read("node.key");
     write("node.pem", format!("\u{feff}{}{ca}", read("node.pem").trim_end()).as_bytes());
     write("node.key", key.replace('\n', "\\n").as_bytes());
     write("ca.pem", &format!("\u{feff}{ca}").encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>());

@@ -27,7 +27,8 @@ impl Writer {
             .stderr(Stdio::inherit())
             .spawn()
             .unwrap();
-        let (mut input, enough) = (producer.stdin.take().unwrap(), Arc::new(AtomicBool::new(false)));
+        let mut input = producer.stdin.take().unwrap();
+        let enough = Arc::new(AtomicBool::new(false));
         let stop = enough.clone();
         let feeder = std::thread::spawn(move || {
             let mut number = 0;
@@ -173,7 +174,8 @@ fn a_command_that_waits_fails_if_partitions_stay_where_they_are() {
     cli.ok(&["topic", "create", "t", "--partitions", "1", "--replication", "1"]);
     cli.produce_ok(&["t"], &format!("{}\n", "x".repeat(1000)).repeat(2000));
     let held = ids(&partitions(&cli, "t")[0]["replicas"]).pop_first().unwrap();
-    let (node, other) = (held.to_string(), (held % 3 + 1).to_string());
+    let node = held.to_string();
+    let other = (held % 3 + 1).to_string();
 
     let mut waits = cli.command(&["topic", "reassign", "t", "--to", &other]);
     let waits = waits.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
@@ -221,7 +223,8 @@ fn replicas_are_not_sent_to_a_disk_without_room() {
     cluster.restart(at + 1);
     wait_for("the node to serve", || broker(&cli, spare)["fenced"] == false);
 
-    let (leaves, spare) = (held.first().unwrap().to_string(), spare.to_string());
+    let leaves = held.first().unwrap().to_string();
+    let spare = spare.to_string();
     cli.refuses(&["topic", "reassign", "pair", "--to", &spare], "", 6, &["has no room"]);
     let plan = cli.ok(&["cluster", "remove-node", &leaves, "--dry-run"]);
     assert!(plan.contains("1 replica could not move"), "{plan}");

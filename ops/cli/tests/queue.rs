@@ -116,7 +116,8 @@ fn redrive_sends_each_letter_once_and_keeps_those_that_it_cannot_send() {
 #[test]
 fn redrive_finds_restored_records_and_reports_duplicates_and_foreign_topics() {
     let dev = Dev::start(1);
-    let (cli, backup) = (&dev.cli(), dev.dir.path().join("backup").display().to_string());
+    let cli = &dev.cli();
+    let backup = dev.dir.path().join("backup").display().to_string();
     cli.ok(&words(
         "queue create mail g --partitions 1 --config errors.deadletterqueue.copy.record.enable=false",
     ));

@@ -53,8 +53,10 @@ fn back_up(node: &Single) -> String {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restored_queue_continues_with_its_settings_counts_times_and_dead_records() {
-    let (old, new) = (Single::start(&[]), Single::start(&[]));
-    let (from, to) = (client(&old.cli), client(&new.cli));
+    let old = Single::start(&[]);
+    let new = Single::start(&[]);
+    let from = client(&old.cli);
+    let to = client(&new.cli);
     old.cli.ok(&[&CREATE[..], &DELAYS].concat());
     configure(&from, "workers", "errors.deadletterqueue.topic.name", "dlq.jobs").await.unwrap();
     configure(&from, "not yet", "share.ordering", "key").await.unwrap();
@@ -71,7 +73,8 @@ async fn a_restored_queue_continues_with_its_settings_counts_times_and_dead_reco
 
     let restored = new.cli.json(&["cluster", "restore", &back_up(&old)]);
     assert_eq!((&restored["queues"], &restored["warnings"]), (&json!(2), &json!([])));
-    let (before, after) = (from.admin(), to.admin());
+    let before = from.admin();
+    let after = to.admin();
     assert_eq!(after.list_group_configs().await.unwrap(), before.list_group_configs().await.unwrap());
     assert_eq!(after.export_queue("workers").await.unwrap(), before.export_queue("workers").await.unwrap());
     assert!(end(&to, &taken[0], Outcome::Accept).await.is_err(), "a receipt of the old cluster");
@@ -85,8 +88,10 @@ async fn a_restored_queue_continues_with_its_settings_counts_times_and_dead_reco
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restore_checks_queues_first_and_one_of_some_topics_leaves_the_settings_of_a_group() {
-    let (old, new) = (Single::start(&[]), Single::start(&[]));
-    let (from, to) = (client(&old.cli), client(&new.cli));
+    let old = Single::start(&[]);
+    let new = Single::start(&[]);
+    let from = client(&old.cli);
+    let to = client(&new.cli);
     old.cli.ok(&CREATE);
     old.cli.produce_ok(&["jobs"], "a\nb\n");
     configure(&from, "unrelated", "share.ordering", "key").await.unwrap();
@@ -155,7 +160,8 @@ async fn the_data_of_an_earlier_release_takes_queues_only_after_the_upgrade() {
     let path = back_up(&source);
 
     let dir = tempfile::tempdir().unwrap();
-    let (data, own_backup) = (dir.path().join("data"), dir.path().join("backup").display().to_string());
+    let data = dir.path().join("data");
+    let own_backup = dir.path().join("backup").display().to_string();
     std::fs::create_dir(&data).unwrap();
     let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/released/645cf40.tar.gz");
     assert!(Command::new("tar").args(["-xzf", archive, "-C"]).arg(data).status().unwrap().success());

@@ -25,7 +25,8 @@ async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
     node.cli.ok(&["topic", "alter", "seconds", "--config", "retention.ms=604800000"]);
     node.cli.ok(&["topic", "alter", "large", "--config", "retention.bytes=1"]);
     client.admin().delete_records(&TopicPartition::new("asked", 0), Some(2)).await.unwrap();
-    let (first, last) = ("first=2023-11-14T22:13:20Z", "last=2023-11-14T22:13:21Z");
+    let first = "first=2023-11-14T22:13:20Z";
+    let last = "last=2023-11-14T22:13:21Z";
     for parts in [
         [
             "topic=seconds",

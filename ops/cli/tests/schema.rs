@@ -35,8 +35,10 @@ impl Files {
 #[test]
 fn files_are_checked_without_a_cluster() {
     // No command here may connect: it would refuse this address.
-    let (cli, files) = (Cli { bootstrap: "no cluster".to_owned() }, Files::new());
-    let (old, good) = (files.add("old.avsc", ORDER), files.add("good.avsc", WITH_DEFAULT));
+    let cli = Cli { bootstrap: "no cluster".to_owned() };
+    let files = Files::new();
+    let old = files.add("old.avsc", ORDER);
+    let good = files.add("good.avsc", WITH_DEFAULT);
     let bad = files.add("bad.avsc", WITHOUT_DEFAULT);
     assert_says(&cli.ok(&["schema", "check", &old]), &["is a valid AVRO schema"]);
     assert_eq!(cli.json(&["schema", "check", &good, "--against", &old])["compatible"], true);
@@ -74,7 +76,8 @@ fn files_are_checked_without_a_cluster() {
 
 #[test]
 fn schemas_are_registered_used_for_records_and_deleted() {
-    let (cluster, files) = (Single::start(&[]), Files::new());
+    let cluster = Single::start(&[]);
+    let files = Files::new();
     let cli = &cluster.cli;
     register_and_evolve(cli, &files);
     write_and_read(cli, &files);
@@ -84,7 +87,8 @@ fn schemas_are_registered_used_for_records_and_deleted() {
 
 /// Leaves `orders-value` with the ids 1 and 2, `money` with 3, and `invoices-value` with 4.
 fn register_and_evolve(cli: &Cli, files: &Files) {
-    let (first, bad) = (files.add("first.avsc", ORDER), files.add("bad.avsc", WITHOUT_DEFAULT));
+    let first = files.add("first.avsc", ORDER);
+    let bad = files.add("bad.avsc", WITHOUT_DEFAULT);
     let register = |subject: &str, file: &str| {
         let done = cli.json(&["schema", "register", subject, file]);
         json!([done["version"], done["id"], done["created"]])
@@ -250,7 +254,8 @@ fn delete_in_two_steps(cli: &Cli, files: &Files) {
 
 #[test]
 fn rules_for_subjects_are_added_listed_and_removed_with_the_others() {
-    let (cluster, files) = (Secured::start(), Files::new());
+    let cluster = Secured::start();
+    let files = Files::new();
     let order = files.add("order.avsc", ORDER);
     cluster.add_user("ci", "a secret");
     let register = |subject| ["schema", "register", subject, order.as_str()];

@@ -95,7 +95,8 @@ fn counts(report: &Value) -> [u64; 4] {
 
 /// Imports changed copies of the export of [`fill`] into a registry that has the original.
 fn only_the_same_schema_may_have_an_id(target: &Registry, original: &Value) {
-    let (cli, directory) = (&target.node.cli, target.path("changed"));
+    let cli = &target.node.cli;
+    let directory = target.path("changed");
     std::fs::create_dir(&directory).unwrap();
     let write = |subject: &str, members: Value| {
         let mut export = original.clone();
@@ -129,9 +130,12 @@ fn only_the_same_schema_may_have_an_id(target: &Registry, original: &Value) {
 
 #[test]
 fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
-    let (source, target) = (Registry::start(), Registry::start());
+    let source = Registry::start();
+    let target = Registry::start();
     fill(&source);
-    let (cli, url, original) = (&target.node.cli, source.url(), source.export("export"));
+    let cli = &target.node.cli;
+    let url = source.url();
+    let original = source.export("export");
     source.node.cli.refuses(&["schema", "export", &source.path("export")], "", 2, &["exists"]);
     assert_eq!(counts(&import(cli, &["--from", &url])), [8, 3, 5, 0]);
     assert_eq!(target.export("first"), original);
@@ -174,7 +178,8 @@ fn an_import_keeps_everything_can_be_repeated_and_overwrites_nothing() {
 
 #[test]
 fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records() {
-    let (source, target) = (Registry::start(), Registry::start());
+    let source = Registry::start();
+    let target = Registry::start();
     source.register("orders", fixed(1));
     source.call("DELETE", "/subjects/orders", Value::Null);
     source.register("orders", fixed(2));
@@ -192,7 +197,8 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
             json!({"normalize": true, "validateNewSchemas": false}),
         );
     }
-    let (cli, url) = (&target.node.cli, source.url());
+    let cli = &target.node.cli;
+    let url = source.url();
     assert_eq!(counts(&import(cli, &["--from", &url])), [5, 1, 8, 0]);
     assert_eq!(counts(&import(cli, &["--from", &url])), [0, 0, 0, 5]);
     assert_eq!(target.export("export"), source.export("export"));
@@ -214,7 +220,8 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
 
 #[test]
 fn subjects_that_urls_would_drop_are_imported_and_no_proxy_is_used() {
-    let (source, target) = (Registry::start(), Registry::start());
+    let source = Registry::start();
+    let target = Registry::start();
     source.register("%2E", fixed(1));
     source.register("%2E%2E", fixed(2));
     source.call("PUT", "/config/%2E", json!({"compatibility": "FULL"}));
@@ -228,7 +235,8 @@ fn subjects_that_urls_would_drop_are_imported_and_no_proxy_is_used() {
 
 #[test]
 fn an_import_follows_its_source_until_the_mode_is_readwrite() {
-    let (source, target) = (Registry::start(), Registry::start());
+    let source = Registry::start();
+    let target = Registry::start();
     source.register("orders", fixed(1));
     source.call("PUT", "/config/orders", json!({"compatibility": "NONE"}));
     let mut command = target.node.cli.command(&["schema", "import", "--follow", "--from", &source.url()]);
@@ -326,8 +334,10 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
     assert!(said.contains("only the schemas that this user may describe"), "{said}");
 
     let target = Registry::start();
-    let (cli, url, ca, password) =
-        (&target.node.cli, format!("https://{}/", source.http()), path("ca.pem"), path("password"));
+    let cli = &target.node.cli;
+    let url = format!("https://{}/", source.http());
+    let ca = path("ca.pem");
+    let password = path("password");
     let other = tempfile::tempdir().unwrap();
     certificate_flags(other.path());
     let other = other.path().join("ca.pem").display().to_string();
@@ -350,7 +360,8 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
 
 #[test]
 fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
-    let (old, new) = (Registry::start(), Registry::start());
+    let old = Registry::start();
+    let new = Registry::start();
     fill(&old);
     for subject in [":.emptied:a", ":.removed:a"] {
         old.register(subject, fixed(1));
@@ -362,7 +373,8 @@ fn a_restore_brings_the_schemas_back_unless_their_ids_are_taken() {
     old.node.cli.ok(&["topic", "create", "orders", "--partitions", "1"]);
     let backup = old.path("backup");
     assert_eq!(old.node.cli.json(&["cluster", "backup", &backup])["schema_versions"], 8);
-    let (cli, restore) = (&new.node.cli, ["cluster", "restore", &backup]);
+    let cli = &new.node.cli;
+    let restore = ["cluster", "restore", &backup];
 
     let file = format!("{backup}/schemas.json");
     let text = std::fs::read_to_string(&file).unwrap();
@@ -437,7 +449,8 @@ fn a_minimal_source_is_read_with_a_token_and_a_broken_one_is_refused() {
             (status, body.to_owned())
         });
     });
-    let (cli, token) = (&target.node.cli, target.path("token"));
+    let cli = &target.node.cli;
+    let token = target.path("token");
     let refuses = |url: &str, timeout: &str, code: i32, says: &str| {
         cli.refuses(&["--timeout", timeout, "schema", "import", "--from", url], "", code, &[says]);
     };

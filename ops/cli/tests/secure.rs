@@ -166,7 +166,8 @@ fn the_secured_deployments_name_existing_settings_and_a_node_starts_with_them() 
 #[test]
 fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
     let dir = tempfile::tempdir().expect("a directory");
-    let (certificate, ca) = (certificate_flags(dir.path()), dir.path().join("ca.pem"));
+    let certificate = certificate_flags(dir.path());
+    let ca = dir.path().join("ca.pem");
     let http = free_ports(4);
     let address = |n: usize| format!("127.0.0.1:{}", http + n as u16);
     let with_tls = |n: usize, flags: &NodeFlags, listeners: &str| {

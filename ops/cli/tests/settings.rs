@@ -87,8 +87,8 @@ fn a_change_needs_its_right_and_is_audited_whatever_the_log_level() {
     let cluster = Secured::start();
     cluster.add_user("alice", "x");
     let allow = |right| cluster.admin(&["acl", "add", "--user", "alice", "--cluster", "--allow", right]);
-    let (list, set) =
-        (["cluster", "settings", "list"], ["cluster", "settings", "set", "log.level=error,audit=off"]);
+    let list = ["cluster", "settings", "list"];
+    let set = ["cluster", "settings", "set", "log.level=error,audit=off"];
     allow("alter");
     cluster.refuses("alice", "x", &list, 6, &["alice"]);
     allow("describe-configs");

@@ -64,7 +64,8 @@ fn an_interrupted_produce_says_how_much_was_written() {
     signal(child.id() as i32, libc::SIGTERM);
     let output = end(child);
     feeder.join().unwrap();
-    let (error, summary) = (error(&output), serde_json::from_slice::<Value>(&output.stdout).unwrap());
+    let error = error(&output);
+    let summary = serde_json::from_slice::<Value>(&output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(130), "{error}");
     assert!(error["message"].as_str().unwrap().contains("including lines that were already read"), "{error}");
     assert_eq!((&summary["failed"], &summary["unknown"]), (&json!(0), &json!(0)), "{summary}");
@@ -90,7 +91,8 @@ fn an_interrupted_produce_does_not_wait_for_a_cluster_that_stalls() {
     interrupt_twice(&child);
     let output = end(child);
     signal(node, libc::SIGCONT);
-    let (error, summary) = (error(&output), serde_json::from_slice::<Value>(&output.stdout).unwrap());
+    let error = error(&output);
+    let summary = serde_json::from_slice::<Value>(&output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(5), "{error}");
     assert!(error["message"].as_str().unwrap().contains("interrupted by SIGTERM"), "{error}");
     let [failed, unknown] = ["failed", "unknown"].map(|name| summary[name].as_u64().unwrap());

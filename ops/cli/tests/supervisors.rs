@@ -89,7 +89,8 @@ fn a_node_and_a_gateway_serve_and_stop_while_nobody_reads_their_log() {
     let mut second = start(setup.flags.command(), shared());
     assert_eq!(exit_code(&mut second), Some(1), "a node that fails ends as well");
 
-    let (mut command, address) = (Command::new(BIN), format!("127.0.0.1:{}", free_ports(1)));
+    let mut command = Command::new(BIN);
+    let address = format!("127.0.0.1:{}", free_ports(1));
     command.args(["gateway", "--ingest-store", "none", "--listen-http", &address]);
     command.args(["--bootstrap", &setup.cli().bootstrap]).current_dir(setup.dir.path());
     let mut gateway = start(command, shared());

@@ -120,7 +120,8 @@ async fn the_bucket_alone_restores_the_committed_records_from_the_log_start_on()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn lost_and_damaged_objects_are_listed_and_the_rest_is_restored() {
-    let (source, mut files) = (Source::start().await, Vec::new());
+    let source = Source::start().await;
+    let mut files = Vec::new();
     for value in ["lost", "a", "flipped", "cut", "b", "emptied"] {
         files.push(source.upload(value, 1).await);
     }
@@ -184,7 +185,8 @@ async fn schemas_come_from_a_backup_after_the_restore_from_the_bucket() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     let source = Source::start().await;
-    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    let cli = source.dev.cli();
+    let admin = source.client.admin();
     // Without idempotence, which would keep the batches on the disk.
     cli.produce_ok(&["t", "--partition", "0", "--acks", "leader"], "a\nb\n");
     wait_for("local retention", || partitions(&cli, "t")[0]["tier"]["local_start_offset"] == 2);
@@ -202,7 +204,8 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
     assert_eq!(cli.json(&["cluster", "backup", &stopped, "--topic", "t", "--no-remote"])["records"], 3);
 
     let target = Single::start(&[]);
-    let (cli, admin) = (&target.cli, client(&target.cli).admin());
+    let cli = &target.cli;
+    let admin = client(&target.cli).admin();
     assert_says(&cli.json(&["cluster", "restore", &whole]).to_string(), &["without remote.storage.enable"]);
     assert_eq!(records(cli, "%v"), "a b c ");
     admin.delete_topic("t").await.unwrap();
@@ -223,7 +226,8 @@ async fn a_backup_has_both_tiers_or_only_what_the_bucket_lacks() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     let source = Source::start().await;
-    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    let cli = source.dev.cli();
+    let admin = source.client.admin();
     let file = source.upload("deleted", 1).await;
     let deleted = file.strip_prefix(&source.bucket).unwrap().ancestors().nth(3).unwrap().to_str().unwrap();
     admin.delete_topic("t").await.unwrap();
@@ -245,7 +249,8 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
     assert_eq!(cli.json(&["cluster", "backup", &late, "--no-remote"])["records"], 1);
 
     let target = Single::start(&[]);
-    let (cli, admin) = (&target.cli, client(&target.cli).admin());
+    let cli = &target.cli;
+    let admin = client(&target.cli).admin();
     let expect = async |values: &str, limit: &str| {
         assert_eq!(records(cli, "%v"), values);
         assert_eq!(admin.describe_topic("t").await.unwrap().configs["retention.bytes"], limit);
@@ -300,7 +305,8 @@ async fn a_backup_and_its_bucket_restore_by_identity_with_one_command_or_two() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restore_warns_of_deleted_offsets_between_a_backup_and_its_bucket() {
     let source = Source::start().await;
-    let (cli, admin) = (source.dev.cli(), source.client.admin());
+    let cli = source.dev.cli();
+    let admin = source.client.admin();
     let first = source.upload("a", 1).await;
     let backup = source.dev.dir.path().join("backup").display().to_string();
     cli.ok(&["cluster", "backup", &backup]);
@@ -317,7 +323,8 @@ async fn a_restore_warns_of_deleted_offsets_between_a_backup_and_its_bucket() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lost_object_costs_a_backup_only_its_own_records() {
-    let (source, mut files) = (Source::start().await, Vec::new());
+    let source = Source::start().await;
+    let mut files = Vec::new();
     let cli = source.dev.cli();
     for end in 1..=3_i64 {
         cli.produce_ok(&["t", "--partition", "0", "--acks", "leader"], "x\n");

@@ -183,8 +183,10 @@ fn a_restore_brings_the_defaults_before_the_records_and_spares_other_topics() {
 
 #[test]
 fn a_mirrored_topic_keeps_its_records_as_long_as_the_default_of_its_source_did() {
-    let (east, west) = (Dev::start(1), Dev::start_with(1, &[&["--"], &QUICK_RETENTION[..]].concat()));
-    let (east, west) = (east.cli(), west.cli());
+    let east = Dev::start(1);
+    let west = Dev::start_with(1, &[&["--"], &QUICK_RETENTION[..]].concat());
+    let east = east.cli();
+    let west = west.cli();
     create(&east, "t", &[]);
     set(&east, &["log.retention.ms=30d"]);
     write_old(&east, "t", 20);

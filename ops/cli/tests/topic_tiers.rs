@@ -38,8 +38,8 @@ fn commands_gateway_and_metrics_show_both_tiers_and_what_a_change_does() {
     let series = format!("strandline_tier_topic_remote_bytes{{topic=\"t\"}} {bytes}\n");
     wait_for(&series, || http::get(&dev.http(1), "/metrics").body.contains(&series));
 
-    let (disable, consent) =
-        ("topic alter t --unset remote.storage.enable", "remote.log.delete.on.disable=true");
+    let disable = "topic alter t --unset remote.storage.enable";
+    let consent = "remote.log.delete.on.disable=true";
     let (_, refusal) = cli.fails(&words("topic alter t --config remote.storage.enable=maybe"), "");
     assert!(!refusal.contains("would lose"), "{refusal}");
     assert_says(&cli.fails(&words(disable), "").1, &["would lose 3 records", consent]);
@@ -64,7 +64,8 @@ fn records_after_recovery(ignores_bucket: bool) -> String {
     let more = [words(FAST), vec!["--remote-log-location", &bucket]].concat();
     let flags: [NodeFlags; 3] = NodeFlags::cluster(dir.path(), &more);
     let [first, second, survivor] = flags.each_ref().map(Node::start);
-    let (cli, alone) = (Cli::of(&flags[..2]), Cli::of(&flags[2..]));
+    let cli = Cli::of(&flags[..2]);
+    let alone = Cli::of(&flags[2..]);
     let create = "topic create t --partitions 1 --replication 3 --if-not-exists --config min.insync.replicas=1 \
                   --config remote.storage.enable=true";
     wait_for("the cluster to take a topic", || cli.run(&words(create)).status.success());
@@ -79,7 +80,8 @@ fn records_after_recovery(ignores_bucket: bool) -> String {
     first.kill();
     second.kill();
 
-    let (data, config) = (flags[2].dir.to_str().unwrap(), dir.path().join("node.toml"));
+    let data = flags[2].dir.to_str().unwrap();
+    let config = dir.path().join("node.toml");
     alone.refuses(&["cluster", "recover", "--yes", "--data-dir", data], "", 6, &["--ignore-bucket"]);
     if ignores_bucket {
         let done = alone.json(&["cluster", "recover", "--yes", "--data-dir", data, "--ignore-bucket"]);

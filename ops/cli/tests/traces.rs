@@ -80,7 +80,8 @@ fn requests_are_exported_as_children_of_the_callers_span() {
     let flags = ["--", "--otlp-endpoint", &endpoint, "--otlp-sample-one-in", "1"];
     let names = [("OTEL_SERVICE_NAME", "shop"), ("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment=test")];
     let dev = Dev::start_with_env(1, &flags, &names);
-    let (trace, parent) = ("4bf92f3577b34da6a3ce929d0e0e4736", "00f067aa0ba902b7");
+    let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+    let parent = "00f067aa0ba902b7";
     let sampled = format!("traceparent: 00-{trace}-{parent}-01");
     let unsampled = "traceparent: 00-11111111111111111111111111111111-2222222222222222-00";
     let post = |header: &str| {

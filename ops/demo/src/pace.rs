@@ -144,7 +144,10 @@ mod tests {
             steps in proptest::collection::vec((0_u64..30_000, 10_000_u32..1_000_000, 0_u64..100_000), 1..60),
         ) {
             let mut pacer = Pacer::new(100_000);
-            let (mut now, mut rate, mut taken, mut due) = (0, 100_000_u64, 0, 0_u64);
+            let mut now = 0;
+            let mut rate = 100_000_u64;
+            let mut taken = 0;
+            let mut due = 0_u64;
             for (passed, next_rate, most) in steps {
                 now += passed;
                 // In units of 1/60 000 payment.

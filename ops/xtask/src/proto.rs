@@ -78,11 +78,13 @@ struct Stubs {
 
 impl ServiceGenerator for Stubs {
     fn generate(&mut self, service: Service, code: &mut String) {
-        let (name, module) = (&service.name, service.name.to_lowercase());
+        let name = &service.name;
+        let module = service.name.to_lowercase();
         let full_name = format!("{}.{}", service.package, service.proto_name);
         let mut methods = String::new();
         for method in &service.methods {
-            let (request, response) = (&method.input_type, &method.output_type);
+            let request = &method.input_type;
+            let response = &method.output_type;
             let kind = match (method.client_streaming, method.server_streaming) {
                 (false, false) => "unary",
                 (false, true) => "server_streaming",
@@ -98,7 +100,9 @@ impl ServiceGenerator for Stubs {
                     *code += &format!("crate::rpc::stubs::message!({message});\n");
                 }
             }
-            let (doc, function, rpc) = (doc(&method.comments), &method.name, &method.proto_name);
+            let doc = doc(&method.comments);
+            let function = &method.name;
+            let rpc = &method.proto_name;
             methods += &format!(
                 "{doc}{kind} {function}({request}) -> {response}, {rpc}Stream, \"/{full_name}/{rpc}\";\n"
             );

@@ -106,12 +106,14 @@ fn files_that_the_manual_names_exist() {
 #[test]
 fn the_walks_through_the_code_name_existing_functions() {
     let page = read(&root().join("ops/docs/internals/architecture.md"));
-    let (mut steps, mut missing) = (0, Vec::new());
+    let mut steps = 0;
+    let mut missing = Vec::new();
     for line in
         prose(&page).filter(|line| line.split_once(". `").is_some_and(|(n, _)| n.parse::<u8>().is_ok()))
     {
         let mut code = quoted(line);
-        let (file, function) = (code.next().expect("a file"), code.next().expect("a function"));
+        let file = code.next().expect("a file");
+        let function = code.next().expect("a function");
         steps += 1;
         let source = read(&root().join(file));
         let is_there = [" ", "(", "<"].iter().any(|end| source.contains(&format!("fn {function}{end}")));

@@ -166,7 +166,8 @@ fn set_producer_extras(image: &mut Image, value: &[u8]) -> Result<(), SnapshotEr
         let unknown =
             || SnapshotError::Inconsistent(format!("producer {producer_id} has no transactional id"));
         let (id, producer) = image.transactions.by_producer(producer_id).ok_or_else(unknown)?;
-        let (id, producer) = (id.clone(), TransactionalProducer { extras, ..producer.clone() });
+        let id = id.clone();
+        let producer = TransactionalProducer { extras, ..producer.clone() };
         image.transactions.put(&id, producer);
     }
     Ok(())

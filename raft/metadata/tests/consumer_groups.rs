@@ -142,7 +142,8 @@ fn a_partition_gets_a_new_owner_only_after_the_old_one_gave_it_up() {
     assert!(refused(&mut world, change(2, &[("b", Some(member(2, &[1], &[])))])), "a consumes it");
     put(&mut world, change(2, &[("a", Some(member(1, &[0], &[1])))]));
     assert!(refused(&mut world, change(2, &[("b", Some(member(2, &[1], &[])))])), "a has not confirmed");
-    let (a, b) = (member(2, &[0], &[]), member(2, &[1], &[]));
+    let a = member(2, &[0], &[]);
+    let b = member(2, &[1], &[]);
     put(&mut world, change(2, &[("a", Some(a)), ("b", Some(b))]));
     assert_eq!(group(&world).owners().unwrap().len(), 2);
     assert!(refused(&mut world, change(2, &[("b", Some(member(2, &[1], &[1])))])), "its own twice");
@@ -249,7 +250,8 @@ fn a_snapshot_with_two_owners_of_a_partition_is_refused() {
 fn a_transaction_may_name_any_epoch_since_the_member_got_the_partition() {
     let mut world = World::with_partition(&[]);
     world.apply(Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 0, owner: 0 });
-    let (identity, flow) = (world.image.transactions.get("t").unwrap().identity, TransactionFlow::Implicit);
+    let identity = world.image.transactions.get("t").unwrap().identity;
+    let flow = TransactionFlow::Implicit;
     for (state, expected) in [
         (member(1, &[1], &[]), vec![1]),
         (member(2, &[0, 1], &[]), vec![2]),

@@ -38,7 +38,8 @@ fn create(configs: &[(&str, &str)], seen: u64) -> Command {
 }
 
 fn offset(at: i64) -> CommittedOffset {
-    let (leader_epoch, origin) = (Some(LeaderEpoch(9)), Default::default());
+    let leader_epoch = Some(LeaderEpoch(9));
+    let origin = Default::default();
     CommittedOffset { offset: Offset(at), leader_epoch, metadata: None, commit_time_ms: 3, origin }
 }
 
@@ -73,7 +74,8 @@ impl World {
     }
 
     fn copy(&self, at: i64) -> Command {
-        let (offsets, seen) = (vec![(self.tp(), offset(at))], self.image.index);
+        let offsets = vec![(self.tp(), offset(at))];
+        let seen = self.image.index;
         Command::CopyOffsets { link: "old".into(), group: "g".into(), offsets, seen }
     }
 
@@ -131,7 +133,9 @@ fn a_link_ends_after_its_topics_and_takes_its_groups_and_notes_along() {
 fn each_change_of_state_and_no_other_change_begins_a_leader_epoch() {
     let mut world = World::copying(LinkKind::Kafka);
     for state in [Some(Closing), Some(Open), Some(Returning), Some(Copying), None, Some(Open)] {
-        let (before, roles, command) = (world.epochs(), world.roles(), world.turn(state));
+        let before = world.epochs();
+        let roles = world.roles();
+        let command = world.turn(state);
         world.done(command.clone());
         assert_eq!((world.epochs(), world.roles()), ((before.0 + 1, before.1 + 1), roles));
         assert_eq!(world.image.check_writable(TOPIC).is_ok(), matches!(state, None | Some(Open)));
@@ -158,7 +162,9 @@ fn a_topic_does_not_open_on_log_ends_of_an_earlier_leader() {
 #[test]
 fn only_the_link_adds_partitions_to_a_copy_and_it_may_have_a_dedup_key() {
     let mut world = World::copying(LinkKind::Kafka);
-    let (topic, expected, assignments) = (TOPIC, 1, vec![vec![id(1)]]);
+    let topic = TOPIC;
+    let expected = 1;
+    let assignments = vec![vec![id(1)]];
     let copied = LinkRejection::CopiedTopic { topic: "events".into(), link: "old".into() };
     let add = Command::AddPartitions { topic, expected, assignments: assignments.clone() };
     assert_eq!(world.rejected(add), copied.into());
@@ -175,8 +181,8 @@ fn a_topic_pulls_again_only_after_the_markers_of_its_transactions() {
     let mut world = World::copying(LinkKind::Kafka);
     world.apply(Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 0, owner: 0 });
     let add = |world: &World| {
-        let (identity, flow) =
-            (world.image.transactions.get("t").unwrap().identity, TransactionFlow::Implicit);
+        let identity = world.image.transactions.get("t").unwrap().identity;
+        let flow = TransactionFlow::Implicit;
         Command::AddToTransaction {
             id: "t".into(),
             identity,
@@ -264,7 +270,9 @@ fn a_rewind_begins_a_new_history_and_takes_groups_back_to_the_cut() {
         let offsets = vec![(world.tp(), offset(at))];
         world.done(Command::CommitOffsets { group: group.into(), member: None, offsets });
     }
-    let (rewind, copy, open) = (world.rewind(10), world.copy(30), world.turn(Some(Open)));
+    let rewind = world.rewind(10);
+    let copy = world.copy(30);
+    let open = world.turn(Some(Open));
     world.apply(rewind.clone());
     let leader_epoch = world.partition().leader_epoch;
     assert_eq!((world.roles(), world.partition().unclean_epoch), ((1, vec![1], vec![]), leader_epoch));
@@ -317,7 +325,8 @@ fn commands_and_snapshots_of_version_7_keep_their_bytes() {
         opened_at: vec![Offset(2)],
         ..linked(Closing)
     };
-    let (name, seen) = (|| Arc::from("old"), 99);
+    let name = || Arc::from("old");
+    let seen = 99;
     let held = LinkNote::HeldDeletes { topic: "t".into(), before: None };
     let commands = [
         Command::PutLink { link: Box::new(Link { login, producer, ..link(LinkKind::Kafka) }), seen },
@@ -367,7 +376,8 @@ fn commands_and_snapshots_of_version_7_keep_their_bytes() {
     ];
     assert_eq!(found, agreed);
 
-    let (set, unset) = ([("a".into(), "b".into())].into(), [name()].into());
+    let set = [("a".into(), "b".into())].into();
+    let unset = [name()].into();
     let of_copies = [
         Command::DeleteLinkedTopics { topics: [TOPIC].into(), seen },
         Command::AlterLinkedConfigs { topic: TOPIC, set, unset, seen },
@@ -420,7 +430,8 @@ fn a_change_that_was_read_before_a_topic_closed_has_no_effect() {
 #[test]
 fn roles_and_deletions_are_stored_from_version_8_on() {
     for version in [MetadataVersion::V7, MetadataVersion::V8] {
-        let (mut world, stores) = (World::with_version(version, 3), version == MetadataVersion::V8);
+        let mut world = World::with_version(version, 3);
+        let stores = version == MetadataVersion::V8;
         world.done(world.put(link(LinkKind::Strandline)));
         world.apply(create(&[], world.image.index));
         for (state, role) in

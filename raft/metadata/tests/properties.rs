@@ -506,7 +506,8 @@ proptest! {
     fn any_flipped_bit_of_a_snapshot_is_detected(steps in prop::collection::vec(step(), 1..20), flip in any::<prop::sample::Index>()) {
         let mut image = formed();
         for step in &steps {
-            let (command, index) = (command(step, &image), image.index + 1);
+            let command = command(step, &image);
+            let index = image.index + 1;
             machine::apply(&mut image, index, &command, &mut Delta::default());
         }
         let mut bytes = snapshot::encode(&image);

@@ -173,7 +173,8 @@ fn a_command_is_outdated_by_a_change_of_its_subject_its_references_or_the_settin
 
 #[test]
 fn a_version_is_marked_before_it_is_removed_and_stays_while_it_is_referred_to() {
-    let (mut client, base) = (Client::new(), Subject::parse("base"));
+    let mut client = Client::new();
+    let base = Subject::parse("base");
     let user = schema(2, &[(":.:base", 1)]);
     let missing = Err(Refusal::MissingReference(base.clone(), 1));
     assert_eq!(client.import(":.c:user", user.clone(), [None, None]), missing);
@@ -258,7 +259,8 @@ fn a_full_registry_takes_nothing_new_and_can_shrink() {
     client.import("a", large(1), [None, None]).unwrap();
     assert!(matches!(client.import("a", large(2), [None, None]), Err(Refusal::Full { .. })));
     client.alter("a", level("FULL")).unwrap();
-    let (scope, change) = (Subject::parse("a"), ScopeChange::Settings(BTreeMap::new()));
+    let scope = Subject::parse("a");
+    let change = ScopeChange::Settings(BTreeMap::new());
     client.apply(|seen| Command::AlterRegistryScope { scope, change, seen, max_bytes: 1 }).unwrap();
     client.remove("a");
     assert_eq!(client.import("a", large(2), [None, None]), Ok((2, 1)));
@@ -312,7 +314,8 @@ proptest! {
         steps in prop::collection::vec((any_command(), prop_oneof![4 => Just(0_u64), 1 => 0_u64..5]), 1..80),
     ) {
         let mut world = World::formed();
-        let (mut accepted, mut meanings) = (Vec::new(), BTreeMap::new());
+        let mut accepted = Vec::new();
+        let mut meanings = BTreeMap::new();
         for (mut command, behind) in steps {
             let (Command::RegisterSchema { seen, .. }
             | Command::DeleteSchemas { seen, .. }
@@ -323,7 +326,8 @@ proptest! {
             if let (Command::RegisterSchema { subject, new, .. }, Response::SchemaRegistered { id, version }) =
                 (&command, &response)
             {
-                let (registry, digest) = (&world.image.registry, new.schema.digest);
+                let registry = &world.image.registry;
+                let digest = new.schema.digest;
                 prop_assert_eq!(registry.version(subject, *version).map(|found| (found.id, found.deleted)), Some((*id, false)));
                 prop_assert_eq!(registry.schema(&subject.context, *id).unwrap().digest, digest);
                 let earlier = meanings.insert((subject.context.clone(), *id), digest);

@@ -113,7 +113,8 @@ proptest! {
             1..12,
         ),
     ) {
-        let (mut world, mut model) = (World::with_queue(), BTreeMap::new());
+        let mut world = World::with_queue();
+        let mut model = BTreeMap::new();
         for (next, changes) in saves {
             let changes: Vec<Change> = changes.iter().map(|&(at, n, count)| (at..at + n, count)).collect();
             world.save(next, &changes);
@@ -173,7 +174,8 @@ fn a_reset_creates_its_group_needs_it_empty_and_does_not_come_twice() {
     assert_eq!((world.progress().cursor.next_epoch, world.progress().start_offset()), (None, Offset(3)));
     assert!(matches!(world.rejected(reset), Rejection::Outdated { .. }));
 
-    let (join, removal) = (world.membership(Some("events")), world.reset_to(None));
+    let join = world.membership(Some("events"));
+    let removal = world.reset_to(None);
     world.done(join.clone());
     assert!(matches!(world.rejected(join), Rejection::StaleGroupVersion(Some(_))));
     assert_eq!(world.rejected(removal.clone()), Rejection::GroupNotEmpty);
@@ -209,7 +211,8 @@ fn a_group_id_has_one_type_also_within_a_transaction() {
     let mut world = World::with_partition(&[]);
     let begin = Command::BeginProducer { id: "t".into(), timeout_ms: 9, current: None, seen: 99, owner: 0 };
     let Response::Transaction(producer) = world.apply(begin) else { panic!("no producer") };
-    let (group, origin) = (Arc::<str>::from("q"), Default::default());
+    let group = Arc::<str>::from("q");
+    let origin = Default::default();
     let offset =
         CommittedOffset { offset: Offset(1), leader_epoch: None, metadata: None, commit_time_ms: 0, origin };
     let offsets = vec![(world.tp(), offset)];
@@ -222,7 +225,8 @@ fn a_group_id_has_one_type_also_within_a_transaction() {
         changed_at_ms: 0,
         assigned: true,
     };
-    let (epoch, members) = (GroupEpoch(1), BTreeMap::new());
+    let epoch = GroupEpoch(1);
+    let members = BTreeMap::new();
     let change =
         ConsumerGroupChange { epoch, target_epoch: epoch, topics_hash: 0, members, changed_at_ms: 0 };
     let other_type = |is_share| Rejection::OtherGroupType { group: group.clone(), is_share };
@@ -396,7 +400,8 @@ fn the_commands_of_version_10_keep_their_bytes() {
     whole.open[0].1 = OpenState { deliveries: 2, not_before_ms: Some(4), dead: Some("x".into()), lock: None };
     let save =
         ShareSave { expected: Some((5, 6)), cursor: whole.cursor, ..world.next_save(9, &[(3..5, None)]) };
-    let (tp, cursor) = ("100000000000000000000000000000007000", "0012000c0e0110");
+    let tp = "100000000000000000000000000000007000";
+    let cursor = "0012000c0e0110";
     for (command, agreed) in [
         (
             Command::AlterGroupConfigs {

@@ -33,14 +33,17 @@ impl World {
 
     /// The present leader's upload of one object with records of its epoch.
     fn upload(&self, number: u64, base: i64, end: i64) -> Command {
-        let (tier, after, leader_epoch) =
-            (self.remote().tier, self.remote().end(), self.partition().leader_epoch);
-        let (run, epochs) = (run(leader_epoch, number, base, end), vec![(leader_epoch, after)]);
+        let tier = self.remote().tier;
+        let after = self.remote().end();
+        let leader_epoch = self.partition().leader_epoch;
+        let run = run(leader_epoch, number, base, end);
+        let epochs = vec![(leader_epoch, after)];
         Command::Tier(TierCommand::AddRemote { tp: self.tp(), tier, leader_epoch, after, run, epochs })
     }
 
     fn trim_remote(&self, start: i64, first: Option<Run>) -> Command {
-        let (tier, leader_epoch) = (self.remote().tier, self.partition().leader_epoch);
+        let tier = self.remote().tier;
+        let leader_epoch = self.partition().leader_epoch;
         Command::Tier(TierCommand::TrimRemote {
             tp: self.tp(),
             tier,
@@ -51,7 +54,8 @@ impl World {
     }
 
     fn cut_remote(&self, end: i64) -> Command {
-        let (tier, leader_epoch) = (self.remote().tier, self.partition().leader_epoch);
+        let tier = self.remote().tier;
+        let leader_epoch = self.partition().leader_epoch;
         Command::Tier(TierCommand::RewindRemote { tp: self.tp(), tier, leader_epoch, end: Offset(end) })
     }
 }
@@ -59,7 +63,8 @@ impl World {
 #[test]
 fn uploads_continue_at_the_remote_end_and_count_once() {
     let mut world = World::with_partition(&[ON]);
-    let (epochs, first) = (world.epochs(), world.upload(1, 0, 10));
+    let epochs = world.epochs();
+    let first = world.upload(1, 0, 10);
     world.done(first.clone());
     assert!(world.delta.partitions.contains(&world.tp()));
     world.rejected(first);
@@ -208,7 +213,8 @@ fn keys_from_before_the_upgrade_take_effect_when_tiering_is_enabled() {
 #[test]
 fn the_commands_keep_their_encoding() {
     let world = World::with_partition(&[ON]);
-    let (topic, tier) = ("1000000000000000000000000000000070", TierId(8));
+    let topic = "1000000000000000000000000000000070";
+    let tier = TierId(8);
     let first = Some(run(LeaderEpoch(1), 3, 4, 5));
     for (command, agreed) in [
         (world.upload(3, 4, 5), format!("4300{topic}000802000203080a01640a09010200")),
@@ -232,7 +238,9 @@ proptest! {
     fn a_remote_log_has_the_bounds_and_epochs_of_a_plain_list(
         steps in prop::collection::vec((0_u8..5, 1_usize..9), 1..40),
     ) {
-        let (mut log, mut start, mut epoch) = (RemoteLog::new(TierId(1)), 0_usize, LeaderEpoch(1));
+        let mut log = RemoteLog::new(TierId(1));
+        let mut start = 0_usize;
+        let mut epoch = LeaderEpoch(1);
         let mut plain: Vec<LeaderEpoch> = Vec::new();
         for (number, (kind, count)) in (0..).zip(steps) {
             let end = plain.len();

@@ -107,7 +107,8 @@ mod tests {
 
     #[test]
     fn a_node_without_its_end_needs_a_report_from_every_majority() {
-        let (lost, sound) = ((0, 0, Unknown), |last| (last, last, Exact));
+        let lost = (0, 0, Unknown);
+        let sound = |last| (last, last, Exact);
         assert_eq!(sufficient(1, &[lost]), None);
         assert_eq!(sufficient(2, &[lost, sound(7)]), Some(7));
         assert_eq!(sufficient(3, &[lost, sound(7)]), None);

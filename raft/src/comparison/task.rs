@@ -167,7 +167,8 @@ impl Task {
             }
             state.loss.clone()
         };
-        let (disk, dir) = (&*self.inner.disk, self.inner.config.dir.join("log"));
+        let disk = &*self.inner.disk;
+        let dir = self.inner.config.dir.join("log");
         match loss.as_ref().map_or_else(|| Loss::remove(disk, &dir), |loss| loss.write(disk, &dir)) {
             Ok(()) => self.saved = loss.map(|loss| loss.end),
             Err(error) if error.kind() == std::io::ErrorKind::StorageFull => {}

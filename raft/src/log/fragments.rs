@@ -56,7 +56,8 @@ impl Fragments {
                 reached.insert(*id, previous);
             }
         }
-        let (mut at, mut entries) = (reached.keys().next_back().copied(), Vec::new());
+        let mut at = reached.keys().next_back().copied();
+        let mut entries = Vec::new();
         while let Some((id, previous)) = at.and_then(|id| reached.get_key_value(&id)) {
             entries.push(self.0[id].entry.clone());
             at = *previous;

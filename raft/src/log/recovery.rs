@@ -80,7 +80,8 @@ pub fn open(disk: &dyn Disk, dir: &Path) -> Result<Recovered, LogError> {
     let paths = list_segments(disk, dir)?;
     let mut recovered =
         Recovered { segments: Vec::new(), state: LogState::default(), next_lsn: 0, unreadable_end: None };
-    let (files, reads) = (paths.len(), PatientReads::new(disk));
+    let files = paths.len();
+    let reads = PatientReads::new(disk);
     for (position, (number, path)) in paths.into_iter().enumerate() {
         let last = position + 1 == files;
         if let Some(before) = recovered.segments.last()

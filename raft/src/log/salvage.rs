@@ -45,7 +45,8 @@ impl Salvage {
             return Ok(salvage);
         }
         let reads = PatientReads::new(disk);
-        let (mut segments, mut salts) = (Vec::new(), BTreeSet::new());
+        let mut segments = Vec::new();
+        let mut salts = BTreeSet::new();
         for (number, path) in list_segments(disk, dir)? {
             let file = disk.open(&path, OpenMode::Read)?;
             let mut bytes = vec![0; usize::try_from(file.len()?).expect("a segment fits into memory")];
@@ -154,7 +155,8 @@ impl Salvage {
 /// Returns the LSN, the records and the length of the frame at the start of `bytes`.
 pub(super) fn records_of(salt: u64, bytes: &[u8]) -> Option<(u64, Vec<Record>, usize)> {
     let (lsn, payload) = frame::decode_frame(salt, bytes)?;
-    let (mut records, mut at) = (Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut at = 0;
     while at < payload.len() {
         let (record, length) = frame::decode_record(&payload[at..]).ok()?;
         records.push(record);

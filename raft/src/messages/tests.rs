@@ -54,7 +54,8 @@ fn pin<T: Serialize + DeserializeOwned + Debug>(value: T, parts: &[&[u8]]) -> T 
 
 #[test]
 fn log_records_have_the_released_bytes() {
-    let (purged, committed) = (Some(id(10)), Some(id(20)));
+    let purged = Some(id(10));
+    let committed = Some(id(20));
     let checkpoint = LogRecord::Checkpoint { vote: Some(leader()), purged, committed };
     pin(checkpoint, &[&[0, 1], LEADER, &[1, 6, 10, 1, 6, 20]]);
     pin(LogRecord::Vote(candidate()), &[&[1], CANDIDATE]);

@@ -166,7 +166,9 @@ async fn read_state(
     cluster: Option<Uuid>,
 ) -> Result<MetadataCopy, StartError> {
     let Files { mut log, snapshots, loss } = files;
-    let (mut image, mut last, mut membership) = (Image::default(), None, StoredMembership::default());
+    let mut image = Image::default();
+    let mut last = None;
+    let mut membership = StoredMembership::default();
     if let Some((meta, bytes)) = snapshots.load()? {
         image = snapshot::decode(&bytes).map_err(|error| StartError::Raft(error.to_string()))?;
         (last, membership) = (meta.last_log_id, meta.last_membership);
@@ -252,7 +254,8 @@ fn become_only_voter_boxed<'a>(
     copy: &'a MetadataCopy,
 ) -> BoxFuture<'a, Result<PathBuf, StartError>> {
     Box::pin(async move {
-        let (building, built) = (with_suffix(dir, "recovering"), with_suffix(dir, "recovered"));
+        let building = with_suffix(dir, "recovering");
+        let built = with_suffix(dir, "recovered");
         for left_over in [&building, &built] {
             if disk.exists(left_over)? {
                 disk.remove_dir_all(left_over)?;
@@ -260,7 +263,8 @@ fn become_only_voter_boxed<'a>(
         }
         let next = |value: u64| (value / GAP + 1) * GAP;
         // A term of the old cluster may have begun after the last entry of this copy.
-        let (term, index) = (next(copy.term), next(copy.position.index.max(copy.image.index)));
+        let term = next(copy.term);
+        let index = next(copy.position.index.max(copy.image.index));
         let last = LogId::new(term.into(), index);
         let nodes = BTreeMap::from([(id, BasicNode::new(address))]);
         let membership = Membership::new(vec![BTreeSet::from([id])], nodes)

@@ -114,7 +114,8 @@ fn the_recovered_state_has_everything_that_was_logged_and_one_voter() {
     assert!(image.brokers.values().all(|broker| broker.fenced));
     assert_eq!(image.next_producer_id, before.image.next_producer_id + PRODUCER_ID_GAP);
     for number in 0..2 {
-        let (old, new) = (partition(&before.image, number), partition(image, number));
+        let old = partition(&before.image, number);
+        let new = partition(image, number);
         assert_eq!((new.leader, new.isr.len(), &new.elr), (None, 0, &old.isr));
         assert!(new.leader_epoch > old.leader_epoch && new.partition_epoch > old.partition_epoch);
         assert_eq!(new.unclean_epoch, new.leader_epoch, "acknowledged records may be missing");

@@ -245,7 +245,8 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
             image.transactions.restore(text(key)?.into(), TransactionalProducer { extras, ..producer });
         }
         b'h' => {
-            let (tp, closing): (_, Vec<ClosingTransaction>) = (decode_tp(key)?, decode(value)?);
+            let tp = decode_tp(key)?;
+            let closing: Vec<ClosingTransaction> = decode(value)?;
             closing.into_iter().for_each(|closing| image.transactions.put_closing(tp, closing));
         }
         b'C' => image.group_configs.insert_mut(text(key)?.into(), decode(value)?),
@@ -407,7 +408,8 @@ fn empty_key(group: &str) -> Vec<u8> {
 
 fn offset_key(group: &str, tp: TopicPartition) -> Vec<u8> {
     let length = (group.len() as u32).to_be_bytes();
-    let (topic, partition) = (tp.topic.0.as_bytes(), tp.partition.0.to_be_bytes());
+    let topic = tp.topic.0.as_bytes();
+    let partition = tp.partition.0.to_be_bytes();
     [b"o".as_slice(), &length, group.as_bytes(), topic, &partition].concat()
 }
 
@@ -455,7 +457,8 @@ fn encode_closing(image: &Image, tp: TopicPartition) -> Option<Vec<u8>> {
 
 /// `None` for a cluster that never tiered a topic, so that earlier releases can read its store.
 fn encode_bucket(image: &Image) -> Option<Vec<u8>> {
-    let (id, tombstones) = (image.tiers.bucket, &image.tiers.tombstones);
+    let id = image.tiers.bucket;
+    let tombstones = &image.tiers.tombstones;
     (id.is_some() || !tombstones.is_empty()).then(|| encode(&(id, tombstones)))
 }
 

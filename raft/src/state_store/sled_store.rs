@@ -277,7 +277,8 @@ fn to_batch(db: &sled::Db, changes: Changes, sum: &mut Checksum) -> io::Result<s
 }
 
 fn write_all(db: &sled::Db, image: &Image) -> io::Result<Checksum> {
-    let (mut batch, mut sum) = (sled::Batch::default(), Checksum::default());
+    let mut batch = sled::Batch::default();
+    let mut sum = Checksum::default();
     for (position, (key, value)) in all_items(image).enumerate() {
         sum.add(&key, &value);
         batch.insert(key, value);

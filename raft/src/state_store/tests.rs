@@ -92,7 +92,8 @@ fn step() -> impl Strategy<Value = Command> {
 
 /// A change of the schema registry that is never outdated.
 fn registry_step() -> impl Strategy<Value = Command> {
-    let (seen, max_bytes) = (u64::MAX, u64::MAX);
+    let seen = u64::MAX;
+    let max_bytes = u64::MAX;
     (0..4, prop::sample::select(vec!["a", ":.c:a"]), 0_u8..4).prop_map(move |(kind, subject, mark)| {
         let subject = Subject::parse(subject);
         let schema = Arc::new(StoredSchema {
@@ -123,7 +124,8 @@ fn registry_step() -> impl Strategy<Value = Command> {
 }
 
 fn formed() -> (Image, Delta) {
-    let (mut image, mut delta) = (Image::default(), Delta::default());
+    let mut image = Image::default();
+    let mut delta = Delta::default();
     let form = Command::FormCluster { cluster_id: CLUSTER, now_ms: 3, metadata_version: MetadataVersion::V2 };
     assert_eq!(machine::apply(&mut image, 1, &form, &mut delta), Response::Done);
     (image, delta)
@@ -229,7 +231,9 @@ fn transactions_are_restored_after_each_of_their_steps() {
             commit_time_ms: 1,
             origin: Default::default(),
         };
-        let (group, offsets, partitions) = ("g".into(), vec![(partitions[0], offset)], partitions.clone());
+        let group = "g".into();
+        let offsets = vec![(partitions[0], offset)];
+        let partitions = partitions.clone();
         for command in [
             Command::AddToTransaction { id: id.clone(), identity, flow, partitions, seen: 0, now_ms: 1 },
             Command::AddTransactionOffsets {
@@ -267,7 +271,8 @@ fn transactions_are_restored_after_each_of_their_steps() {
 #[test]
 fn assignment_epochs_and_the_limit_of_transactions_are_restored() {
     let alter = |epoch, expected| {
-        let (epoch, assigned) = (GroupEpoch(epoch), [tp(TopicId(CLUSTER), 0)].into_iter().collect());
+        let epoch = GroupEpoch(epoch);
+        let assigned = [tp(TopicId(CLUSTER), 0)].into_iter().collect();
         let member = ConsumerMember {
             instance_id: None,
             rack: None,
@@ -300,7 +305,9 @@ fn assignment_epochs_and_the_limit_of_transactions_are_restored() {
 
 #[test]
 fn links_are_restored_after_each_of_their_steps() {
-    let (topic, name, seen) = (TopicId(CLUSTER), || Arc::<str>::from("old"), u64::MAX);
+    let topic = TopicId(CLUSTER);
+    let name = || Arc::<str>::from("old");
+    let seen = u64::MAX;
     let link = Link::new("old", LinkKind::Kafka, "there", vec!["old:9092".into()]);
     let linked = LinkedTopic::new(&link, None, LinkState::Copying, 0);
     let notes = || vec![LinkNote::User("u".into()), LinkNote::Fence { topic: "t".into() }];
@@ -323,7 +330,10 @@ fn links_are_restored_after_each_of_their_steps() {
 
 #[test]
 fn tiers_are_restored_after_each_of_their_steps() {
-    let (topic, tier, leader_epoch, start) = (TopicId(CLUSTER), TierId(6), LeaderEpoch(1), Offset(3));
+    let topic = TopicId(CLUSTER);
+    let tier = TierId(6);
+    let leader_epoch = LeaderEpoch(1);
+    let start = Offset(3);
     let set = [("remote.storage.enable".into(), "true".into())].into();
     check_each_step(topic_on_one_broker(2).into_iter().chain([
         Command::SetMetadataVersion { version: MetadataVersion::V11 },
@@ -451,7 +461,8 @@ fn a_lost_file_of_a_large_value_gives_an_earlier_state_or_none() {
         let change = ScopeChange::Settings([("note".into(), "x".repeat(40_000).into())].into());
         let scope = Subject::parse(&format!("s{}", number % 20));
         let command = Command::AlterRegistryScope { scope, change, seen: u64::MAX, max_bytes: u64::MAX };
-        let (index, mut delta) = (image.index + 1, Delta::default());
+        let index = image.index + 1;
+        let mut delta = Delta::default();
         machine::apply(&mut image, index, &command, &mut delta);
         store.write(&stored(&image), &delta).unwrap();
         written.push(stored(&image));
@@ -518,7 +529,8 @@ fn a_store_that_was_never_flushed_returns_an_earlier_state_or_none() {
     let mut written = Vec::new();
     let mut store = SledStore::new(&path);
     for count in 1..50 {
-        let (index, mut delta) = (image.index + 1, Delta { full: count == 1, ..Delta::default() });
+        let index = image.index + 1;
+        let mut delta = Delta { full: count == 1, ..Delta::default() };
         machine::apply(&mut image, index, &Command::AllocateProducerIds { count }, &mut delta);
         store.write(&stored(&image), &delta).unwrap();
         written.push(stored(&image));

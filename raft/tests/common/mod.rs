@@ -102,7 +102,9 @@ impl TestNode {
         let mut config = RaftConfig::new(self.id, self.place.dir(), 7 + self.id);
         config.cluster = self.cluster;
         (self.tune)(&mut config);
-        let (disk, store, workers) = (self.place.disk(), self.place.state_store(), process.workers());
+        let disk = self.place.disk();
+        let store = self.place.state_store();
+        let workers = process.workers();
         let starting = process.spawn(RaftHandle::start(config, disk, workers, store, connect()));
         let handle = block_on(starting).unwrap()?;
         process.spawn(serve(handle.service(), &self.address));
@@ -156,7 +158,8 @@ async fn open(address: &str) -> std::io::Result<DuplexStream> {
     let Some(round_trip) = ROUND_TRIP.get() else { return net::connect(address) };
     sleep(round_trip).await;
     let (near, relay) = duplex(1 << 16);
-    let (relay, far) = (split(relay), split(net::connect(address)?));
+    let relay = split(relay);
+    let far = split(net::connect(address)?);
     tokio::spawn(futures::future::join(delay(relay.0, far.1), delay(far.0, relay.1)));
     Ok(near)
 }

@@ -67,7 +67,8 @@ impl Replication {
             None => {}
         }
         if s.used.crashes < bounds.crashes {
-            let (durable, end) = (replica.log.common_end(&replica.disk), replica.log.end());
+            let durable = replica.log.common_end(&replica.disk);
+            let end = replica.log.end();
             for keep in durable..=end {
                 if bounds.partial_loss || keep == durable || keep == end {
                     out.push(Action::Crash(b, Kept::UpTo(keep)));
@@ -174,7 +175,8 @@ impl Replication {
         if used.reassignments < bounds.reassignments && epochs_left {
             // One replica more, one less, or one exchanged for another.
             let change = |set: &u8| {
-                let (added, removed) = (set & !agreed.replicas, agreed.replicas & !set);
+                let added = set & !agreed.replicas;
+                let removed = agreed.replicas & !set;
                 size(added) <= 1 && size(removed) <= 1 && added | removed != 0
             };
             out.extend((1..=EVERYBODY).filter(change).map(Action::SetReplicas));

@@ -89,7 +89,8 @@ impl Connections {
 
     /// Whether a request that arrives now takes effect. One that waits in the node meets only later changes.
     fn accepts(&self, state: &State) -> bool {
-        let (mut seen, mut counts) = (state.own.unwrap_or(0), false);
+        let mut seen = state.own.unwrap_or(0);
+        let mut counts = false;
         for period in &state.periods[..=state.known] {
             if period.own_is_fenced && self.obeys(Rule::NotFenced) {
                 counts = false;
@@ -119,7 +120,9 @@ impl Model for Connections {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        let (mut state, now, next) = (before.clone(), *before.periods.last()?, before.index + 1);
+        let mut state = before.clone();
+        let now = *before.periods.last()?;
+        let next = before.index + 1;
         let only_if = |holds: bool| holds.then_some(());
         match action {
             Action::ToggleOwn | Action::ToggleOther => {

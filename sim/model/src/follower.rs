@@ -99,7 +99,9 @@ impl Replication {
         if self.bounds.may_lose_records() {
             replica.high_watermark_epoch = replica.epoch();
         }
-        let (epoch, log, end) = (replica.epoch(), replica.log, replica.high_watermark);
+        let epoch = replica.epoch();
+        let log = replica.log;
+        let end = replica.high_watermark;
         s.see(epoch, &log, end);
     }
 

@@ -83,7 +83,8 @@ impl Replication {
     /// Handles a request or an acknowledgement at the broker that its sender considers the leader.
     pub(crate) fn handle_request(&self, s: &mut State, message: Message) {
         let rules = &self.rules;
-        let (b, f) = (message.leader as usize, message.follower as usize);
+        let b = message.leader as usize;
+        let f = message.follower as usize;
         let Some(leader) = s.replicas[b].leader() else { return };
         if rules.fetch_checks_leader_epoch && leader.epoch != message.leader_epoch {
             if leader.epoch < message.leader_epoch {

@@ -78,7 +78,8 @@ impl Replication {
         match action {
             Action::Produce(b) => {
                 s.used.records += 1;
-                let (attempt, epoch) = (s.used.records, s.replicas[b].epoch());
+                let attempt = s.used.records;
+                let epoch = s.replicas[b].epoch();
                 s.replicas[b].log.append(epoch, attempt);
                 self.advance_high_watermark(s, b);
             }
@@ -89,11 +90,13 @@ impl Replication {
             }
             Action::FlushEnds(b) => self.flush_ends(s, b),
             Action::Fetch(b, replaced) => {
-                let (broker_epoch, flushed) = (s.replicas[b].broker_epoch, s.replicas[b].flushed);
+                let broker_epoch = s.replicas[b].broker_epoch;
+                let flushed = s.replicas[b].flushed;
                 self.send(s, b, Body::Fetch { broker_epoch, flushed }, replaced)?;
             }
             Action::Acknowledge(b, replaced) => {
-                let (broker_epoch, flushed) = (s.replicas[b].broker_epoch, s.replicas[b].flushed);
+                let broker_epoch = s.replicas[b].broker_epoch;
+                let flushed = s.replicas[b].flushed;
                 self.send(s, b, Body::Ack { broker_epoch, flushed }, replaced)?;
             }
             Action::Deliver(i) => {
@@ -159,7 +162,8 @@ impl Replication {
     /// proposal takes.
     fn agree_on(&self, s: &mut State, command: Action) -> Option<()> {
         let rules = &self.rules;
-        let (agreed, used) = (*s.agreed(), &mut s.used);
+        let agreed = *s.agreed();
+        let used = &mut s.used;
         let next = match command {
             Action::FenceBroker(b) => {
                 used.fences += 1;

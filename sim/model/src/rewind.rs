@@ -26,7 +26,8 @@ impl Replication {
     /// Cuts the log of a replica that is about to lead. The cut reaches the disk with the next flush.
     pub(crate) fn cut_for_rewind(&self, replica: &mut Replica, image: &Metadata) {
         let Some(rewind) = image.rewind.filter(|rewind| rewind.is_pending) else { return };
-        let (rules, is_first) = (&self.rules, image.leader_epoch == rewind.leader_epoch);
+        let rules = &self.rules;
+        let is_first = image.leader_epoch == rewind.leader_epoch;
         let may_be_uncut = match replica.log.last_epoch() {
             0 => is_first || !rules.rewind_spares_empty_logs,
             last => last < rewind.leader_epoch || !rules.rewind_spares_new_records,

@@ -148,7 +148,8 @@ impl Tiers {
     }
 
     fn align(&self, state: &mut State) {
-        let (local, remote) = (&state.leader, &state.remote);
+        let local = &state.leader;
+        let remote = &state.remote;
         let last_shared = (local.start.max(remote.start)..local.end().min(remote.end())).next_back();
         let differs = last_shared.is_some_and(|offset| local.records[offset] != remote.records[offset]);
         let restarts = local.end() < remote.end() && self.has(Rule::ReachesRemoteEnd)
@@ -197,7 +198,8 @@ impl Model for Tiers {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let (bound, mut state) = (self.bound(state), state.clone());
+        let bound = self.bound(state);
+        let mut state = state.clone();
         match action {
             Action::Append => {
                 state.leader.records.push(state.epoch);

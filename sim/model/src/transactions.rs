@@ -148,7 +148,8 @@ pub enum Action {
 impl Transactions {
     /// The image with which a broker may act as the leader.
     fn image_of(&self, state: &State, broker: usize) -> Option<Image> {
-        let (image, epoch) = (&state.history[state.brokers[broker].image], state.brokers[broker].leads?);
+        let image = &state.history[state.brokers[broker].image];
+        let epoch = state.brokers[broker].leads?;
         (image.leader_epoch == epoch || !self.obeys(Rule::OnlyOwnImages)).then(|| image.clone())
     }
 
@@ -202,7 +203,8 @@ impl Model for Transactions {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
-        let (mut state, agreed) = (before.clone(), before.agreed());
+        let mut state = before.clone();
+        let agreed = before.agreed();
         let only_if = |holds: bool| holds.then_some(());
         match action {
             Action::Open => {
@@ -253,7 +255,8 @@ impl Model for Transactions {
             }
             Action::Replicate(b, is_acknowledged) => {
                 // The follower fetches in the leader's epoch, which may have ended without their knowledge.
-                let (leader, follower) = (&before.brokers[b], &before.brokers[1 - b]);
+                let leader = &before.brokers[b];
+                let follower = &before.brokers[1 - b];
                 let follows = before.history[follower.image].leader_epoch;
                 only_if(follower.leads.is_none() && leader.leads == Some(follows))?;
                 let common = leader.log.iter().zip(&follower.log).take_while(|(a, b)| a == b).count();

@@ -52,8 +52,8 @@ fn every_rule_has_a_mutant_or_a_reason_why_not() {
 
 #[test]
 fn the_table_has_every_sentence_of_the_page_and_every_rule_with_a_mutant() {
-    let (page, table) =
-        (include_str!("../../../ops/docs/internals/replication.md"), include_str!("../RULES.md"));
+    let page = include_str!("../../../ops/docs/internals/replication.md");
+    let table = include_str!("../RULES.md");
     let id = |text: &'static str| {
         let end = text.find(|c: char| !c.is_ascii_lowercase() && c != '-').unwrap_or(text.len());
         &text[..end]

@@ -124,7 +124,8 @@ pub struct Seeds {
 
 impl Seeds {
     pub fn iter(&self) -> impl Iterator<Item = u64> + Send + use<> {
-        let (from, wanted) = (self.from, self.condition.clone());
+        let from = self.from;
+        let wanted = self.condition.clone();
         let is_wanted = move |seed: &u64| {
             wanted.as_deref().is_none_or(|wanted| {
                 let drawn = conditions::all_of(*seed);
@@ -144,7 +145,8 @@ impl Seeds {
     /// No seed draws the condition, or the runs are too small to have one.
     pub fn check_condition(&self, shape: &Shape) -> io::Result<()> {
         let Some(name) = &self.condition else { return Ok(()) };
-        let (seconds, nodes) = (conditions::SHORTEST_EXPLORATION.as_secs(), conditions::FEWEST_NODES);
+        let seconds = conditions::SHORTEST_EXPLORATION.as_secs();
+        let nodes = conditions::FEWEST_NODES;
         if shape.seconds < seconds || shape.max_nodes.is_some_and(|most| most < nodes) {
             return Err(io::Error::other(format!(
                 "--condition needs at least {seconds} seconds and {nodes} nodes; raise --seconds or \
@@ -152,7 +154,8 @@ impl Seeds {
             )));
         }
         if self.iter().next().is_none() {
-            let (first, last) = (self.from, self.from.saturating_add(self.seeds - 1));
+            let first = self.from;
+            let last = self.from.saturating_add(self.seeds - 1);
             return Err(io::Error::other(format!(
                 "--condition {name} selects no seed from {first} to {last}; raise --seeds or change --from"
             )));

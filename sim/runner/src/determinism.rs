@@ -33,7 +33,9 @@ pub fn check(command: &CheckDeterminism) -> io::Result<Verdict> {
     if let Some(directory) = &command.keep {
         std::fs::create_dir_all(directory)?;
     }
-    let (mut seeds, mut lines, mut worst) = (0u64, 0u64, Verdict::Fine);
+    let mut seeds = 0u64;
+    let mut lines = 0u64;
+    let mut worst = Verdict::Fine;
     let mut all_same = true;
     let mut broken = Ok(());
     let specs = command.seeds.iter().map(|seed| RunSpec { seed, shape: command.shape.clone() });

@@ -11,7 +11,8 @@ pub fn each<I: Send, R: Send>(
     work: impl Fn(I) -> R + Sync,
     take: impl FnMut(R) -> ControlFlow<()> + Send,
 ) {
-    let (items, take) = (Mutex::new(Some(items)), Mutex::new(take));
+    let items = Mutex::new(Some(items));
+    let take = Mutex::new(take);
     let next = || items.lock().as_mut().and_then(Iterator::next);
     std::thread::scope(|scope| {
         for _ in 0..jobs {

@@ -79,10 +79,12 @@ pub fn sweep(totals: &Totals, took: Duration) -> String {
     let work = column("work", WORK.into_iter().map(|name| (name, totals.work[name])));
     for row in 0..faults.len().max(work.len()) {
         let blank = " ".repeat(faults[0].chars().count());
-        let (left, right) = (faults.get(row).unwrap_or(&blank), work.get(row).map_or("", String::as_str));
+        let left = faults.get(row).unwrap_or(&blank);
+        let right = work.get(row).map_or("", String::as_str);
         writeln!(text, "{}", format!("{left}    {right}").trim_end()).expect("infallible on a String");
     }
-    let ((leaders, leaders_seed), (whole, whole_seed)) = (totals.slowest.leaders_us, totals.slowest.whole_us);
+    let (leaders, leaders_seed) = totals.slowest.leaders_us;
+    let (whole, whole_seed) = totals.slowest.whole_us;
     if whole > 0 {
         write!(
             text,

@@ -39,9 +39,11 @@ pub fn carry_out(command: &Run) -> io::Result<Outcome> {
         dense: spec.shape.dense,
         limits: spec.limits(),
     };
-    let (stopwatch, cpu_before) = (Stopwatch::start(), cpu_time());
+    let stopwatch = Stopwatch::start();
+    let cpu_before = cpu_time();
     let ran = catch_unwind(AssertUnwindSafe(|| run(options, &mut watchers)));
-    let (wall, cpu_after) = (stopwatch.elapsed(), cpu_time());
+    let wall = stopwatch.elapsed();
+    let cpu_after = cpu_time();
     trace.finish()?;
 
     let panics = panics.lock().clone();
@@ -93,7 +95,8 @@ fn trace_of(command: &Run) -> io::Result<Trace> {
 /// flushes the trace, because a second panic in a destructor would abort the process.
 fn watch_panics(trace: Trace) -> Arc<Mutex<Vec<String>>> {
     let panics: Arc<Mutex<Vec<String>>> = Arc::default();
-    let (seen, usual) = (panics.clone(), std::panic::take_hook());
+    let seen = panics.clone();
+    let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         usual(panic);
         trace.write_out();

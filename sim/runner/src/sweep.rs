@@ -227,7 +227,9 @@ fn clear(terminal: bool) -> &'static str {
 
 fn progress_line(totals: &Totals) -> String {
     let speed = totals.speed().per_wall.unwrap_or(0.0);
-    let (runs, wanted, failed) = (totals.runs, totals.wanted, totals.failures.len());
+    let runs = totals.runs;
+    let wanted = totals.wanted;
+    let failed = totals.failures.len();
     format!("{runs} of {wanted} runs, {failed} failed, {speed:.1} simulated seconds per second of a run")
 }
 

@@ -32,7 +32,8 @@ pub fn seconds(us: u64) -> String {
 /// Whether a note of the trace only repeats a client event or a fault.
 pub fn is_event_or_fault(note: &str) -> bool {
     let mut words = note.split_whitespace().skip(1);
-    let (who, what) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
+    let who = words.next().unwrap_or("");
+    let what = words.next().unwrap_or("");
     let event = note.contains(" { session: Session(") || (what == "Topic" && note.contains(" { topic: "));
     event || who == "fault"
 }

@@ -10,7 +10,8 @@ fn sim(args: &[&str]) -> Output {
 /// Returns the standard output of a command that must end with `code`.
 fn said(args: &[&str], code: i32) -> String {
     let output = sim(args);
-    let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let out = String::from_utf8_lossy(&output.stdout);
+    let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(code), "{args:?}\n{out}\n{err}");
     out.into_owned()
 }
@@ -45,7 +46,8 @@ fn a_run_in_one_process_is_the_same_as_in_another_and_says_so_in_json() {
 
 #[test]
 fn a_run_writes_its_trace_and_its_timeline() {
-    let (trace, timeline) = (file("run.trace"), file("run.html"));
+    let trace = file("run.trace");
+    let timeline = file("run.html");
     let text = said(&with(&["run", "--seed", "4", "--trace", &trace, "--timeline", &timeline], &SMALL), 0);
     let lines = std::fs::read_to_string(&trace).unwrap().lines().count();
     assert!(text.contains(&format!("({lines} lines)")), "{text}");

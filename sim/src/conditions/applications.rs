@@ -41,13 +41,16 @@ fn styles(seed: Seed) -> Vec<Style> {
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
-    let (mut rng, oracle, world) = (seed.rng(), Applications::default(), &mut harness.world);
+    let mut rng = seed.rng();
+    let oracle = Applications::default();
+    let world = &mut harness.world;
     world.add_invariant(Box::new(oracle.clone()));
     let writers = Deployment { bootstrap: world.bootstrap(), stop: Signal::default(), oracle };
     let programs =
         [jobs::administrator(&writers), jobs::producer(&writers, JOBS), jobs::producer(&writers, DRAFTS)];
     WRITERS.into_iter().zip(programs).for_each(|(name, program)| world.add_client(name, program));
-    let (workers, mut names) = (Deployment { stop: harness.stop.clone(), ..writers.clone() }, Vec::new());
+    let workers = Deployment { stop: harness.stop.clone(), ..writers.clone() };
+    let mut names = Vec::new();
     for (style, number) in styles(seed).into_iter().flat_map(|style| (0..MEMBERS).map(move |n| (style, n))) {
         let name = format!("{}-{number}", style.group());
         world.add_client(&name, style.software(&workers, harness.plan.assignor));
@@ -109,7 +112,8 @@ fn write_last_records(
         run_calm(harness, &shell, async |client| jobs::create_drafts(&client, 2).await)
     })?;
     harness.converge()?;
-    let (before, recorder) = (harness.agreed(), harness.world.recorder().clone());
+    let before = harness.agreed();
+    let recorder = harness.world.recorder().clone();
     let records: Vec<(Tp, Attempt)> =
         before.partitions.keys().map(|tp| (tp.clone(), recorder.new_attempt())).collect();
     calmly(harness, "records cannot be sent", |harness| {

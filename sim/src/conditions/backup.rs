@@ -100,12 +100,14 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let mut rng = seed.fork("script").rng();
     let shell = Shell::open(harness, "backup");
-    let (mut backups, mut states) = (Vec::new(), States::default());
+    let mut backups = Vec::new();
+    let mut states = States::default();
     let until_us = harness.world.now_us() + rng.random_range(15_000_000..50_000_000);
     states.see(harness.world.views());
     while harness.world.now_us() < until_us {
         if rng.random_bool(0.3) {
-            let (terms, number) = (Terms::draw(&mut rng), rng.random_range(1..100));
+            let terms = Terms::draw(&mut rng);
+            let number = rng.random_range(1..100);
             let command = async move |client| change_limits(client, number).await;
             shell.run(harness, terms, |harness| states.see(harness.world.views()), command)?;
         }
@@ -135,7 +137,8 @@ pub(super) fn back_up(
     terms: Terms,
     states: &mut States,
 ) -> Result<Option<Backup>, Failure> {
-    let (begun_us, directory) = (harness.world.now_us(), MemoryDirectory::default());
+    let begun_us = harness.world.now_us();
+    let directory = MemoryDirectory::default();
     let files = directory.clone();
     let options = Options { no_remote: Seed::new(begun_us).rng().random_bool(0.8), ..Options::default() };
     let command = async move |client: Client| {
@@ -223,7 +226,8 @@ pub(crate) fn back_up_calmly(harness: &mut Harness<'_>, shell: &Shell) -> Result
 /// The partitions of the first cluster that have had no unclean election.
 pub(crate) fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<Original>, Failure> {
     let logs = read_logs(harness, shell)?;
-    let (mut promises, topics) = (promises(&harness.history), harness.plan.all_topics());
+    let mut promises = promises(&harness.history);
+    let topics = harness.plan.all_topics();
     let original = |(tp, log): (Tp, Log)| {
         // The end of tiering deletes the records that only the bucket has.
         if *tp.topic == *SWITCHED {
@@ -308,7 +312,8 @@ pub(crate) fn try_restore(
     backup: &Backup,
     terms: Terms,
 ) -> Result<Result<(), String>, Failure> {
-    let (files, bucket) = (backup.directory.clone(), backup.bucket.clone());
+    let files = backup.directory.clone();
+    let bucket = backup.bucket.clone();
     let command = async move |client: Client| {
         let options = &Options::default();
         match &bucket {
@@ -348,7 +353,8 @@ pub(crate) fn compare(
     // The new cluster has its own administrator.
     let mut excused = vec![format!("user {}", access::administrator().user)];
     for (tp, log) in &logs {
-        let (bounds, partition) = (backup.bounds(tp), harness.partition(tp));
+        let bounds = backup.bounds(tp);
+        let partition = harness.partition(tp);
         excused.extend(bounds.is_none().then(|| format!("offset of {tp} ")));
         let original = originals.iter().find(|original| original.tp == *tp);
         let (Some(bounds), Some(original), 0) = (bounds, original, partition.unclean_epoch) else { continue };

@@ -28,7 +28,8 @@ pub fn check_effect(operator: &mut Operator<'_, '_>, invocation: &Invocation) ->
     };
     let mut unknown = Vec::new();
     while unknown.len() < TRIES {
-        let (image, before) = (operator.image.clone(), intent(operator));
+        let image = operator.image.clone();
+        let before = intent(operator);
         match operator.invoke(invocation, None)? {
             Outcome::Unknown(why) => {
                 unknown.push(why);
@@ -45,7 +46,8 @@ pub fn check_effect(operator: &mut Operator<'_, '_>, invocation: &Invocation) ->
                 let after = intent(operator);
                 let mut names = before.keys().chain(after.keys());
                 if let Some(name) = names.find(|name| before.get(*name) != after.get(*name)) {
-                    let (before, after) = (before.get(name), after.get(name));
+                    let before = before.get(name);
+                    let after = after.get(name);
                     return violated(format!(
                         "ended with {outcome:?}, and {name} went from {before:?} to {after:?}"
                     ));
@@ -61,7 +63,8 @@ pub fn check_effect(operator: &mut Operator<'_, '_>, invocation: &Invocation) ->
 fn intent(operator: &Operator<'_, '_>) -> Facts {
     let newest = operator.harness.world.views().values().max_by_key(|view| view.image.index);
     let newest = newest.expect("a cluster at rest runs");
-    let (image, mut facts) = (&newest.image, newest.facts());
+    let image = &newest.image;
+    let mut facts = newest.facts();
     facts.retain(|name, _| name.contains(" of topic ") || name.starts_with("setting "));
     for (tp, partition) in &image.partitions {
         let target = partition.moving_to.as_ref().unwrap_or(&partition.replicas);
@@ -98,7 +101,8 @@ fn has_effect(command: &Command, before: &ImageView, after: &ImageView, facts: &
         }),
         // The controller may give the leadership back to the preferred replica at once.
         Command::Elect { tp, to: Some(node) } => {
-            let (before, after) = (&before.partitions[tp], &after.partitions[tp]);
+            let before = &before.partitions[tp];
+            let after = &after.partitions[tp];
             after.leader == Some(*node) || after.leader_epoch > before.leader_epoch + 1
         }
         Command::Cordon { node, cordoned } => after.cordoned.contains(node) == *cordoned,

@@ -49,7 +49,9 @@ impl<'h, 'a> Operator<'h, 'a> {
         let gives_commands = |kind| matches!(kind, FaultKind::Operation | FaultKind::Membership);
         harness.schedule.retain(|fault| !fault.kind.destroys() && !gives_commands(fault.kind));
         let terminal = Terminal::default();
-        let (bootstrap, shared, stop) = (harness.world.bootstrap(), terminal.clone(), harness.stop.clone());
+        let bootstrap = harness.world.bootstrap();
+        let shared = terminal.clone();
+        let stop = harness.stop.clone();
         let code = async move |world| operate(world, bootstrap.clone(), shared.clone(), stop.clone()).await;
         harness.world.add_client(NAME, software(code));
         Operator { image: harness.agreed(), harness, terminal, named_topics: 0, removable, wiped: None }
@@ -145,7 +147,8 @@ impl<'h, 'a> Operator<'h, 'a> {
         self.harness.injector.readmit_node(self.removable);
         // The admin client records nothing, and the oracle must know of the removal.
         let recorder = self.harness.world.recorder();
-        let (session, call) = (recorder.new_session(), recorder.new_call());
+        let session = recorder.new_session();
+        let call = recorder.new_call();
         let invocation = Command::Remove { node: self.removable }.into();
         recorder.record("admin", EventKind::Command { session, call, invocation });
         let outcome = Outcome::Unknown("repeated until it succeeds".to_owned());
@@ -242,7 +245,8 @@ impl<'h, 'a> Operator<'h, 'a> {
     /// Tries once to end each cordon and drain, and to delete the own topics whose last copy was on a wiped disk.
     /// Returns whether there was anything to do.
     pub fn clean_up(&mut self) -> Result<bool, Failure> {
-        let (image, lost) = (self.image.clone(), self.wiped.map(|_| self.removable));
+        let image = self.image.clone();
+        let lost = self.wiped.map(|_| self.removable);
         let uncordon = image.cordoned.iter().map(|&node| Command::Cordon { node, cordoned: false });
         let drained = image.draining.union(&image.standby).filter(|node| Some(**node) != lost);
         let undrain = drained.map(|&node| Command::Undrain { node });
@@ -269,7 +273,8 @@ impl<'h, 'a> Operator<'h, 'a> {
             if operator.is_wiped() || !operator.harness.injector.operator_is_idle() {
                 return Ok(Err(format!("node {} has not joined again", operator.removable)));
             }
-            let (world, image) = (&operator.harness.world, &operator.image);
+            let world = &operator.harness.world;
+            let image = &operator.image;
             let converged = converged(world.views(), world.node_ids().len());
             Ok(converged.and_then(|()| moves_ended(image)).and_then(|()| restored(image, |_, _| true)))
         })

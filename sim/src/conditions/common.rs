@@ -63,7 +63,8 @@ pub fn before_faults(
     harness: &mut Harness<'_>,
     opening: impl FnOnce(&mut Harness<'_>) -> Result<(), Failure>,
 ) -> Result<u64, Failure> {
-    let (mut schedule, begun_us) = (std::mem::take(&mut harness.schedule), harness.world.now_us());
+    let mut schedule = std::mem::take(&mut harness.schedule);
+    let begun_us = harness.world.now_us();
     opening(harness)?;
     schedule.postpone(harness.world.now_us() - begun_us);
     harness.schedule = schedule;

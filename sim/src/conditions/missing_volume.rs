@@ -104,7 +104,8 @@ fn boot_without(
 
 /// Checks that a node does not register without its volume, and that it names a missing part of its directory.
 fn check_refusal(harness: &Harness<'_>, volume: &MissingVolume) -> Result<(), Failure> {
-    let (id, path) = (volume.node, volume.mount_point.display().to_string());
+    let id = volume.node;
+    let path = volume.mount_point.display().to_string();
     let is_registered = harness.world.views().get(&id).is_some_and(|view| view.broker_epoch.is_some());
     let what = match harness.world.node(id).state() {
         _ if is_registered => format!("node {id} has registered without its volume {path}"),

@@ -257,7 +257,8 @@ fn replica_command(operator: &Operator<'_, '_>, rng: &mut StdRng) -> Command {
 }
 
 fn node_command(operator: &Operator<'_, '_>, rng: &mut StdRng) -> Command {
-    let (node, image) = (any_node(operator, rng), &operator.image);
+    let node = any_node(operator, rng);
+    let image = &operator.image;
     let some = rng.random_bool(0.6).then_some(node);
     match rng.random_range(0..18) {
         0 | 1 => Command::Cordon { node, cordoned: true },
@@ -287,7 +288,8 @@ fn node_command(operator: &Operator<'_, '_>, rng: &mut StdRng) -> Command {
 
 fn query(operator: &Operator<'_, '_>, rng: &mut StdRng) -> Query {
     use Query::{CanStop, Describe, Doctor, Drained, Moves, Settings, Status, Topics, UncleanChoices};
-    let (tp, node) = (any_partition(operator, rng), any_node(operator, rng));
+    let tp = any_partition(operator, rng);
+    let node = any_node(operator, rng);
     let describe = Describe(tp.topic.clone());
     pick(
         &[
@@ -307,8 +309,11 @@ fn query(operator: &Operator<'_, '_>, rng: &mut StdRng) -> Query {
 
 /// A command that no state of the cluster allows.
 fn wrong_command(operator: &mut Operator<'_, '_>, rng: &mut StdRng) -> Command {
-    let (tp, known, node) = (any_partition(operator, rng), any_node(operator, rng), UNKNOWN_NODE);
-    let (topic, unknown): (_, Arc<str>) = (tp.topic.clone(), "unknown".into());
+    let tp = any_partition(operator, rng);
+    let known = any_node(operator, rng);
+    let node = UNKNOWN_NODE;
+    let topic = tp.topic.clone();
+    let unknown: Arc<str> = "unknown".into();
     let too_many = operator.harness.world.node_ids().len() + 1;
     let reassign = |to| Command::Reassign { topic: topic.clone(), partitions: vec![tp.partition], to };
     let commands = [

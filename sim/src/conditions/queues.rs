@@ -118,7 +118,9 @@ pub(super) fn start(harness: &mut Harness<'_>, plan: QueuePlan) -> Result<(), Fa
     let clocks = world.node_ids().into_iter().map(|id| world.node(id).machine().clock.clone());
     let oracle = QueueOracle::new(plan.groups.clone(), clocks.collect());
     world.add_invariant(Box::new(oracle.clone()));
-    let (grpc, kafka, calm) = (world.bootstrap(), world.kafka_bootstrap(), harness.stop.clone());
+    let grpc = world.bootstrap();
+    let kafka = world.kafka_bootstrap();
+    let calm = harness.stop.clone();
     world.add_client("producer", producer::program(plan.clone(), grpc.clone(), false, calm.clone()));
     if plan.has_transactions {
         world.add_client("producer-txn", producer::program(plan.clone(), grpc.clone(), true, calm.clone()));

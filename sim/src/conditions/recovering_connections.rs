@@ -86,7 +86,8 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
 fn disturb(harness: &mut Harness<'_>, client: &str, rng: &mut StdRng) -> FaultId {
     let any = *harness.world.node_ids().choose(rng).expect("there are nodes");
     let coordinator = harness.coordinator(&harness.agreed(), GROUP).filter(|_| rng.random_bool(0.3));
-    let (one, node) = ([client.to_owned()], [host(coordinator.unwrap_or(any))]);
+    let one = [client.to_owned()];
+    let node = [host(coordinator.unwrap_or(any))];
     match rng.random_range(0..8) {
         0 => harness.cut(&one, &node),
         1 => harness.cut_one_way(&one, &node),

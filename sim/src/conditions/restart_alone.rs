@@ -120,8 +120,10 @@ fn stays_readable(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
 
 /// Adds a client, and waits until it has read the partition up to `end`.
 fn read_anew(harness: &mut Harness<'_>, tp: &Tp, end: i64) -> Result<(), Failure> {
-    let (done, bootstrap) = (Signal::default(), harness.world.bootstrap());
-    let (partition, told) = (TopicPartition::new(tp.topic.clone(), tp.partition), done.clone());
+    let done = Signal::default();
+    let bootstrap = harness.world.bootstrap();
+    let partition = TopicPartition::new(tp.topic.clone(), tp.partition);
+    let told = done.clone();
     let code = async move |world| {
         read_to(world, &bootstrap, &partition, end).await;
         told.set();

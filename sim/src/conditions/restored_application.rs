@@ -36,7 +36,8 @@ fn deploy(harness: &mut Harness<'_>, billing: &Rc<Billing>, cluster: &str) {
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
-    let (mut rng, mut backups) = (seed.fork("script").rng(), Vec::<Backup>::new());
+    let mut rng = seed.fork("script").rng();
+    let mut backups = Vec::<Backup>::new();
     let billing = Rc::new(Billing { uses_schemas: true, ..Billing::default() });
     deploy(harness, &billing, FIRST);
     let shell = Shell::open(harness, "backup");
@@ -52,7 +53,8 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let kept =
         harness.of_condition.take().and_then(|kept| kept.downcast::<(Rc<Billing>, Vec<Backup>)>().ok());
     let (billing, mut backups) = *kept.expect("the script has left them");
-    let (mut rng, shell) = (seed.fork("check").rng(), Shell::open(harness, "restore"));
+    let mut rng = seed.fork("check").rng();
+    let shell = Shell::open(harness, "restore");
     let check =
         |place: &str, state: &Snapshot| billing.results.borrow().check(place, state).map_err(Failure::Safety);
     work(harness, &shell, &billing)?;

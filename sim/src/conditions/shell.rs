@@ -67,12 +67,14 @@ impl Shell {
     pub fn open(harness: &mut Harness<'_>, name: &'static str) -> Shell {
         let bootstrap = harness.world.bootstrap();
         let shell = Shell { name, bootstrap, job: Rc::default(), closed: Signal::default() };
-        let (next, closed) = (shell.job.clone(), shell.closed.clone());
+        let next = shell.job.clone();
+        let closed = shell.closed.clone();
         let code = async move |world: ClientWorld| {
             let world = ClientWorld { login: world.login.as_ref().map(|_| access::administrator()), ..world };
             while !closed.is_set() {
                 if let Some((patience, job)) = next.take() {
-                    let (seed, world) = (world.seed.nth(world.recorder.now_us()).value(), world.clone());
+                    let seed = world.seed.nth(world.recorder.now_us()).value();
+                    let world = world.clone();
                     let connect = move |bootstrap: &str| {
                         let client = world.sdk(bootstrap).seed(seed).operation_timeout(patience).build();
                         client.expect("the options are usable")
@@ -182,7 +184,8 @@ pub fn settle(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // Requests that a fault has held back arrive now.
     harness.run_for(Duration::from_secs(2))?;
     harness.until(SETTLING, "the cluster did not recover", |harness| {
-        let (views, agreed) = (harness.world.views(), harness.agreed());
+        let views = harness.world.views();
+        let agreed = harness.agreed();
         converged(views, harness.plan.nodes)?;
         restored(&agreed, |_, _| true)?;
         identical(views)
@@ -203,7 +206,8 @@ async fn read_log(client: &Client, tp: TopicPartition) -> Result<(Tp, Log), Erro
     for (end, spec) in ends.iter_mut().zip([OffsetSpec::Earliest, OffsetSpec::Latest]) {
         *end = client.admin().list_offsets([(tp.clone(), spec)]).await?[&tp].offset.unwrap_or(0);
     }
-    let (mut log, mut next) = (Log { bounds: ends[0]..ends[1], records: BTreeMap::new() }, ends[0]);
+    let mut log = Log { bounds: ends[0]..ends[1], records: BTreeMap::new() };
+    let mut next = ends[0];
     while next < log.bounds.end {
         let options = ReadOptions { max_records: usize::MAX, ..ReadOptions::default() };
         let page = client.read(&tp, OffsetSpec::Offset(next), options).await?;

@@ -53,7 +53,8 @@ impl Slowness {
     }
 
     fn begin(self, harness: &mut Harness<'_>) {
-        let (mut ids, controller) = (harness.world.node_ids(), harness.controller());
+        let mut ids = harness.world.node_ids();
+        let controller = harness.controller();
         ids.sort_by_key(|id| Some(*id) != controller);
         for (place, id) in ids.iter().enumerate().skip(if self.spares_two { 2 } else { 0 }) {
             if self.is_network {
@@ -126,7 +127,8 @@ fn await_fenced(harness: &mut Harness<'_>, slowness: Slowness, dead: &[u64]) -> 
 }
 
 fn keeps_serving(harness: &mut Harness<'_>, slowness: Slowness) -> Result<(), Failure> {
-    let (since_us, before) = (harness.world.now_us(), term(harness));
+    let since_us = harness.world.now_us();
+    let before = term(harness);
     let bounds = Bounds { usual: slowness.delay * 8, longest: slowness.time_for(8) };
     harness.run_for(slowness.time_for(12))?;
     // A slow controller may hand over to a fast node.

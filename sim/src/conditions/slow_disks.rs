@@ -108,7 +108,8 @@ pub(crate) fn keeps_controller(harness: &mut Harness<'_>) -> Result<(), Failure>
 fn fences_dead_node(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
     let Some(controller) = harness.controller() else { return Ok(()) };
     let term = |harness: &Harness<'_>| harness.world.views().values().map(|view| view.raft.term).max();
-    let (mut others, before) = (harness.world.node_ids(), term(harness));
+    let mut others = harness.world.node_ids();
+    let before = term(harness);
     others.retain(|id| *id != controller);
     let dead = *others.choose(rng).expect("a cluster has three nodes");
     harness.lose_power(dead, UnsyncedData::Random);

@@ -73,7 +73,8 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
             resize(harness, id, &mut rng);
         }
         let kind = if rng.random_bool(0.6) { FaultKind::Crash } else { FaultKind::Operation };
-        let (target, lasts_us) = (Target::Node, rng.random_range(5_000_000..15_000_000));
+        let target = Target::Node;
+        let lasts_us = rng.random_range(5_000_000..15_000_000);
         harness.inject(&PlannedFault { at_us: 0, lasts_us, kind, target, seed: seed.nth(number) });
         harness.run_for(Duration::from_millis(rng.random_range(3_000..9_000)))?;
     }
@@ -102,7 +103,8 @@ fn write(harness: &mut Harness<'_>, topic: usize, pause: Duration) -> Signal {
         clock_off_ms: None,
         kind: TopicKind::Plain,
     };
-    let (name, stop) = (format!("producer-bulk-{}", topic.name), Signal::default());
+    let name = format!("producer-bulk-{}", topic.name);
+    let stop = Signal::default();
     let stopped = stop.clone();
     let code = async move |world| produce(world, plan.clone(), stopped.clone()).await;
     harness.world.add_client(&name, software(code));
@@ -160,8 +162,8 @@ fn check_promises(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Fai
     // Other programs take the space of one disk, perhaps in the middle of a copy. They leave the headroom.
     if rng.random_bool(0.5) {
         let id = *nodes.choose(rng).expect("there are nodes");
-        let (device, reserve) =
-            (&harness.world.node(id).machine().device, harness.world.node(id).config().disk_reserved_bytes);
+        let device = &harness.world.node(id).machine().device;
+        let reserve = harness.world.node(id).config().disk_reserved_bytes;
         let size = sizes[&id].min(device.log_bytes() + HEADROOM);
         device.limit_logs(Some(reserve + size));
         // The promises for this disk were good when they were made.

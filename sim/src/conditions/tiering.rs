@@ -39,13 +39,16 @@ fn setup(plan: &mut RunPlan, seed: Seed) {
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
-    let (world, mut rng) = (&mut harness.world, seed.rng());
+    let world = &mut harness.world;
+    let mut rng = seed.rng();
     for topic in [ARCHIVE, FRAGILE, SWITCHED] {
-        let (bootstrap, stop) = (world.bootstrap(), harness.stop.clone());
+        let bootstrap = world.bootstrap();
+        let stop = harness.stop.clone();
         let code = async move |world| tiers::probe(world, &bootstrap, topic, &stop).await;
         world.add_client(&format!("{PROBER}{topic}"), software(code));
     }
-    let (bootstrap, stop) = (world.bootstrap(), harness.stop.clone());
+    let bootstrap = world.bootstrap();
+    let stop = harness.stop.clone();
     world.add_client("switcher", software(async move |world| tiers::switch(world, &bootstrap, &stop).await));
     let bucket = world.bucket().expect("the plan has tiering").clone();
     harness.bucket_faults = Some(BucketFaults::new(bucket, seed.fork("faults"), world.now_us()));
@@ -86,7 +89,8 @@ fn check(harness: &mut Harness<'_>, _: Seed) -> Result<(), Failure> {
 /// Sets all clocks right. Records from the future are not uploaded while no majority of the clocks agrees.
 pub(crate) fn set_clocks(harness: &Harness<'_>) {
     for id in harness.world.node_ids() {
-        let (clock, now_us) = (&harness.world.node(id).machine().clock, harness.world.now_us());
+        let clock = &harness.world.node(id).machine().clock;
+        let now_us = harness.world.now_us();
         clock.jump(now_us, WallClock::default().read_ms(now_us) - clock.read_ms(now_us));
     }
 }

@@ -30,7 +30,8 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     let rng = &mut seed.rng();
     // No command removes a node.
     let operator = &mut Operator::begin(harness, 1);
-    let (until, mut promised) = (operator.now() + ABSENCES_FOR, BTreeSet::new());
+    let until = operator.now() + ABSENCES_FOR;
+    let mut promised = BTreeSet::new();
     let mut will_grow = operator.harness.plan.nodes <= GROWS_UP_TO && rng.random_bool(0.3);
     while operator.now() < until {
         let nodes = operator.harness.world.node_ids();
@@ -100,10 +101,12 @@ fn add_topics_and_partitions(
                 (Command::AddPartitions { topic: topic.clone(), total }, Tp::new(topic.clone(), total - 1))
             }
             None => {
-                let (topic, partitions) = (operator.new_topic_name(), rng.random_range(1..=2));
+                let topic = operator.new_topic_name();
+                let partitions = rng.random_range(1..=2);
                 let replicas =
                     *[None, None, Some(3), Some(most_replicas)].choose(rng).expect("it is not empty");
-                let (may_grow, min_insync) = (rng.random_bool(0.6), rng.random_bool(0.3).then_some(2));
+                let may_grow = rng.random_bool(0.6);
+                let min_insync = rng.random_bool(0.3).then_some(2);
                 let last = Tp::new(topic.clone(), partitions - 1);
                 (Command::CreateTopic(TopicSpec { topic, partitions, replicas, may_grow, min_insync }), last)
             }
@@ -121,7 +124,8 @@ fn write_with_one_node_down(operator: &mut Operator<'_, '_>, rng: &mut StdRng) -
     let node = *operator.harness.world.node_ids().choose(rng).expect("there are nodes");
     operator.take_down(node);
     operator.wait_until_fenced(node)?;
-    let (topic, replicas) = (operator.new_topic_name(), rng.random_bool(0.5).then_some(3));
+    let topic = operator.new_topic_name();
+    let replicas = rng.random_bool(0.5).then_some(3);
     let spec = TopicSpec { topic, partitions: 2, replicas, may_grow: false, min_insync: None };
     operator.insist(Command::CreateTopic(spec))?;
     for topic in operator.own_topics() {

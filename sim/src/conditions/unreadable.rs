@@ -157,7 +157,8 @@ impl Run<'_, '_> {
 
     /// Draws a byte near the journal's end. Recovery needs the newest groups, and looks at the blocks after them.
     fn page_of_journal(&mut self, id: u64) -> Option<(PathBuf, u64)> {
-        let ((path, end), block) = (self.disk(id).last_write(".journal")?, BLOCK as u64);
+        let (path, end) = self.disk(id).last_write(".journal")?;
+        let block = BLOCK as u64;
         let offset = self.rng.random_range(end.saturating_sub(40 * block)..end + 10 * block);
         self.disk(id)
             .files()

@@ -86,7 +86,8 @@ fn same_error(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure
     }
     let mut ids = harness.world.node_ids();
     ids.shuffle(rng);
-    let (wrong, error_ms) = (rng.random_range(ids.len() / 2 + 1..=ids.len()), draw_error_ms(rng));
+    let wrong = rng.random_range(ids.len() / 2 + 1..=ids.len());
+    let error_ms = draw_error_ms(rng);
     let errors = ids.iter().enumerate().map(|(nth, id)| (*id, if nth < wrong { error_ms } else { 0 }));
     restart(harness, &errors.collect::<Vec<_>>(), rng)?;
     // Until the controller has heard of every correction.

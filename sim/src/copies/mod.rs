@@ -75,10 +75,12 @@ impl Copies {
     /// Takes note of a fault that has changed a node's disk. `has_crashed`: its next start replays the journal.
     pub fn compare(&mut self, node: u64, before: &SimDisk, has_crashed: bool) {
         let Some(disk) = self.disks.get(&node) else { return };
-        let (had, has) = (survey::in_segments(before, |_| true), survey::in_segments(disk, |_| true));
+        let had = survey::in_segments(before, |_| true);
+        let has = survey::in_segments(disk, |_| true);
         let places: BTreeMap<_, _> = has.iter().map(|(batch, path, at)| ((path, at.start), batch)).collect();
         let journal = survey::in_journal(disk);
-        let (mut gone, mut synced) = (BTreeSet::new(), BTreeMap::new());
+        let mut gone = BTreeSet::new();
+        let mut synced = BTreeMap::new();
         let stranded = self.stranded.entry(node).or_default();
         for (batch, path, at) in &had {
             match places.get(&(path, at.start)) {
@@ -154,7 +156,8 @@ impl Copies {
         let Some(topic) = self.agreed.topics.get(&tp.topic) else { return Vec::new() };
         let stored: BTreeSet<_> =
             nodes.iter().flat_map(|id| self.stored(*id, (topic.id, tp.partition))).collect();
-        let (mut missing, mut next) = (Vec::new(), offsets.start);
+        let mut missing = Vec::new();
+        let mut next = offsets.start;
         for batch in stored {
             missing.push(next..batch.base.min(offsets.end));
             next = next.max(batch.end);

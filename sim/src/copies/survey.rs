@@ -105,7 +105,8 @@ fn group(bytes: &[u8]) -> Option<Vec<StoredBatch>> {
 
 /// Finds the batches in these bytes, also behind damage.
 pub fn batches(log: LogId, bytes: &[u8]) -> Vec<(StoredBatch, Range<usize>)> {
-    let (mut found, mut at) = (Vec::new(), 0);
+    let mut found = Vec::new();
+    let mut at = 0;
     while at + BATCH_HEADER <= bytes.len() {
         match batch(log, &bytes[at..]) {
             Some((batch, size)) => {
@@ -123,11 +124,13 @@ fn batch(log: LogId, bytes: &[u8]) -> Option<(StoredBatch, usize)> {
         return None;
     }
     let number = |at| u32::from_be_bytes(field(bytes, at));
-    let (size, checksum) = (12 + number(8) as usize, number(17));
+    let size = 12 + number(8) as usize;
+    let checksum = number(17);
     bytes.get(21..size).filter(|checked| size >= BATCH_HEADER && crc32c(checked) == checksum)?;
     let base = i64::from_be_bytes(field(bytes, 0));
     let end = base.checked_add(i64::from(number(23)) + 1)?;
-    let (is_transactional, is_marker) = (bytes[22] & 0x10 != 0, bytes[22] & 0x20 != 0);
+    let is_transactional = bytes[22] & 0x10 != 0;
+    let is_marker = bytes[22] & 0x20 != 0;
     let batch = StoredBatch {
         log,
         base,

@@ -134,7 +134,9 @@ fn a_deleted_segment_that_a_power_loss_brings_back_counts_only_if_recovery_keeps
 #[test]
 fn the_journal_may_hold_the_only_copy() {
     for (offset, lost) in [(3, &[][..]), (4, &[4])] {
-        let (mut copies, payload, mut group) = (two_replicas(), batch(offset), vec![0; 128]);
+        let mut copies = two_replicas();
+        let payload = batch(offset);
+        let mut group = vec![0; 128];
         group[..4].copy_from_slice(b"SLJG");
         (group[12], group[64], group[87], group[120]) = (1, 1, 7, payload.len() as u8);
         group[124..].copy_from_slice(&crc32c(&payload).to_le_bytes());

@@ -99,8 +99,10 @@ impl BucketFaults {
     }
 
     fn begin(&mut self, injector: &mut Injector, world: &World) {
-        let (rng, calm) = (&mut self.rng, self.calm);
-        let (slow, share) = (Duration::from_millis(rng.random_range(0..3_000)), rng.random_range(0.2..0.8));
+        let rng = &mut self.rng;
+        let calm = self.calm;
+        let slow = Duration::from_millis(rng.random_range(0..3_000));
+        let share = rng.random_range(0.2..0.8);
         let (kind, how, faults) = match rng.random_range(0..9) {
             0 | 1 => (FaultKind::BucketOutage, "no response", Faults { outage: true, jitter: slow, ..calm }),
             2 => (FaultKind::FlakyBucket, "delays", Faults { jitter: slow, ..calm }),

@@ -65,13 +65,15 @@ pub fn add_faults(plan: &RunPlan, seed: Seed, scope: Scope, faults: &mut Vec<Pla
         FaultKind::Membership | FaultKind::Operation => reach != Reach::SameRecords,
         _ => true,
     });
-    let (mut rng, mut at_us) = (seed.rng(), 0);
+    let mut rng = seed.rng();
+    let mut at_us = 0;
     for number in 0.. {
         at_us += rng.random_range(500_000..7_000_000);
         if at_us >= scope.faulty_us {
             break;
         }
-        let (kind, target) = (FaultKind::BitRot, Target::Node);
+        let kind = FaultKind::BitRot;
+        let target = Target::Node;
         faults.push(PlannedFault { at_us, lasts_us: 0, kind, target, seed: seed.nth(number) });
     }
     faults.sort_by_key(|fault| fault.at_us);

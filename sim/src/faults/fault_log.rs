@@ -113,7 +113,8 @@ mod tests {
     #[test]
     fn armed_errors_count_when_they_trigger_and_lasting_faults_end_once() {
         let world = World::new(1, Trace::new(Detail::Notes), Vec::new());
-        let (disk, mut fault_log) = (SimDisk::new(1), FaultLog::default());
+        let disk = SimDisk::new(1);
+        let mut fault_log = FaultLog::default();
         for (fault, skipped) in [(1, 0), (2, 1)] {
             let error = SimFault::eio(SimOp::Create).after(skipped);
             fault_log.arm(fault, FaultKind::WriteError, format!("node-{fault}"), error.hits());

@@ -146,7 +146,8 @@ impl Links {
 
     fn set_latency(&self, world: &mut World, one: &str, other: &str) {
         let mut slowest = Duration::ZERO;
-        let (mut spread, mut loss) = (LATENCY.1, 0.0f64);
+        let mut spread = LATENCY.1;
+        let mut loss = 0.0f64;
         let mut by_link: BTreeMap<FaultId, Latency> = BTreeMap::new();
         for (fault, a, b, latency) in &self.latency {
             if (a == one && b == other) || (a == other && b == one) {

@@ -111,7 +111,8 @@ fn aside(seed: Seed, scope: Scope, planned: &mut Vec<PlannedFault>) {
         if scope.faulty_us == 0 || !rng.random_bool(share) {
             continue;
         }
-        let (target, at_us) = (target(&mut rng, kind), rng.random_range(0..scope.faulty_us));
+        let target = target(&mut rng, kind);
+        let at_us = rng.random_range(0..scope.faulty_us);
         let lasts_us = rng.random_range(2_000_000..15_000_000);
         planned.push(PlannedFault { at_us, lasts_us, kind, target, seed: seed.fork("rest") });
     }

@@ -61,7 +61,8 @@ mod tests {
             (1, Right::Read, Admission::Served),
             (2, Right::Write, Admission::Unknown("no answer".to_owned())),
         ] {
-            let (user, password) = ("guest-1".into(), 1);
+            let user = "guest-1".into();
+            let password = 1;
             follow(EventKind::AccessRequest { session, request, user, password, right });
             follow(EventKind::AccessAnswer { session, request, answer });
         }

@@ -250,7 +250,8 @@ impl Harness<'_> {
 
     /// Submits a command until it succeeds, which it must within a minute.
     pub fn carry_out(&mut self, command: AdminCommand) -> Result<(), Failure> {
-        let (mut number, mut refusal) = (self.commands.submit(command.clone()), "no answer".to_owned());
+        let mut number = self.commands.submit(command.clone());
+        let mut refusal = "no answer".to_owned();
         self.until(Duration::from_secs(60), &format!("{command:?} did not succeed"), |harness| {
             match harness.commands.result(number) {
                 Some(Ok(())) => return Ok(()),

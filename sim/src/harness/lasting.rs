@@ -55,7 +55,8 @@ impl Harness<'_> {
         fault: &str,
         wrong: impl Fn(&Harness<'_>) -> Option<String>,
     ) -> Result<(), Failure> {
-        let (mut waits, mut followed) = (Waits::default(), self.history.len());
+        let mut waits = Waits::default();
+        let mut followed = self.history.len();
         let until = self.world.now_us() + duration.as_micros() as u64;
         while self.world.now_us() < until {
             self.step()?;
@@ -81,9 +82,13 @@ mod tests {
 
     #[test]
     fn a_partition_is_unserved_if_records_wait_and_none_is_acknowledged() {
-        let (mut waits, session, second) = (Waits::default(), Session(1), 1_000_000);
+        let mut waits = Waits::default();
+        let session = Session(1);
+        let second = 1_000_000;
         let send = |waits: &mut Waits, number, partition, at_us| {
-            let (attempt, tp, acks) = (Attempt(number), Tp::new("t", partition), Acks::All);
+            let attempt = Attempt(number);
+            let tp = Tp::new("t", partition);
+            let acks = Acks::All;
             let kind =
                 EventKind::Send { session, attempt, tp, acks, idempotent: true, once: true, key: None };
             waits.follow(&Event { at_us, kind });

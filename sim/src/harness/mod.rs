@@ -269,7 +269,8 @@ impl Harness<'_> {
     pub fn describe(&self) {
         let trace = self.world.trace();
         for (id, view) in self.world.views() {
-            let (raft, index) = (view.raft, view.image.index);
+            let raft = view.raft;
+            let index = view.image.index;
             let fenced: Vec<u64> =
                 view.image.brokers.iter().filter(|(_, broker)| broker.fenced).map(|(id, _)| *id).collect();
             trace.note("state", format_args!("node-{id}: {raft:?}, image {index}, fenced {fenced:?}"));
@@ -303,7 +304,8 @@ impl Harness<'_> {
         if self.plan.access.is_some() {
             self.add_users()?;
         }
-        let (bootstrap, commands) = (self.world.bootstrap(), self.commands.clone());
+        let bootstrap = self.world.bootstrap();
+        let commands = self.commands.clone();
         let code = async move |world| operate(world, bootstrap.clone(), commands.clone()).await;
         self.world.add_client("admin", software(code));
         if self.plan.access.is_some() {
@@ -350,7 +352,9 @@ impl Harness<'_> {
         }
         let topics = self.plan.topic_sizes();
         for number in 0..self.plan.readers {
-            let (bootstrap, topics, stop) = (bootstrap.clone(), topics.clone(), stop.clone());
+            let bootstrap = bootstrap.clone();
+            let topics = topics.clone();
+            let stop = stop.clone();
             let code =
                 async move |world| read::follow(world, bootstrap.clone(), topics.clone(), stop.clone()).await;
             self.world.add_client(&format!("reader-{number}"), software(code));
@@ -376,7 +380,8 @@ impl Harness<'_> {
         for (name, software) in of_registry.into_iter().chain(transactional).flatten() {
             self.world.add_client(&name, software);
         }
-        let (plan, stop) = (self.plan.watcher(&bootstrap), stop.clone());
+        let plan = self.plan.watcher(&bootstrap);
+        let stop = stop.clone();
         let code = async move |world| offsets::watch(world, plan.clone(), stop.clone()).await;
         self.world.add_client("watcher", software(code));
     }
@@ -392,7 +397,8 @@ impl Harness<'_> {
 
     pub fn converge(&mut self) -> Result<(), Failure> {
         let healed = self.world.now_us();
-        let (mut led_after, mut waits) = (None, LeaderWaits::since(healed));
+        let mut led_after = None;
+        let mut waits = LeaderWaits::since(healed);
         let mut delays: BTreeMap<u64, Duration> = BTreeMap::new();
         self.until(self.recovers_within, "the cluster did not recover", |harness| {
             if led_after.is_none()
@@ -538,7 +544,9 @@ impl Harness<'_> {
     pub fn read_back(&mut self) -> Result<(), Failure> {
         let done = Arc::new(AtomicBool::new(false));
         let topics = self.plan.all_topics().into_iter().map(|topic| (topic.name, topic.settings.partitions));
-        let (bootstrap, topics, told) = (self.world.bootstrap(), topics.collect::<Vec<_>>(), done.clone());
+        let bootstrap = self.world.bootstrap();
+        let topics = topics.collect::<Vec<_>>();
+        let told = done.clone();
         let code =
             async move |world| read_everything(world, bootstrap.clone(), topics.clone(), told.clone()).await;
         self.world.add_client("judge", software(code));

@@ -23,7 +23,8 @@ impl Owners {
             EventKind::Assigned { session, group, member, partitions, .. } => {
                 let before = self.0.get(session).map_or(0, |owner| owner.partitions);
                 let partitions = before + partitions.len();
-                let (group, member) = (group.clone(), member.clone());
+                let group = group.clone();
+                let member = member.clone();
                 self.0.insert(*session, Owner { group, member, partitions });
             }
             EventKind::Revoked { session, partitions, .. } | EventKind::Lost { session, partitions, .. } => {

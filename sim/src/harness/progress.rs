@@ -67,10 +67,13 @@ mod tests {
     #[test]
     fn every_role_must_reach_the_end_of_every_partition() {
         let mut progress = Progress::default();
-        let (session, event) = (Session(1), |kind| Event { at_us: 0, kind });
+        let session = Session(1);
+        let event = |kind| Event { at_us: 0, kind };
         for (number, partition) in [(1, 0), (2, 1)] {
-            let (attempt, tp) = (Attempt(number), Tp::new("t", partition));
-            let (acks, idempotent) = (Acks::All, true);
+            let attempt = Attempt(number);
+            let tp = Tp::new("t", partition);
+            let acks = Acks::All;
+            let idempotent = true;
             progress.follow(
                 &event(EventKind::Send { session, attempt, tp, acks, idempotent, once: true, key: None }),
                 "kafka-producer-0",

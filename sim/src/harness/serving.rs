@@ -55,7 +55,9 @@ impl Serving {
     pub fn follow(&mut self, event: &Event) {
         match &event.kind {
             EventKind::Send { session, attempt, tp, acks, idempotent, .. } => {
-                let (session, acks, idempotent) = (*session, *acks, *idempotent);
+                let session = *session;
+                let acks = *acks;
+                let idempotent = *idempotent;
                 let sent = SendAttempt { session, tp: tp.clone(), acks, idempotent, excused: false };
                 self.sent.insert(*attempt, sent);
             }
@@ -157,7 +159,9 @@ mod tests {
     }
 
     fn send_as(serving: &mut Serving, number: u64, acks: Acks, idempotent: bool) {
-        let (session, attempt, tp) = (Session(1), Attempt(number), Tp::new("t", 0));
+        let session = Session(1);
+        let attempt = Attempt(number);
+        let tp = Tp::new("t", 0);
         serving.follow(&event(EventKind::Send {
             session,
             attempt,
@@ -185,7 +189,8 @@ mod tests {
         }
         assert!(serving.served(&topics, 2, &groups).unwrap_err().contains("0 of 2 readers"));
         for session in 2..4 {
-            let (session, tp) = (Session(session), Tp::new("t", 0));
+            let session = Session(session);
+            let tp = Tp::new("t", 0);
             let read =
                 EventKind::Read { session, tp, offset: 0, leader_epoch: 0, attempt: None, checksum: 0 };
             serving.follow(&event(read));
@@ -197,7 +202,9 @@ mod tests {
             (3, "g", Outcome::Acknowledged(())),
         ] {
             assert!(serving.served(&topics, 2, &groups).unwrap_err().contains("g committed nothing"));
-            let (session, group, offsets) = (Session(2), group.into(), BTreeMap::new());
+            let session = Session(2);
+            let group = group.into();
+            let offsets = BTreeMap::new();
             serving.follow(&event(EventKind::Commit {
                 session,
                 commit,

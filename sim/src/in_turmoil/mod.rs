@@ -46,21 +46,25 @@ const LIBRARY_TICK: Duration = Duration::from_millis(10);
 /// If `nodes` is zero, or `sim` has a host of one of these names.
 pub fn add_to_turmoil(sim: &mut turmoil::Sim<'_>, nodes: usize, seed: u64) -> TurmoilCluster {
     assert!(nodes > 0, "a cluster needs at least one node");
-    let (nodes, seed) = (nodes as u64, Seed::new(seed));
+    let nodes = nodes as u64;
+    let seed = Seed::new(seed);
     let library_time = Rc::new(LibraryTime { time: SimulatedTime::begin(), shown: Cell::default() });
     for id in 1..=nodes {
-        let (config, seed) = (config(id, nodes), seed.fork("node").nth(id));
+        let config = config(id, nodes);
+        let seed = seed.fork("node").nth(id);
         let any_address = match sim.lookup(name(id)) {
             IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
         };
-        let (disk, starts) = (SimDisk::new(seed.fork("disk").value()), Cell::new(0));
+        let disk = SimDisk::new(seed.fork("disk").value());
+        let starts = Cell::new(0);
         let library_time = library_time.clone();
         sim.host(name(id), move || {
             disk.power_loss();
             starts.set(starts.get() + 1);
             let env = TurmoilEnv::new(id, any_address, disk.clone(), seed.nth(starts.get()));
-            let (config, library_time) = (config.clone(), library_time.clone());
+            let config = config.clone();
+            let library_time = library_time.clone();
             async move {
                 tokio::task::spawn_local(async move { library_time.follow().await });
                 tokio::task::spawn_local(env.closer.clone().run());
@@ -164,7 +168,8 @@ struct TurmoilEnv {
 impl TurmoilEnv {
     fn new(id: u64, any_address: IpAddr, disk: SimDisk, seed: Seed) -> TurmoilEnv {
         let on_fatal = Arc::new(move |what: &str, error: &io::Error| fail(id, what, error));
-        let (life, pace) = (Life::default(), DiskPace::default());
+        let life = Life::default();
+        let pace = DiskPace::default();
         let workers = SimWorkers::new(seed.fork("workers").value(), life, disk.clone(), pace, on_fatal);
         TurmoilEnv { id, any_address, disk, workers: Arc::new(workers), closer: Arc::default(), seed }
     }

@@ -91,13 +91,15 @@ fn parse_one(bytes: &[u8], at: usize) -> Result<Batch, String> {
         return Err(format!("magic {}", int(16, 1)));
     }
     let whole = &rest[..size as usize];
-    let (base, delta) = (int(0, 8), int(23, 4));
+    let base = int(0, 8);
+    let delta = int(23, 4);
     if base < 0 || delta < 0 {
         return Err(format!("base offset {base}, last offset delta {delta}"));
     }
     let stored = int(17, 4) as u32;
     let computed = crc32c(&whole[CHECKED_FROM..]);
-    let (attributes, count) = (int(21, 2) as i16, int(57, 4) as i32);
+    let attributes = int(21, 2) as i16;
+    let count = int(57, 4) as i32;
     let mut records = match attributes & CODEC == 0 && stored == computed {
         true => Some(records(&whole[HEADER..], base, count)?),
         false => None,
@@ -326,7 +328,9 @@ mod tests {
     #[test]
     fn a_marker_of_the_broker_is_parsed_and_has_no_values() {
         use strandline_record::{ProducerEpoch, ProducerId, TransactionNumber, TransactionOutcome};
-        let (producer, epoch, number) = (ProducerId(9), ProducerEpoch(2), TransactionNumber(300));
+        let producer = ProducerId(9);
+        let epoch = ProducerEpoch(2);
+        let number = TransactionNumber(300);
         let made =
             strandline_record::Marker { producer, epoch, outcome: TransactionOutcome::Committed, number };
         let batch = parse(&made.to_batch(1)).unwrap().remove(0);

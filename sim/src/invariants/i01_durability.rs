@@ -107,7 +107,9 @@ impl Durability {
     fn read_back(&self, tp: &Tp, partition: &PartitionLedger) -> Check {
         let of_tp = self.full_reads.range((tp.clone(), Session(0))..=(tp.clone(), Session(u64::MAX)));
         let mut complete = of_tp.filter_map(|((_, session), whole)| {
-            let (asked, start, end) = (whole.asked?, whole.start?, whole.end?);
+            let asked = whole.asked?;
+            let start = whole.start?;
+            let end = whole.end?;
             (!whole.read.is_empty() || start >= end).then_some((*session, asked, start, end, &whole.read))
         });
         let Some((session, asked, start, end, read)) = complete.next_back() else { return Ok(()) };

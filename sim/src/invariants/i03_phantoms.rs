@@ -105,7 +105,8 @@ mod tests {
         let mut bench = bench();
         assert_violation(bench.read_as(READER, 0, 1, None, 0), "nobody sent");
         assert_violation(bench.read(0, 5), "no client made");
-        let (tp, attempt) = (Tp::new("t", 3), Some(Attempt(1)));
+        let tp = Tp::new("t", 3);
+        let attempt = Some(Attempt(1));
         let kind = EventKind::Read { session: READER, tp, offset: 0, leader_epoch: 1, attempt, checksum: 0 };
         assert_violation(bench.record(kind), "was sent to t-0");
     }

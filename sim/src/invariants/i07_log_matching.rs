@@ -80,10 +80,13 @@ fn compare(
     }
     for (place, one) in logs.iter().enumerate() {
         for two in &logs[place + 1..] {
-            let (start, end) = (one.bounds.0.max(two.bounds.0), one.bounds.1.min(two.bounds.1));
-            let (mut mine, mut theirs) = (one.between(start, end), two.between(start, end));
+            let start = one.bounds.0.max(two.bounds.0);
+            let end = one.bounds.1.min(two.bounds.1);
+            let mut mine = one.between(start, end);
+            let mut theirs = two.between(start, end);
             loop {
-                let (first, second) = (mine.next(), theirs.next());
+                let first = mine.next();
+                let second = theirs.next();
                 let equal = match (first, second) {
                     (None, None) => break,
                     (Some(first), Some(second)) => {

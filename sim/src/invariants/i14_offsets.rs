@@ -137,8 +137,8 @@ impl Offsets {
         let Some((group, assigned)) = self.begins.remove(&(session, tp.clone())) else { return Ok(()) };
         let shared = self.ledger.clone();
         let ledger = shared.borrow();
-        let (now, deletable_below) =
-            (ledger.now, ledger.partition(tp).map_or(0, |partition| partition.deletable_below));
+        let now = ledger.now;
+        let deletable_below = ledger.partition(tp).map_or(0, |partition| partition.deletable_below);
         let key = (group, tp.clone());
         if ledger.has_holes(tp) || ledger.partition(tp).is_some_and(|it| it.lost.contains(&(offset - 1))) {
             let nothing_missed = |from: i64| {
@@ -257,7 +257,8 @@ impl Invariant for Offsets {
             .collect();
         // Commits acknowledged in this step count as later than this read.
         let asked = Moment { us: ledger.now.us, seq: 0 };
-        let (index, now) = (ledger.newest.index, ledger.now);
+        let index = ledger.newest.index;
+        let now = ledger.now;
         drop(ledger);
         for (key, offset) in moved {
             self.read(&key, Some(offset), asked, &format!("the agreed state at index {index} has"))?;
@@ -371,7 +372,9 @@ mod tests {
         let mut bench = self::bench();
         commit(&mut bench, 1, Some(3), 10);
         committed(&mut bench, 1, Outcome::Unknown(String::new())).unwrap();
-        let (session, group, offsets) = (READER, Arc::from("g"), [(tp(), 20)].into());
+        let session = READER;
+        let group = Arc::from("g");
+        let offsets = [(tp(), 20)].into();
         bench.record(EventKind::Commit { session, commit: 2, group, generation: Some(3), offsets }).unwrap();
         bench
             .record(EventKind::Committed { session, commit: 2, outcome: Outcome::Acknowledged(()) })
@@ -405,9 +408,11 @@ mod tests {
     fn commits_of_the_consumer_protocol_need_the_epoch_of_their_member() {
         let mut bench = bench();
         let stand = |bench: &mut TestBench, epochs: &[(&str, i32)]| {
-            let (assigned, revoking) = ([tp()].into(), [].into());
+            let assigned = [tp()].into();
+            let revoking = [].into();
             let members = epochs.iter().map(|(id, epoch)| {
-                let (assigned, revoking) = (BTreeSet::clone(&assigned), BTreeSet::clone(&revoking));
+                let assigned = BTreeSet::clone(&assigned);
+                let revoking = BTreeSet::clone(&revoking);
                 (Arc::from(*id), ConsumerMemberView { epoch: *epoch, away: false, assigned, revoking })
             });
             let group = ConsumerGroupView { epoch: 9, members: members.collect() };
@@ -417,7 +422,8 @@ mod tests {
             bench.step().unwrap();
         };
         stand(&mut bench, &[("m", 5), ("other", 7)]);
-        let (group, partitions) = (Arc::from("g"), vec![tp()]);
+        let group = Arc::from("g");
+        let partitions = vec![tp()];
         let kind =
             EventKind::Assigned { session: WRITER, group, member: "m".into(), generation: 5, partitions };
         bench.record(kind).unwrap();

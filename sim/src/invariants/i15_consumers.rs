@@ -104,7 +104,8 @@ mod tests {
 
     fn group(epoch: i32, members: Members<'_>) -> Arc<ConsumerGroupView> {
         let members = members.iter().map(|(id, epoch, assigned, revoking)| {
-            let (assigned, revoking) = (tps(assigned), tps(revoking));
+            let assigned = tps(assigned);
+            let revoking = tps(revoking);
             (Arc::from(*id), ConsumerMemberView { epoch: *epoch, away: false, assigned, revoking })
         });
         Arc::new(ConsumerGroupView { epoch, members: members.collect() })
@@ -117,7 +118,8 @@ mod tests {
 
     #[test]
     fn a_partition_may_move_between_members() {
-        let (mut consumers, name) = (Consumers::default(), Arc::from("g"));
+        let mut consumers = Consumers::default();
+        let name = Arc::from("g");
         consumers.see(&name, &group(1, &[("a", 1, &[0, 1], &[])])).unwrap();
         told(&consumers, "a", 1, &[0, 1]).unwrap();
         consumers.see(&name, &group(2, &[("a", 1, &[0], &[1]), ("b", 2, &[], &[])])).unwrap();
@@ -131,7 +133,8 @@ mod tests {
 
     #[test]
     fn two_owners_decreasing_epochs_and_wrong_assignments_are_violations() {
-        let (mut consumers, name) = (Consumers::default(), Arc::from("g"));
+        let mut consumers = Consumers::default();
+        let name = Arc::from("g");
         let both = group(2, &[("a", 1, &[0], &[1]), ("b", 2, &[1], &[])]);
         assert!(consumers.see(&name, &both).unwrap_err().contains("t-1 belongs to both a and b"));
         consumers.see(&name, &group(3, &[("a", 3, &[0], &[])])).unwrap();

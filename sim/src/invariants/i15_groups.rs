@@ -247,7 +247,8 @@ mod tests {
     #[test]
     fn a_partition_may_move_and_a_static_member_may_get_a_new_id() {
         let mut bench = bench();
-        let (zero, one) = (assignment(&[0]), assignment(&[1]));
+        let zero = assignment(&[0]);
+        let one = assignment(&[1]);
         bench.put_group("g", 1, &[("a", &zero), ("b", &one)]);
         bench.step().unwrap();
         assigned(&mut bench, 1, "a", 1).unwrap();

@@ -58,7 +58,8 @@ fn check_log(
         };
         return violated(format!("{tp} on node {node}, batch {} to {}: {broken}", batch.base, batch.last));
     }
-    let (start, end) = (seen.view.log_start, seen.view.log_end);
+    let start = seen.view.log_start;
+    let end = seen.view.log_end;
     let first = batches.first().map_or(end, |batch| batch.base);
     if first > start || next.unwrap_or(end) != end {
         return violated(format!(

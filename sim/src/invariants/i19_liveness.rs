@@ -265,7 +265,8 @@ mod tests {
 
     #[test]
     fn a_partition_has_the_intended_replicas_or_one_on_every_node_that_may_hold_it() {
-        let (mut image, any) = (bench().image, |_: &Tp, _| true);
+        let mut image = bench().image;
+        let any = |_: &Tp, _| true;
         image.intended.insert(tp(), 3);
         restored(&image, any).unwrap();
         assert!(restored(&image, |_, count| count == 2).unwrap_err().contains("nobody has asked"));
@@ -296,8 +297,11 @@ mod tests {
 
     #[test]
     fn a_partition_that_waits_for_the_operator_excuses_no_other() {
-        let (one, other) = (Tp::new("t", 0), Tp::new("t", 1));
-        let (none, only, both) = (BTreeSet::new(), [one.clone()].into(), [one, other].into());
+        let one = Tp::new("t", 0);
+        let other = Tp::new("t", 1);
+        let none = BTreeSet::new();
+        let only = [one.clone()].into();
+        let both = [one, other].into();
         let second = 1_000_000;
         let mut waits = LeaderWaits::since(5 * second);
         for now in [6, 15, 16] {

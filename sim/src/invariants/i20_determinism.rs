@@ -49,11 +49,13 @@ pub fn first_difference(mut one: impl BufRead, mut other: impl BufRead) -> io::R
     let mut before = VecDeque::new();
     let mut number = 0;
     loop {
-        let (a, b) = (next_line(&mut one)?, next_line(&mut other)?);
+        let a = next_line(&mut one)?;
+        let b = next_line(&mut other)?;
         number += 1;
         let text = |line: &[u8]| String::from_utf8_lossy(line).trim_end().to_owned();
         if a != b {
-            let (one, other) = (text(&a), text(&b));
+            let one = text(&a);
+            let other = text(&b);
             return Ok(Some(Difference { line: number, before: before.into(), one, other }));
         }
         if a.is_empty() {

@@ -133,7 +133,8 @@ impl Access {
             let rule = user.rules.get(&AccessRule { right, allows });
             rule.map_or([false].into(), |rule| rule.possible(|at| self.is_known(at, asked_us)).collect())
         };
-        let (allowed, denied) = (values(true), values(false));
+        let allowed = values(true);
+        let denied = values(false);
         (
             allowed.contains(&true) && denied.contains(&false),
             allowed.contains(&false) || denied.contains(&true),
@@ -148,7 +149,8 @@ impl Access {
     fn answered(&mut self, number: u64, answer: &Admission) -> Check {
         let Some(request) = self.requests.remove(&number) else { return Ok(()) };
         let Request { user: name, password, right, asked_us } = &request;
-        let (this, unknown_user) = (&*self, User::default());
+        let this = &*self;
+        let unknown_user = User::default();
         let user = this.users.get(name).unwrap_or(&unknown_user);
         let passwords: BTreeSet<Option<u32>> =
             user.password.possible(|at| this.is_known(at, *asked_us)).collect();
@@ -214,7 +216,9 @@ impl Invariant for Access {
                 return self.listed(users, rules, *asked_us);
             }
             EventKind::AccessRequest { request, user, password, right, .. } => {
-                let (user, password, right) = (user.clone(), *password, *right);
+                let user = user.clone();
+                let password = *password;
+                let right = *right;
                 self.requests.insert(*request, Request { user, password, right, asked_us: event.at_us });
             }
             EventKind::AccessAnswer { request, answer, .. } => return self.answered(*request, answer),
@@ -249,7 +253,9 @@ mod tests {
     }
 
     fn begin(bench: &mut TestBench, change: u64, settings: &[AccessSetting]) {
-        let (session, user, settings) = (WRITER, "guest-1".into(), settings.to_vec());
+        let session = WRITER;
+        let user = "guest-1".into();
+        let settings = settings.to_vec();
         bench.record(EventKind::AccessChange { session, change, user, settings }).unwrap();
         bench.step().unwrap();
     }
@@ -276,8 +282,10 @@ mod tests {
     }
 
     fn ask(bench: &mut TestBench, password: u32, answer: Admission) -> Check {
-        let (session, request) = (READER, bench.now_us);
-        let (user, right) = ("guest-1".into(), Right::Read);
+        let session = READER;
+        let request = bench.now_us;
+        let user = "guest-1".into();
+        let right = Right::Read;
         bench.record(EventKind::AccessRequest { session, request, user, password, right }).unwrap();
         bench.step().unwrap();
         bench.record(EventKind::AccessAnswer { session, request, answer })
@@ -337,7 +345,8 @@ mod tests {
     fn lists_have_what_was_acknowledged() {
         let mut bench = bench();
         let list = |bench: &mut TestBench, rules: &[AccessRule]| {
-            let (users, asked_us) = ([Arc::from("guest-1")].into(), bench.now_us);
+            let users = [Arc::from("guest-1")].into();
+            let asked_us = bench.now_us;
             let rules = rules.iter().map(|rule| (Arc::from("guest-1"), *rule)).collect();
             bench.record(EventKind::AccessListed { session: WRITER, users, rules, asked_us })
         };

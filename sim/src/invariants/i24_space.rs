@@ -71,7 +71,8 @@ impl Promises {
         let mut begun = Vec::new();
         for (tp, agreed) in &image.partitions {
             let sizes = || agreed.isr.iter().map(|node| bytes(node, tp).unwrap_or(0));
-            let (smallest, largest) = (sizes().min().unwrap_or(0), sizes().max().unwrap_or(0));
+            let smallest = sizes().min().unwrap_or(0);
+            let largest = sizes().max().unwrap_or(0);
             let known = self.partitions.entry(tp.clone()).or_insert_with(|| Partition {
                 replicas: agreed.replicas.clone(),
                 first_count: agreed.replicas.len(),

@@ -223,7 +223,8 @@ mod tests {
 
     #[test]
     fn a_refused_command_changes_nothing_before_or_after_its_refusal() {
-        let (mut early, mut late) = (bench(), bench());
+        let mut early = bench();
+        let mut late = bench();
         begin(&mut early, 1, CORDON);
         cordon(&mut early).unwrap();
         assert_violation(end(&mut early, 1, refusal()), "Cordoned(2) has happened, although request 1");

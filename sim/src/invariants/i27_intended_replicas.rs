@@ -115,7 +115,8 @@ impl IntendedReplicas {
 
     fn is_known_limitation(&self, earlier: &ImageView, before: &PartitionView, now: &PartitionView) -> bool {
         let target = |of: &PartitionView| of.moving_to.clone().unwrap_or_else(|| of.replicas.clone());
-        let (mut dropped, kept) = (target(before), target(now));
+        let mut dropped = target(before);
+        let kept = target(now);
         dropped.retain(|node| !kept.contains(node));
         let is_away = |image: &ImageView, node| image.brokers.get(node).is_some_and(|broker| broker.fenced);
         let is_lost =

@@ -75,7 +75,8 @@ impl Promises {
 
 /// Collects the promises of all partitions.
 pub fn promises(history: &[Event]) -> BTreeMap<Tp, Promises> {
-    let (mut all, mut sent) = (BTreeMap::<Tp, Promises>::new(), BTreeMap::new());
+    let mut all = BTreeMap::<Tp, Promises>::new();
+    let mut sent = BTreeMap::new();
     for event in history {
         match &event.kind {
             EventKind::Send { attempt, tp, acks, key, .. } => {
@@ -208,7 +209,8 @@ impl States {
             let values: BTreeSet<Option<&String>> = states.map(|state| state.get(name)).collect();
             // A value may have come and gone within one step.
             let number = |value: Option<&String>| value.and_then(|value| value.parse::<i64>().ok());
-            let (numbers, found) = (values.iter().map(|value| number(*value)), restored.get(name));
+            let numbers = values.iter().map(|value| number(*value));
+            let found = restored.get(name);
             let is_between = (numbers.clone().min()..=numbers.max()).contains(&Some(number(found)));
             if !values.contains(&found) && (values.len() == 1 || !is_between) {
                 return violated(format!(

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_commit_is_not_refused_after_its_records_were_read() {
-        let (mut bench, transaction) = (bench(), Transaction(1));
+        let mut bench = bench();
+        let transaction = Transaction(1);
         bench.take(WRITER, Step::Ends { transaction, commit: true }).unwrap();
         bench.read_committed(0..2, &[(0, 10)]).unwrap();
         let refused =

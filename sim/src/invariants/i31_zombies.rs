@@ -39,7 +39,8 @@ impl Zombies {
     fn started(&mut self, session: Session, now: Moment) {
         let Some(producer) = self.producers.get_mut(&session) else { return };
         producer.started.get_or_insert(now);
-        let (id, starts) = (producer.id.clone(), producer.starts);
+        let id = producer.id.clone();
+        let starts = producer.starts;
         for earlier in self.producers.values_mut().filter(|other| other.id == id) {
             if earlier.started.is_some_and(|started| started < starts) {
                 earlier.successor.get_or_insert(session);

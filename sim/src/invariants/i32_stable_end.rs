@@ -49,7 +49,9 @@ impl StableEnd {
         let ledger = self.ledger.borrow();
         let overtaken = ledger.transactions.transactions[&transaction].writes.iter().find_map(|attempt| {
             let write = &ledger.transactions.writes[attempt];
-            let (tp, offset, (end, reader)) = (&write.tp, write.offset?, self.passed.get(&write.tp)?);
+            let tp = &write.tp;
+            let offset = write.offset?;
+            let (end, reader) = self.passed.get(&write.tp)?;
             (*end > offset && ledger.is_clean(tp)).then(|| {
                 format!("{reader:?} was told that {tp} is stable up to {end}, above {attempt:?} at offset {offset}")
             })

@@ -42,7 +42,8 @@ fn check_log(
     batches: &[Batch],
     ends: &mut BTreeMap<Transaction, Marker>,
 ) -> Result<BTreeMap<(i64, u32), Marker>, String> {
-    let (mut markers, mut open) = (BTreeMap::new(), BTreeMap::new());
+    let mut markers = BTreeMap::new();
+    let mut open = BTreeMap::new();
     for batch in batches.iter().filter(|batch| batch.transactional) {
         for (offset, value) in batch.values.iter().flatten() {
             let write = attempt_of(value).and_then(|attempt| ledger.transactions.writes.get(&attempt));
@@ -68,8 +69,8 @@ fn check_log(
             return Err(format!("{place}, the second marker of this number"));
         }
         let Some(transaction) = open.remove(&marker.producer) else { continue };
-        let (state, first) =
-            (&ledger.transactions.transactions[&transaction], *ends.entry(transaction).or_insert(marker));
+        let state = &ledger.transactions.transactions[&transaction];
+        let first = *ends.entry(transaction).or_insert(marker);
         let contradiction = match marker.commits {
             _ if first != marker => Some(format!("other records of it end with {first:?}")),
             true => state.why_not_committed(),
@@ -108,7 +109,8 @@ impl Invariant for Markers {
     }
 
     fn finish(&mut self, _: &Observation<'_>) -> Check {
-        let (ledger, mut ends) = (self.ledger.borrow(), BTreeMap::new());
+        let ledger = self.ledger.borrow();
+        let mut ends = BTreeMap::new();
         for (tp, logs) in ledger.final_logs.iter().filter(|(tp, _)| ledger.is_clean(tp)) {
             // I17 reports logs that cannot be read.
             for (node, (_, batches)) in logs.iter().filter_map(|(node, log)| Some((node, log.as_ref().ok()?)))

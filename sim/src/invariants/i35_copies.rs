@@ -38,7 +38,8 @@ impl Copies {
 
 fn compare(ledger: &Ledger, source: &Tp) -> Check {
     let copied_to = ledger.newest.offsets.get(&(COPIERS.into(), source.clone())).copied().unwrap_or(0);
-    let (mut originals, mut copies) = (BTreeMap::new(), BTreeMap::new());
+    let mut originals = BTreeMap::new();
+    let mut copies = BTreeMap::new();
     for (attempt, write) in ledger.transactions.committed() {
         // I29 reports a committed record without an offset.
         let Some(offset) = write.offset else { continue };
@@ -53,7 +54,8 @@ fn compare(ledger: &Ledger, source: &Tp) -> Check {
     originals.retain(|offset, attempt| {
         !ledger.is_lost(source, *offset) || copies.values().any(|of| of == attempt)
     });
-    let (originals, copies): (Vec<_>, Vec<_>) = (originals.values().collect(), copies.values().collect());
+    let originals: Vec<_> = originals.values().collect();
+    let copies: Vec<_> = copies.values().collect();
     match (0..originals.len().max(copies.len())).find(|at| originals.get(*at) != copies.get(*at)) {
         Some(at) => violated(format!(
             "group {COPIERS} has copied {source} up to offset {copied_to}; after {at} equal records the source has \
@@ -87,8 +89,8 @@ impl Invariant for Copies {
         let ledger = self.ledger.borrow();
         let writes = &ledger.transactions.writes;
         let of_copiers = ledger.newest.offsets.keys().filter(|(group, _)| **group == *COPIERS);
-        let (mut sources, mut targets): (BTreeSet<&Tp>, BTreeSet<&Tp>) =
-            (of_copiers.map(|(_, tp)| tp).collect(), BTreeSet::new());
+        let mut sources: BTreeSet<&Tp> = of_copiers.map(|(_, tp)| tp).collect();
+        let mut targets: BTreeSet<&Tp> = BTreeSet::new();
         for (copy, original) in writes.values().filter_map(|copy| Some((copy, writes.get(&copy.copy_of?)?))) {
             sources.insert(&original.tp);
             targets.insert(&copy.tp);
@@ -116,8 +118,9 @@ mod tests {
             bench.end(number, commit, Outcome::Acknowledged(())).unwrap();
         }
         for (number, (original, commit)) in (20..).zip(copies) {
-            let (transaction, attempt, copy_of) =
-                (Transaction(number), Attempt(number), Some(Attempt(*original)));
+            let transaction = Transaction(number);
+            let attempt = Attempt(number);
+            let copy_of = Some(Attempt(*original));
             bench
                 .take(WRITER, Step::Write { transaction, attempt, tp: Tp::new("copy", 0), key: 0, copy_of })
                 .unwrap();

@@ -22,7 +22,8 @@ named!("I36-same-log");
 
 pub(super) fn check_starts(ledger: &LinkLedger) -> Check {
     for side in Side::BOTH {
-        let (own, other) = (ledger.cluster(side), ledger.cluster(side.other()));
+        let own = ledger.cluster(side);
+        let other = ledger.cluster(side.other());
         for (tp, start) in &own.log_starts {
             let allowed = *own.deleted_below.get(tp).max(other.log_starts.get(tp)).unwrap_or(&0);
             if *start > allowed {
@@ -119,8 +120,8 @@ mod tests {
 
     #[test]
     fn a_copy_may_start_only_where_the_other_cluster_has_started() {
-        let (mut bench, mut ledger) =
-            (TestBench::new(|one| Box::new(LedgerKeeper(one))), LinkLedger::default());
+        let mut bench = TestBench::new(|one| Box::new(LedgerKeeper(one)));
+        let mut ledger = LinkLedger::default();
         ledger.allow_deletion(Side::Old, &tp(), 9);
         let mut start = |side, offset| {
             bench.replica(1).first_offset = offset;

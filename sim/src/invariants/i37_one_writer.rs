@@ -17,13 +17,15 @@ named!("I37-one-writer");
 
 /// Checks the newest metadata of a cluster against the one `before`.
 pub(super) fn check_change(ledger: &LinkLedger, side: Side, before: &ImageView) -> Check {
-    let (own, other) = (ledger.cluster(side), ledger.cluster(side.other()));
+    let own = ledger.cluster(side);
+    let other = ledger.cluster(side.other());
     let mut twice = own.open_since.keys().filter(|topic| other.open_since.contains_key(*topic));
     if let Some(topic) = twice.next().filter(|_| !ledger.is_split) {
         return violated(format!("{topic} is open in both clusters, and neither was promoted"));
     }
     for (tp, now) in &own.image.partitions {
-        let (from, to) = (before.links.topics.get(&tp.topic), own.image.links.topics.get(&tp.topic));
+        let from = before.links.topics.get(&tp.topic);
+        let to = own.image.links.topics.get(&tp.topic);
         if from != to && before.partitions.get(tp).is_some_and(|then| then.leader_epoch >= now.leader_epoch) {
             let epoch = now.leader_epoch;
             return violated(format!(
@@ -39,7 +41,8 @@ pub(super) fn check_event(ledger: &LinkLedger, event: &Event) -> Check {
         return Ok(());
     };
     let Some(write) = ledger.writes.get(attempt) else { return Ok(()) };
-    let (own, topic) = (ledger.cluster(write.side), &write.tp.topic);
+    let own = ledger.cluster(write.side);
+    let topic = &write.tp.topic;
     let closed_since = match own.image.links.topics.contains_key(topic) {
         true => own.pulls_since.get(topic),
         false => ledger.cluster(write.side.other()).open_since.get(topic),

@@ -45,7 +45,8 @@ pub(super) fn check_change(ledger: &LinkLedger, side: Side, before: &ImageView) 
 /// Checks a log against all records that were sent to its partition, in either cluster.
 pub fn check_log(ledger: &LinkLedger, read: ReadLog<'_>) -> Check {
     let ReadLog { side, tp, log, complete_until_us } = read;
-    let (mut places, mut latest) = (BTreeMap::new(), BTreeMap::new());
+    let mut places = BTreeMap::new();
+    let mut latest = BTreeMap::new();
     for (offset, record) in &log.records {
         let known = record.attempt.and_then(|attempt| Some((attempt, ledger.writes.get(&attempt)?)));
         let Some((attempt, write)) = known.filter(|(_, write)| write.tp == *tp) else {
@@ -172,7 +173,8 @@ mod tests {
 
     #[test]
     fn a_loss_or_a_later_record_of_the_key_excuses_only_its_own_records() {
-        let (mut lost, mut compacted) = (history(), history());
+        let mut lost = history();
+        let mut compacted = history();
         lost.losses.push(loss());
         compacted.writes.values_mut().skip(1).for_each(|write| write.key = Some(7));
         for ledger in [lost, compacted] {

@@ -89,7 +89,8 @@ mod tests {
 
     #[test]
     fn a_position_beyond_an_unread_record_is_a_skip() {
-        let (mut ledger, log) = (LinkLedger::default(), log(0..3, &[(0, 1), (2, 2)]));
+        let mut ledger = LinkLedger::default();
+        let log = log(0..3, &[(0, 1), (2, 2)]);
         ledger.processed.insert(Attempt(1));
         check_processed(&ledger, Side::New, &tp(), &log, 2).unwrap();
         check_processed(&ledger, Side::New, &tp(), &log, 3).unwrap_err();

@@ -46,7 +46,8 @@ struct Input<'a> {
 
 impl Snapshot {
     fn each_input(&self) -> Vec<Input<'_>> {
-        let (mut counts, mut inputs) = (BTreeMap::<_, usize>::new(), Vec::new());
+        let mut counts = BTreeMap::<_, usize>::new();
+        let mut inputs = Vec::new();
         for record in self.outputs.values().flat_map(|log| log.records.values()) {
             *counts.entry(record.attempt).or_default() += 1;
         }
@@ -164,7 +165,8 @@ mod tests {
 
     #[test]
     fn a_recent_schema_may_be_lost_but_not_replaced() {
-        let (mut results, without) = (Results::default(), snapshot(0, &[]));
+        let mut results = Results::default();
+        let without = snapshot(0, &[]);
         results
             .schemas
             .insert(Attempt(1), WriterSchema { id: 7, field: "cents".to_owned(), registered_us: 5 });
@@ -177,7 +179,8 @@ mod tests {
 
     #[test]
     fn a_fact_may_neither_return_nor_vanish() {
-        let (none, one) = (Facts::new(), Facts::from([("user ann".to_owned(), String::new())]));
+        let none = Facts::new();
+        let one = Facts::from([("user ann".to_owned(), String::new())]);
         assert!(check_facts("", &one, &one).is_ok());
         assert!(check_facts("", &one, &none).is_err() && check_facts("", &none, &one).is_err());
     }

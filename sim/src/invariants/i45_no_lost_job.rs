@@ -29,7 +29,9 @@ pub fn check(ledger: &QueueLedger, logs: &BTreeMap<Tp, Log>) -> Check {
             let Some(job) = record.attempt.and_then(|attempt| ledger.jobs.get(&attempt)) else { continue };
             let has_letter = letters.as_ref().map(|letters| letters.contains(&job.attempt));
             if let Some(fault) = fault(ledger, group, job, *offset, has_letter) {
-                let (group, attempt, tp) = (group.name, job.attempt.0, &job.tp);
+                let group = group.name;
+                let attempt = job.attempt.0;
+                let tp = &job.tp;
                 return violated(format!(
                     "group {group}: attempt {attempt} at offset {offset} of {tp} {fault}"
                 ));

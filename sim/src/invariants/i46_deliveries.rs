@@ -12,7 +12,8 @@ named!("I46-deliveries");
 
 /// The checks that need no other delivery.
 pub fn check_alone(ledger: &QueueLedger, one: &DeliveryState) -> Check {
-    let (count, limit) = (one.delivery.count, one.group.delivery_limit);
+    let count = one.delivery.count;
+    let limit = one.group.delivery_limit;
     if !(1..=limit).contains(&count) {
         return violated(format!("{one} has the delivery count {count}, and the limit is {limit}"));
     }
@@ -30,10 +31,12 @@ pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     if !ledger.is_clean(&one.job.tp) {
         return Ok(());
     }
-    let (all, limit) = (ledger.of_job(one.group.name, one.job.attempt), one.group.delivery_limit);
+    let all = ledger.of_job(one.group.name, one.job.attempt);
+    let limit = one.group.delivery_limit;
     let first = all.clone().map(|other| *other.epochs.start()).fold(i32::MAX, i32::min);
     let last = all.clone().map(|other| *other.epochs.end()).fold(first, i32::max);
-    let (seen, changes) = (all.count() as u32, last.abs_diff(first));
+    let seen = all.count() as u32;
+    let changes = last.abs_diff(first);
     if seen > limit + changes {
         return violated(format!(
             "{one} was delivered {seen} times, with a limit of {limit} and {changes} changes of leader"

@@ -14,7 +14,8 @@ use super::{Check, named};
 named!("I47-key-order");
 
 pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
-    let (group, tp) = (one.group, &one.job.tp);
+    let group = one.group;
+    let tp = &one.job.tp;
     let has_order = group.is_ordered && one.job.key.is_some() && ledger.is_clean(tp);
     let Some(progress) = ledger.progress(group.name, tp).filter(|_| has_order) else { return Ok(()) };
     let earlier = ledger.partitions[tp].jobs.range(..one.delivery.offset);

@@ -76,8 +76,8 @@ pub fn check_times(ledger: &QueueLedger, one: &DeliveryState, clocks: &Clocks) -
 pub fn check_locks(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     let is_live = |it: &&DeliveryState| it.locks_us.last().is_some_and(|lock| lock.end > one.during_us.end);
     let live = ledger.beside(one).chain([one]).filter(is_live);
-    let (locks, most) =
-        (live.map(|it| it.delivery.offset).collect::<BTreeSet<_>>().len(), one.group.locks_max);
+    let locks = live.map(|it| it.delivery.offset).collect::<BTreeSet<_>>().len();
+    let most = one.group.locks_max;
     if locks > most {
         return violated(format!("with {one}, {locks} records are locked, and the limit is {most}"));
     }

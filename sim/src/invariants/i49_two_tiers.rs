@@ -29,7 +29,8 @@ impl Invariant for TwoTiers {
         let ledger = self.0.borrow();
         for tp in &ledger.touched {
             let Some(tiered) = ledger.tiers.partitions.get(tp) else { continue };
-            let (partition, end) = (&ledger.partitions[tp], tiered.view.end());
+            let partition = &ledger.partitions[tp];
+            let end = tiered.view.end();
             if ledger.tiers.changed.contains(tp) {
                 let intact = tiered.batches().map(|(batch, _)| batch).filter(|batch| batch.is_intact());
                 let next = intact
@@ -73,7 +74,8 @@ impl Invariant for TwoTiers {
             }
         }
         for object in ledger.tiers.writes.iter().filter_map(|write| ledger.tiers.objects.get(&write.path)) {
-            let (path, dir) = (&object.path, object.path.rsplitn(3, '/').last());
+            let path = &object.path;
+            let dir = object.path.rsplitn(3, '/').last();
             let owner = ledger.tiers.partitions.iter().find(|(_, it)| Some(it.view.dir.as_str()) == dir);
             // After an unclean election, the ceiling does not bind an older leader.
             if let Some(partition) = owner.and_then(|(tp, _)| ledger.partition(tp))

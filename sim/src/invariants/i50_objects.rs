@@ -41,7 +41,8 @@ impl Invariant for Objects {
                 return violated(format!("{path} was written again with other bytes"));
             }
             let (run, _) = path.rsplit_once('/').expect("an object is in a run");
-            let (mut others, own) = (tiers.below(run).filter(|it| it.path != *path), &object.offsets);
+            let mut others = tiers.below(run).filter(|it| it.path != *path);
+            let own = &object.offsets;
             if let Some(other) = others.find(|it| it.offsets.start < own.end && own.start < it.offsets.end) {
                 return violated(format!("{path} overlaps {}", other.path));
             }
@@ -50,7 +51,8 @@ impl Invariant for Objects {
             if let Some(object) =
                 tiered.objects.iter().find(|object| !tiers.exists(object) && !tiers.is_lost(object))
             {
-                let (start, path) = (tiered.view.log_start, &object.path);
+                let start = tiered.view.log_start;
+                let path = &object.path;
                 return violated(format!("{tp} starts at {start}, but its agreed object {path} was deleted"));
             }
         }

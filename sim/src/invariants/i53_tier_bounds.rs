@@ -30,7 +30,8 @@ impl Invariant for TierBounds {
         // Listings and headers have an eighth of the cache.
         let exceeds = |bytes| bytes > CACHE_BYTES && bytes > CACHE_BYTES / 8 + largest();
         if let Some(view) = seen.nodes.values().find(|view| exceeds(view.remote_cache_bytes())) {
-            let (node, bytes) = (view.node, view.remote_cache_bytes());
+            let node = view.node;
+            let bytes = view.remote_cache_bytes();
             return violated(format!("node {node} has {bytes} bytes in a cache of {CACHE_BYTES}"));
         }
         match tiers.bucket.as_ref().map_or(0, SimBucket::uploads_max) {
@@ -49,7 +50,9 @@ pub fn drained(views: &BTreeMap<u64, NodeView>, bucket: &SimBucket) -> Result<()
     let newest = &views.values().max_by_key(|view| view.image.index).ok_or("no node runs")?.image;
     for (tp, remote) in &newest.remote {
         for (view, replica) in views.values().filter_map(|view| Some((view, view.replicas.get(tp)?))) {
-            let (node, local, end) = (view.node, replica.log_start..replica.log_end, remote.end());
+            let node = view.node;
+            let local = replica.log_start..replica.log_end;
+            let end = remote.end();
             let is_large = || {
                 let bytes: usize = batches_of(view, tp).iter().skip(1).map(|batch| batch.bytes.len()).sum();
                 bytes > LOCAL_RETENTION_BYTES_MAX + SEGMENT_BYTES_MAX

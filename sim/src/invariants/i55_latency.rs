@@ -109,7 +109,8 @@ impl Operations {
 
     fn follow(&mut self, event: &Event, client: &str, is_bounded: bool) {
         use Operation::{Commit, Decision, Delivery, Read, Transaction, Write};
-        let (role, at_us) = (role_of(client), event.at_us);
+        let role = role_of(client);
+        let at_us = event.at_us;
         match &event.kind {
             EventKind::Send { attempt, acks: Acks::None, .. } => {
                 self.unconfirmed.insert(attempt.0);
@@ -191,8 +192,8 @@ pub fn check(
             }
             continue;
         };
-        let (usual, allowed) =
-            (durations[(durations.len() - 1) * 3 / 4].0, bounds.usual * operation.factor());
+        let usual = durations[(durations.len() - 1) * 3 / 4].0;
+        let allowed = bounds.usual * operation.factor();
         let figures = format!(
             "{operation:?} of {role}: three quarters of {} within {usual:?}, number {number} in {longest:?}",
             durations.len()
@@ -216,9 +217,12 @@ mod tests {
     /// Checks seconds 10 to 20 of a history with one record a second. `fate`: the milliseconds until a record is
     /// acknowledged, and whether it is read.
     fn judge(records: u64, fate: impl Fn(u64) -> (Option<u64>, bool)) -> String {
-        let (session, mut history) = (Session(1), Vec::new());
+        let session = Session(1);
+        let mut history = Vec::new();
         for number in 0..records {
-            let (attempt, tp, (took_ms, is_read)) = (Attempt(number), Tp::new("t", 0), fate(number));
+            let attempt = Attempt(number);
+            let tp = Tp::new("t", 0);
+            let (took_ms, is_read) = fate(number);
             let mut record =
                 |ms: u64, kind| history.push(Event { at_us: (number * 1_000 + ms) * 1_000, kind });
             let acks = Acks::Leader;

@@ -273,7 +273,9 @@ pub(super) mod made {
 
     /// Sends the record `number` at the time `number`, and returns the event of its answer.
     pub fn write(ledger: &mut LinkLedger, side: Side, number: u64, outcome: Outcome<Option<i64>>) -> Event {
-        let (session, attempt, acks) = (WRITER, Attempt(number), Acks::All);
+        let session = WRITER;
+        let attempt = Attempt(number);
+        let acks = Acks::All;
         let kind =
             EventKind::Send { session, attempt, tp: tp(), acks, idempotent: true, once: true, key: None };
         ledger.event(side, &Event { at_us: number, kind });

@@ -42,7 +42,8 @@ struct State {
 impl LinkedQueueOracle {
     /// `clocks` are those of the nodes of both clusters.
     pub(crate) fn new(groups: Vec<GroupSettings>, clocks: Vec<WallClock>) -> LinkedQueueOracle {
-        let (whole, shift) = (QueueLedger::new(groups.clone()), QueueOracle::new(groups, clocks));
+        let whole = QueueLedger::new(groups.clone());
+        let shift = QueueOracle::new(groups, clocks);
         let state =
             State { whole, indexes: [0; 2], produced: Vec::new(), shift, judged: None, binding_us: None };
         LinkedQueueOracle(Rc::new(state.into()))
@@ -146,7 +147,9 @@ mod tests {
     fn deliver(oracle: &mut LinkedQueueOracle, at_us: u64) -> Check {
         let delivery =
             Delivery { tp: tp(), offset: 0, attempt: Some(Attempt(1)), count: 1, leader_epoch: Some(0) };
-        let (call, group, protocol) = (at_us, GROUP.name, Protocol::SdkReceipts);
+        let call = at_us;
+        let group = GROUP.name;
+        let protocol = Protocol::SdkReceipts;
         step(oracle, at_us, QueueStep::Received { call, group, protocol, asked_us: at_us, delivery })
     }
 
@@ -159,7 +162,9 @@ mod tests {
             step(&mut oracle, 1, QueueStep::Send(job)).unwrap();
         }
         deliver(&mut oracle, 2).unwrap();
-        let (call, decision, outcome) = (2, Decision::Accept, Outcome::Acknowledged(()));
+        let call = 2;
+        let decision = Decision::Accept;
+        let outcome = Outcome::Acknowledged(());
         step(&mut oracle, 3, QueueStep::Acknowledge { call, decision }).unwrap();
         // The shift is judged too, and this history has no metadata.
         let answered = step(&mut oracle, 4, QueueStep::Acknowledged { call, decision, outcome });
@@ -169,7 +174,8 @@ mod tests {
 
     #[test]
     fn an_accepted_job_may_come_again_after_a_promotion_but_not_after_a_switch() {
-        let (mut switched, mut promoted) = (history(), history());
+        let mut switched = history();
+        let mut promoted = history();
         switched.begin_shift(Some(Side::New), 5);
         assert_violation(deliver(&mut switched, 6), "came again after a switch");
         promoted.allow_loss();

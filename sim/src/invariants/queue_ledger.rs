@@ -84,7 +84,8 @@ impl DeliveryState {
 impl std::fmt::Display for DeliveryState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let DeliveryState { call, group, delivery: Delivery { tp, offset, .. }, job, epochs, .. } = self;
-        let (attempt, group) = (job.attempt.0, group.name);
+        let attempt = job.attempt.0;
+        let group = group.name;
         write!(f, "attempt {attempt} at offset {offset} of {tp} ")?;
         write!(f, "(request {call} of group {group}, leader epochs {epochs:?})")
     }

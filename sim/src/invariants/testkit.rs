@@ -284,7 +284,8 @@ impl TestBench {
 
     /// Writes a record in a transaction, acknowledged at this offset. All have the same key.
     pub fn write_in(&mut self, transaction: u64, attempt: u64, offset: i64) -> Check {
-        let (transaction, attempt) = (Transaction(transaction), Attempt(attempt));
+        let transaction = Transaction(transaction);
+        let attempt = Attempt(attempt);
         self.take(WRITER, Step::Write { transaction, attempt, tp: tp(), key: 0, copy_of: None })?;
         self.take(WRITER, Step::Written { attempt, offset })
     }

@@ -76,7 +76,10 @@ impl TransactionLedger {
     ) {
         match step {
             Step::Write { transaction, attempt, tp, key, copy_of } => {
-                let (transaction, tp, key, copy_of) = (*transaction, tp.clone(), *key, *copy_of);
+                let transaction = *transaction;
+                let tp = tp.clone();
+                let key = *key;
+                let copy_of = *copy_of;
                 self.transactions.entry(transaction).or_default().writes.push(*attempt);
                 let write = WriteState { transaction, tp, key, copy_of, offset: None, is_read: false };
                 self.writes.insert(*attempt, write);

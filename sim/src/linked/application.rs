@@ -73,7 +73,8 @@ impl Pair<'_, '_> {
 
     /// Stops the biller, switches right after the administrator's changes, and starts the biller in the other cluster.
     fn move_application(&mut self) -> Result<(), Failure> {
-        let (from, to) = (self.open, self.open.other());
+        let from = self.open;
+        let to = self.open.other();
         self.disturb();
         self.pass(1_000..4_000)?;
         match self.rng.random_bool(0.7) {
@@ -102,7 +103,8 @@ impl Pair<'_, '_> {
         self.stop_clients(self.open, Job::Member)?;
         for _ in 0..QUICK_SWITCHES {
             self.pass(0..2_000)?;
-            let (to, facts) = (self.open.other(), self.administer()?);
+            let to = self.open.other();
+            let facts = self.administer()?;
             self.switch_mirrors(to)?;
             self.open = to;
             self.check_facts(to, &facts).map_err(Failure::Safety)?;
@@ -133,7 +135,8 @@ impl Pair<'_, '_> {
         let gone = self.open;
         self.pass(2_500..4_000)?;
         let doomed = self.calmly(Self::promote)?;
-        let (billing, promoted_us) = (self.billing(), self.now_us());
+        let billing = self.billing();
+        let promoted_us = self.now_us();
         let facts = self.calmly(|pair| {
             pair.within(pair.recovers_within, i19::NAME, "the promoted cluster took no schema", |_| {
                 match billing.results.borrow().schemas.last_key_value() {
@@ -161,8 +164,10 @@ impl Pair<'_, '_> {
     fn audit(&mut self) -> Result<(), Failure> {
         self.calmly(|pair| {
             pair.rest()?;
-            let (open, begun_us) = (pair.open, pair.now_us());
-            let (facts, registry) = (pair.facts(open), pair.image(open).registry.clone());
+            let open = pair.open;
+            let begun_us = pair.now_us();
+            let facts = pair.facts(open);
+            let registry = pair.image(open).registry.clone();
             pair.await_billing()?;
             pair.within(WITHIN, i40::NAME, "the mirror did not follow", |pair| {
                 pair.check_facts(open.other(), &facts).map_err(|violation| violation.what)?;
@@ -225,7 +230,8 @@ impl Pair<'_, '_> {
 
 /// Replaces the only user and its rule by new ones, and changes a quota and a setting. May be repeated.
 async fn replace_user(client: &Client, number: u64) -> Result<(), Error> {
-    let (admin, name) = (client.admin(), format!("clerk-{number}"));
+    let admin = client.admin();
+    let name = format!("clerk-{number}");
     for user in admin.list_users().await?.iter().filter(|user| user.name.starts_with("clerk-")) {
         admin.remove_user(&user.name, false).await?;
     }

@@ -73,10 +73,13 @@ impl Pair<'_, '_> {
     }
 
     pub(super) fn start_writer(&mut self, side: Side, topic: &TopicPlan) {
-        let (bootstrap, stop) = (Self::addresses(side, GRPC_PORT).join(","), Signal::default());
+        let bootstrap = Self::addresses(side, GRPC_PORT).join(",");
+        let stop = Signal::default();
         let codecs = [Compression::None, Compression::Lz4, Compression::Zstd];
         let compression = *codecs.choose(&mut self.rng).expect("it is not empty");
-        let (name, partitions, stopped) = (topic.name.clone(), topic.settings.partitions, stop.clone());
+        let name = topic.name.clone();
+        let partitions = topic.settings.partitions;
+        let stopped = stop.clone();
         let goes_back = self.kind == Kind::Migration && side == Side::New;
         let (role, code) = match &*topic.name {
             ORDERS if !goes_back || self.has_extras => {
@@ -151,7 +154,8 @@ impl Pair<'_, '_> {
     fn deploy(&mut self, side: Side, job: Job, programs: &[Program]) -> bool {
         let Some(billing) = self.billing.clone() else { return false };
         for program in programs {
-            let (bootstrap, stop) = (Self::addresses(side, GRPC_PORT).join(","), Signal::default());
+            let bootstrap = Self::addresses(side, GRPC_PORT).join(",");
+            let stop = Signal::default();
             let code = program.software(billing.clone(), bootstrap, stop.clone());
             self.add_client(side, job, program.name(), stop, code);
         }
@@ -167,7 +171,8 @@ impl Pair<'_, '_> {
         code: ClientSoftware,
     ) {
         self.clients.started += 1;
-        let (name, stopped) = (side.client_name(role, self.clients.started), stop.clone());
+        let name = side.client_name(role, self.clients.started);
+        let stopped = stop.clone();
         // The end of a fault may restart a client that was stopped meanwhile.
         let code = async move |world| {
             if !stopped.is_set() {

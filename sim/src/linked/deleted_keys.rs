@@ -48,7 +48,8 @@ impl Pair<'_, '_> {
     }
 
     fn miss_tombstone(&mut self) -> Result<(), Failure> {
-        let (mut prices, copy) = (topic(PRICES, 1, 3), self.copying_side());
+        let mut prices = topic(PRICES, 1, 3);
+        let copy = self.copying_side();
         let configs = [
             ("cleanup.policy", "compact"),
             ("segment.bytes", "4096"),
@@ -80,7 +81,8 @@ impl Pair<'_, '_> {
     }
 
     fn expect_warnings(&mut self, difference: &str) -> Result<(), Failure> {
-        let (copy, until_us) = (self.copying_side(), self.now_us() + WITHIN.as_micros() as u64);
+        let copy = self.copying_side();
+        let until_us = self.now_us() + WITHIN.as_micros() as u64;
         self.note(format_args!("{difference}"));
         while self
             .status(copy)?
@@ -129,7 +131,9 @@ impl Pair<'_, '_> {
 
 /// Returns each key in the log, and whether its last record has a value.
 async fn read_keys(client: &Client) -> Result<BTreeMap<Bytes, bool>, Error> {
-    let (tp, mut keys, mut next) = (TopicPartition::new(PRICES, 0), BTreeMap::new(), 0);
+    let tp = TopicPartition::new(PRICES, 0);
+    let mut keys = BTreeMap::new();
+    let mut next = 0;
     let end = client.admin().list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?[&tp].offset.unwrap_or(0);
     while next < end {
         let page = client.read(&tp, OffsetSpec::Offset(next), ReadOptions::default()).await?;

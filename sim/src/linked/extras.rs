@@ -34,7 +34,8 @@ impl Pair<'_, '_> {
 
     /// Pauses the link, or limits it to a rate near that of the producers or below, while faults go on.
     fn hold_up(&mut self, pauses: bool) -> Result<(), Failure> {
-        let (side, rate) = (self.copying_side(), self.rng.random_range(500..16_000));
+        let side = self.copying_side();
+        let rate = self.rng.random_range(500..16_000);
         // With faults, an interrupted order could arrive after the one that ends it.
         self.calmly(|pair| {
             pair.rest()?;
@@ -60,7 +61,8 @@ impl Pair<'_, '_> {
     fn delete_topic(&mut self) -> Result<(), Failure> {
         self.calmly(|pair| {
             pair.rest()?;
-            let (name, copy) = (format!("scrap-{}", pair.now_us()), pair.open.other());
+            let name = format!("scrap-{}", pair.now_us());
+            let copy = pair.open.other();
             pair.create_topic(topic(&name, 1, 3))?;
             pair.within(WITHIN, i40::NAME, "a new topic was not copied", |pair| {
                 all_in_state(&pair.image(copy), [&*name], Some(Direction::Copying))
@@ -82,7 +84,8 @@ impl Pair<'_, '_> {
     /// Promotes the copy of a deleted topic at about the time at which the link deletes it. If it has opened, the operator
     /// deletes it later.
     fn promote_deleted(&mut self, name: &str) -> Result<(), Failure> {
-        let (copy, topics) = (self.open.other(), [name.to_owned()]);
+        let copy = self.open.other();
+        let topics = [name.to_owned()];
         let slow: Vec<_> = copy.nodes().map(|id| self.harness.slow_disk(id, SLOW_DISK)).collect();
         self.pass(FOLLOWS_MS)?;
         // It is refused if it comes too late.
@@ -99,7 +102,8 @@ impl Pair<'_, '_> {
 
     fn delete(&mut self, side: Side, name: &str) -> Result<(), Failure> {
         self.ledger.borrow_mut().allow_topic_deletion(side, name);
-        let (what, name) = (format!("topic delete {name}"), name.to_owned());
+        let what = format!("topic delete {name}");
+        let name = name.to_owned();
         self.insist(side, &what, async move |here, _| match here.admin().delete_topic(&name).await {
             Err(error) if error.code() != Some(ErrorCode::UnknownTopicOrPartition) => Err(error),
             _ => Ok(()),

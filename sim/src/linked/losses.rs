@@ -56,7 +56,9 @@ impl Pair<'_, '_> {
 
     /// Loses the open one of two mirrors when the other has just agreed on a rewind, and has copied little or nothing since.
     pub(super) fn lose_cluster_after_rewind(&mut self) -> Result<(), Failure> {
-        let (tp, gone, heir) = (Tp::new(LOGS, 0), self.open, self.open.other());
+        let tp = Tp::new(LOGS, 0);
+        let gone = self.open;
+        let heir = self.open.other();
         let doomed = self.calmly(|pair| {
             pair.rest()?;
             pair.allow_unclean_elections(true)?;
@@ -110,7 +112,9 @@ impl Pair<'_, '_> {
 
     /// Returns the records of the copy that the election may have lost. Leaves faults behind.
     fn elect_uncleanly(&mut self, interruption: Interruption) -> Result<Doomed, Failure> {
-        let (tp, source, copy) = (Tp::new(LOGS, 0), self.open, self.open.other());
+        let tp = Tp::new(LOGS, 0);
+        let source = self.open;
+        let copy = self.open.other();
         let Some((leader, _)) = self.leader(source, &tp) else { return Ok(Doomed::new()) };
         let follower = self.image(source).partitions[&tp].replicas.iter().copied().find(|id| *id != leader);
         let Some((follower, kept)) =
@@ -217,7 +221,8 @@ impl Pair<'_, '_> {
 
     /// Switches off the open cluster with its clients, checks what both have said about the loss, and opens the other.
     pub(super) fn promote(&mut self) -> Result<Doomed, Failure> {
-        let (gone, heir) = (self.open, self.open.other());
+        let gone = self.open;
+        let heir = self.open.other();
         let cut = self.rng.random_bool(0.7).then(|| self.separate());
         self.pass(500..4_000)?;
         let of_gone = (gone, self.now_us(), self.status(gone)?);
@@ -257,7 +262,8 @@ impl Pair<'_, '_> {
     fn dated_status(&mut self, side: Side) -> Result<(Side, u64, LinkStatus), Failure> {
         let until_us = self.now_us() + DATED_WITHIN.as_micros() as u64;
         loop {
-            let (asked_us, status) = (self.now_us(), self.status(side)?);
+            let asked_us = self.now_us();
+            let status = self.status(side)?;
             let is_dated =
                 |partition: &LinkPartition| partition.leader.is_none() || partition.behind.is_some();
             if asked_us >= until_us || status.topics.iter().flat_map(|topic| &topic.partitions).all(is_dated)

@@ -200,7 +200,8 @@ impl Pair<'_, '_> {
         if self.is_calm {
             return script(self);
         }
-        let (mut schedule, begun_us) = (std::mem::take(&mut self.harness.schedule), self.now_us());
+        let mut schedule = std::mem::take(&mut self.harness.schedule);
+        let begun_us = self.now_us();
         self.harness.heal();
         self.is_calm = true;
         let result = script(self);
@@ -219,8 +220,10 @@ impl Pair<'_, '_> {
 
     /// Injects a fault between the clusters, or a power loss of a whole one, or nothing. It ends within seconds.
     pub fn disturb(&mut self) {
-        let (side, lasts) = (self.any_side(), draw_ms(&mut self.rng, 500..8_000));
-        let (own, other) = (hosts(side.nodes()), hosts(side.other().nodes()));
+        let side = self.any_side();
+        let lasts = draw_ms(&mut self.rng, 500..8_000);
+        let own = hosts(side.nodes());
+        let other = hosts(side.other().nodes());
         let pairs = own.iter().flat_map(|one| other.iter().map(move |another| (one, another)));
         let faults = match self.rng.random_range(0..10) {
             0 | 1 => vec![self.separate()],

@@ -93,7 +93,9 @@ impl Pair<'_, '_> {
             settings.follow_deletes = self.has_extras;
             settings
         };
-        let (kind, to_old, to_new) = (self.kind, settings(Side::Old), settings(Side::New));
+        let kind = self.kind;
+        let to_old = settings(Side::Old);
+        let to_new = settings(Side::New);
         self.insist(Side::New, "start", async move |new, old| match kind {
             Kind::Migration => new.admin().links().start(&to_old).await,
             Kind::Mirror => new.admin().links().start_mirror(&old.admin().links(), &to_old, &to_new).await,
@@ -107,7 +109,8 @@ impl Pair<'_, '_> {
     /// The records that a cluster lists as lost.
     pub(super) fn lost(&mut self, side: Side) -> Result<BTreeSet<Attempt>, Failure> {
         self.insist(side, "lost", async |here, _| {
-            let (links, mut attempts) = (here.admin().links(), BTreeSet::new());
+            let links = here.admin().links();
+            let mut attempts = BTreeSet::new();
             let mut lost = links.lost(LINK).await?;
             // A node that has just restarted may not be reached at once.
             while !lost.silent_nodes.is_empty() {

@@ -74,7 +74,8 @@ impl Pair<'_, '_> {
         // On the way back, each offset without a record takes a transaction in the old cluster.
         let has_transactions = plan.has_transactions && (self.kind == Kind::Mirror || side == Side::Old);
         for is_transactional in [false].into_iter().chain(has_transactions.then_some(true)) {
-            let (bootstrap, stop) = (Self::addresses(side, GRPC_PORT).join(","), Signal::default());
+            let bootstrap = Self::addresses(side, GRPC_PORT).join(",");
+            let stop = Signal::default();
             let code = producer::program(plan.clone(), bootstrap, is_transactional, stop.clone());
             self.add_client(side, Job::Writer, "job-producer", stop, code);
         }

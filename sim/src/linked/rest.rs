@@ -61,7 +61,8 @@ impl Pair<'_, '_> {
             Side::BOTH.into_iter().try_for_each(|side| pair.converge(side))?;
             pair.within(WITHIN, i40::NAME, "the topics did not get their states", Self::states_are_final)?;
             pair.await_writes(healed_us)?;
-            let (open, complete_until_us) = (pair.open, pair.now_us());
+            let open = pair.open;
+            let complete_until_us = pair.now_us();
             // A commit is acknowledged before its markers are written.
             pair.within(pair.recovers_within, i19::NAME, "transactions did not end", |pair| {
                 pair.image(open)
@@ -96,7 +97,8 @@ impl Pair<'_, '_> {
     pub(super) fn end(&mut self) -> Result<(), Failure> {
         self.rest()?;
         Side::BOTH.into_iter().try_for_each(|side| self.stop_clients(side, Job::Writer))?;
-        let (open, side) = (self.open, self.group_side());
+        let open = self.open;
+        let side = self.group_side();
         if self.billing.is_some() {
             // The application's member writes too.
             self.stop_clients(side, Job::Member)?;
@@ -209,7 +211,9 @@ impl Pair<'_, '_> {
     }
 
     fn check_logs(&self, logs: &[Logs; 2], complete_until_us: u64) -> Check {
-        let (ledger, image, empty) = (self.ledger.borrow(), self.image(self.open), Log::default());
+        let ledger = self.ledger.borrow();
+        let image = self.image(self.open);
+        let empty = Log::default();
         for tp in &self.partitions() {
             let [old, new] = logs.each_ref().map(|logs| logs.get(tp).unwrap_or(&empty));
             i36_same_log::compare(
@@ -340,7 +344,8 @@ impl Pair<'_, '_> {
 
     /// Waits until the copy has the records that the open cluster shows now.
     fn catch_up(&mut self) -> Result<(), Failure> {
-        let (open, partitions) = (self.open, self.partitions());
+        let open = self.open;
+        let partitions = self.partitions();
         // A new leader's high watermark may lie below acknowledged records, until it has passed the log end of now.
         let log_ends = RefCell::new(BTreeMap::new());
         self.within(self.recovers_within, i19::NAME, "leaders do not show their records", |pair| {

@@ -19,7 +19,8 @@ const RETRY: Duration = Duration::from_millis(500);
 /// Writes to partition 0 of the topic, with a new producer after each error. Pauses for less than `pause_ms` after each
 /// transaction.
 pub(super) async fn write(world: ClientWorld, bootstrap: &str, topic: &str, pause_ms: u64, stop: &Signal) {
-    let (mut rng, session) = (world.seed.fork("transactions").rng(), world.recorder.new_session());
+    let mut rng = world.seed.fork("transactions").rng();
+    let session = world.recorder.new_session();
     let client = world.sdk(bootstrap).build().expect("the options are usable");
     while !stop.is_set() {
         let builder = client.producer().transactional_id(topic).transaction_timeout(TIMEOUT);
@@ -44,9 +45,12 @@ async fn transact(
     topic: &str,
     rng: &mut StdRng,
 ) -> Result<(), Error> {
-    let (transaction, mut sent) = (producer.begin().await?, Vec::new());
+    let transaction = producer.begin().await?;
+    let mut sent = Vec::new();
     for _ in 0..rng.random_range(1..=3) {
-        let (attempt, tp, acks) = (world.recorder.new_attempt(), Tp::new(topic, 0), Acks::All);
+        let attempt = world.recorder.new_attempt();
+        let tp = Tp::new(topic, 0);
+        let acks = Acks::All;
         let event = EventKind::Send { session, attempt, tp, acks, idempotent: true, once: true, key: None };
         world.recorder.record(&world.name, event);
         let record = Record::to(topic).partition(0).value(value_of(attempt, 40));

@@ -112,7 +112,9 @@ impl Segment {
     }
 
     fn empty(route: Route, flags: TcpFlags, ack: u32) -> Segment {
-        let (src_port, dst_port, payload) = (route.from.port, route.to.port, bytes::Bytes::new());
+        let src_port = route.from.port;
+        let dst_port = route.to.port;
+        let payload = bytes::Bytes::new();
         Segment {
             route,
             tcp: TcpSegment { src_port, dst_port, seq: 0, ack, flags, window: u16::MAX, payload },

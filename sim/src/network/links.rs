@@ -62,7 +62,8 @@ pub struct Quality {
 
 impl Quality {
     pub fn new(shortest: Duration, longest: Duration, loss: f64) -> Quality {
-        let (shortest_ms, longest_ms) = (shortest.as_millis() as u64, longest.as_millis() as u64);
+        let shortest_ms = shortest.as_millis() as u64;
+        let longest_ms = longest.as_millis() as u64;
         Quality { shortest_ms, spread_ms: longest_ms.saturating_sub(shortest_ms), loss }
     }
 
@@ -203,7 +204,8 @@ impl Links {
     }
 
     fn transmit(&mut self, segment: Segment) {
-        let (from, to) = (segment.route.from.host, segment.route.to.host);
+        let from = segment.route.from.host;
+        let to = segment.route.to.host;
         let Some(end) = self.tcp.end(segment.route) else { return };
         if end.flow.is_silent && segment.length() > 0 {
             // Segments of a closed socket can no longer arrive, so its kernel need not keep repeating them.

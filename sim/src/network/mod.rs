@@ -120,7 +120,8 @@ impl Network {
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Links, usize, usize)) {
         let mut inner = self.0.lock();
         let index = |name: &str| inner.hosts.get(name).copied().unwrap_or_else(|| panic!("no host {name}"));
-        let (from, to) = (index(from), index(to));
+        let from = index(from);
+        let to = index(to);
         change(inner.links.flushed(), from, to);
     }
 

@@ -26,7 +26,8 @@ impl Stream {
     pub(super) fn new(interface: &Interface, tcp: TcpStream) -> Stream {
         let links = &mut interface.network.0.lock().links;
         let mut tcp = links.tcp.kernels.own(interface.host, tcp);
-        let (local, peer) = (tcp.enter().local_addr(), tcp.enter().peer_addr());
+        let local = tcp.enter().local_addr();
+        let peer = tcp.enter().peer_addr();
         let route = Route::of(local.expect("it is bound").port(), peer.expect("it is connected"));
         let socket = Arc::new(Mutex::new(Socket { tcp, saved: BytesMut::new(), saved_end: false }));
         links.tcp.claim(route, &socket);

@@ -100,7 +100,9 @@ impl Tcp {
 
     /// Updates the sender's end. Returns whether the segment may leave.
     fn follow(&mut self, segment: &mut Segment, now_us: u64) -> bool {
-        let (route, flags, seq) = (segment.route, segment.tcp.flags, segment.tcp.seq);
+        let route = segment.route;
+        let flags = segment.tcp.flags;
+        let seq = segment.tcp.seq;
         if flags.syn && !flags.ack && self.end(route).is_none_or(|end| end.opened_with != Some(seq)) {
             // The peer may remember an earlier connection between the same ports.
             self.reset(route.back());

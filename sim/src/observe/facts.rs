@@ -8,7 +8,8 @@ pub type Facts = BTreeMap<String, String>;
 
 impl NodeView {
     pub fn facts(&self) -> Facts {
-        let (view, mut facts) = (&self.image, Facts::new());
+        let view = &self.image;
+        let mut facts = Facts::new();
         let mut replicas: BTreeMap<&str, usize> = BTreeMap::new();
         for (tp, intended) in &view.intended {
             let most = replicas.entry(&tp.topic).or_default();

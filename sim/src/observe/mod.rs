@@ -473,8 +473,8 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
     let intended =
         image.partitions.keys().filter_map(|tp| Some((named(image, *tp)?, image.intended_replicas(*tp))));
     let draining = image.brokers.values().filter(|broker| broker.draining).map(|broker| broker.id.0);
-    let (draining, cordoned): (BTreeSet<u64>, BTreeSet<u64>) =
-        (draining.collect(), image.cordoned.iter().map(|id| id.0).collect());
+    let draining: BTreeSet<u64> = draining.collect();
+    let cordoned: BTreeSet<u64> = image.cordoned.iter().map(|id| id.0).collect();
     let unclean_topics = image.topics.values().filter(allows).map(|topic| topic.name.clone());
     ImageView {
         index: image.index,

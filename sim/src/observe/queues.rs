@@ -32,7 +32,8 @@ impl ProgressView {
 pub(super) fn view_of(image: &Image) -> BTreeMap<(Arc<str>, Tp), ProgressView> {
     let views = image.progress.iter().filter_map(|(group, tp, progress)| {
         let open = progress.open().map(|(at, state)| (at.start.0..at.end.0, state.deliveries.into()));
-        let (next, has_delayed) = (progress.cursor.next.0, progress.cursor.delayed_from.is_some());
+        let next = progress.cursor.next.0;
+        let has_delayed = progress.cursor.delayed_from.is_some();
         Some(((group.clone(), named(image, tp)?), ProgressView { next, open: open.collect(), has_delayed }))
     });
     views.collect()

@@ -129,7 +129,8 @@ pub fn transfer_raft_leadership(harness: &mut Harness<'_>, to: u64) -> Result<()
 
 /// Lets a new client delete the records below an offset, and waits for its end.
 pub fn delete_records(harness: &mut Harness<'_>, tp: &Tp, before: i64) -> Result<(), Failure> {
-    let (bootstrap, tp) = (harness.world.bootstrap(), TopicPartition::new(&*tp.topic, tp.partition));
+    let bootstrap = harness.world.bootstrap();
+    let tp = TopicPartition::new(&*tp.topic, tp.partition);
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&bootstrap).build().expect("the options are usable");
         delete_before(&world, world.recorder.new_session(), &client, &tp, before).await;

@@ -124,7 +124,8 @@ fn fail_syncs_at(harness: &mut Harness<'_>, places: &[&str]) -> Result<(), Failu
             };
             harness.require(seconds(60), "a page of Raft's log was nearly full", crosses)?;
         }
-        let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
+        let before = hit_of(harness, leader);
+        let life = harness.world.node(leader).lives();
         harness.fail_disk(leader, FaultKind::FsyncError, SimFault::eio(SimOp::Sync).on(place));
         harness.require(seconds(30), "a sync failed", |harness| hit_of(harness, leader) > before)?;
         let node = |harness: &Harness<'_>| {
@@ -174,7 +175,8 @@ fn disk_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     harness.settle()?;
     // While rolling: there is no space for the next segment's file.
     let (leader, ..) = get_trio(harness, &tp)?;
-    let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
+    let before = hit_of(harness, leader);
+    let life = harness.world.node(leader).lives();
     harness.fail_disk(leader, FaultKind::DiskFull, SimFault::enospc(SimOp::Create).on("/logs/"));
     harness.require(seconds(20), "a roll found no space", |harness| hit_of(harness, leader) > before)?;
     harness.run_for(seconds(1))?;
@@ -183,7 +185,8 @@ fn disk_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // In the journal, which must not miss any record afterwards.
     for _ in 0..3 {
         let (leader, ..) = get_trio(harness, &tp)?;
-        let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
+        let before = hit_of(harness, leader);
+        let life = harness.world.node(leader).lives();
         harness.fail_disk(leader, FaultKind::DiskFull, SimFault::enospc(SimOp::Write).on("/journal/"));
         harness
             .require(seconds(20), "the journal found no space", |harness| hit_of(harness, leader) > before)?;
@@ -233,13 +236,15 @@ pub const CHECKPOINT_FULL: Scenario = Scenario {
 
 fn checkpoint_full(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let (leader, ..) = get_trio(harness, &first_partition())?;
-    let (before, life) = (hit_of(harness, leader), harness.world.node(leader).lives());
+    let before = hit_of(harness, leader);
+    let life = harness.world.node(leader).lives();
     let full = SimFault::enospc(SimOp::Create).on("/checkpoint").always();
     harness.fail_disk(leader, FaultKind::DiskFull, full);
     harness
         .require(seconds(30), "a checkpoint found no space", |harness| hit_of(harness, leader) > before)?;
     // Counts generations instead of files, because a journal that is reused too early gets no new files.
-    let (wanted, until_us) = (journal_generation(harness, leader) + 3, harness.world.now_us() + 30_000_000);
+    let wanted = journal_generation(harness, leader) + 3;
+    let until_us = harness.world.now_us() + 30_000_000;
     while journal_generation(harness, leader) < wanted {
         if harness.world.now_us() > until_us {
             return Err(not_provoked("the journal did not continue without a checkpoint"));
@@ -308,7 +313,8 @@ fn crash_points(harness: &mut Harness<'_>) -> Result<(), Failure> {
         views.flat_map(|view| view.replicas.values()).map(|at| at.log_start).max().unwrap_or(0)
     };
     harness.require(seconds(30), "retention began", |harness| rolls(harness) > 0)?;
-    let (before, mut hits) = (rolls(harness), 0);
+    let before = rolls(harness);
+    let mut hits = 0;
     for _ in 0..10 {
         harness.wait(seconds(20), |harness| {
             harness.world.views().len() == 3 && harness.leader_of(&first_partition()).is_some()

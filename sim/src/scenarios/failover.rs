@@ -66,7 +66,8 @@ fn double_failover(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let tp = first_partition();
     let (leader, second, last) = get_trio(harness, &tp)?;
     let epoch = |harness: &Harness<'_>| harness.partition(&tp).leader_epoch;
-    let (began, before) = (harness.world.now_us(), epoch(harness));
+    let began = harness.world.now_us();
+    let before = epoch(harness);
     for (victim, back_in) in [(leader, ms(200)), (second, ms(300)), (last, ms(300))] {
         let leads = |harness: &Harness<'_>| harness.partition(&tp).leader == Some(victim);
         if !harness.wait(seconds(3), leads)? {
@@ -215,7 +216,8 @@ fn hw_regression(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     if !harness.wait(seconds(10), |harness| harness.leader_of(&tp) == Some(second))? {
         return Ok(false);
     }
-    let (led, older) = (harness.world.now_us(), high(harness, second) < visible);
+    let led = harness.world.now_us();
+    let older = high(harness, second) < visible;
     harness.wait(seconds(10), |harness| high(harness, second) >= visible)?;
     Ok(older && harness.world.now_us() - led >= 1_000_000)
 }

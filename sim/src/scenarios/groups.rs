@@ -233,7 +233,8 @@ fn offset_rewind(harness: &mut Harness<'_>) -> Result<(), Failure> {
         }
         let Some(coordinator) = harness.coordinator(&harness.agreed(), GROUP) else { continue };
         harness.lose_power(coordinator, strandline_storage::disk::sim::UnsyncedData::Lost);
-        let (told, now) = (harness.history.len(), harness.world.now_us());
+        let told = harness.history.len();
+        let now = harness.world.now_us();
         let succeeded = harness.wait(seconds(10), |harness| {
             harness.coordinator(&harness.agreed(), GROUP).is_some_and(|id| id != coordinator)
                 && harness.history[told..].iter().any(|event| {
@@ -275,7 +276,8 @@ fn late_generation(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let member_ids = |harness: &Harness<'_>| {
         harness.agreed().groups.get(GROUP).map(|group| Vec::from_iter(group.members.keys().cloned()))
     };
-    let (next, first) = (generation(&harness.agreed()), member_ids(harness));
+    let next = generation(&harness.agreed());
+    let first = member_ids(harness);
     harness.repair(held);
     let is_replaced =
         |harness: &Harness<'_>| generation(&harness.agreed()) == next && member_ids(harness) != first;
@@ -367,7 +369,8 @@ fn rebalance_storm(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // No disturbance from here on, for twice the session timeout.
     harness.until(seconds(12), "the group did not stop rebalancing", at_rest)?;
     // A returning member changes assignments but must not evict others.
-    let (before, told) = (generation(&harness.agreed()), harness.history.len());
+    let before = generation(&harness.agreed());
+    let told = harness.history.len();
     let away = harness.crash_client("member-7");
     harness.run_for(ms(500))?;
     harness.repair(away);
@@ -483,7 +486,8 @@ pub const UNKNOWN_OUTCOME: Scenario = Scenario {
 };
 
 fn unknown_outcome(harness: &mut Harness<'_>) -> Result<(), Failure> {
-    let (unknown, nodes) = (harness.work.unknown, harness.world.node_ids());
+    let unknown = harness.work.unknown;
+    let nodes = harness.world.node_ids();
     let ends = |harness: &Harness<'_>| {
         let views = harness.world.views().values();
         views.flat_map(|view| view.replicas.get(&first_partition())).map(|at| at.high_watermark).max()

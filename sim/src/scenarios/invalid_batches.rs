@@ -29,7 +29,8 @@ fn lying_client(harness: &mut Harness<'_>) -> Result<(), Failure> {
         let what = format!("node {dead} died of what a client sent");
         return Err(Failure::Safety(Violation { invariant: "I18-resources", what }));
     }
-    let (mut taken, mut refused) = (0, 0);
+    let mut taken = 0;
+    let mut refused = 0;
     for event in &harness.history {
         let EventKind::Sent { session, outcome, .. } = &event.kind else { continue };
         if harness

@@ -31,7 +31,8 @@ pub const KILLED_AFTER_DELETION: Scenario = Scenario {
 
 /// The page cache survives a kill, so no record may be lost. The oracle would excuse a loss after the unclean election.
 fn killed_after_deletion(harness: &mut Harness<'_>) -> Result<(), Failure> {
-    let (tp, shell) = (first_partition(), Shell::open(harness, "auditor"));
+    let tp = first_partition();
+    let shell = Shell::open(harness, "auditor");
     let leader = harness.leader_of(&tp).ok_or_else(|| not_provoked("there is no leader"))?;
     // Appends bypass the journal only after a checkpoint.
     harness.run_for(seconds(1))?;

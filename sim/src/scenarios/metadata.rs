@@ -383,11 +383,14 @@ pub const OLDER_METADATA: Scenario = Scenario {
 /// waits there for as long as it reaches no majority.
 fn start_end_reader(harness: &mut Harness<'_>, name: &str) -> Rc<Cell<u32>> {
     let rounds = Rc::new(Cell::new(0_u32));
-    let (bootstrap, stop, finished) = (harness.world.bootstrap(), harness.stop.clone(), rounds.clone());
+    let bootstrap = harness.world.bootstrap();
+    let stop = harness.stop.clone();
+    let finished = rounds.clone();
     let code = async move |world: ClientWorld| {
         let client =
             world.sdk(&bootstrap).operation_timeout(seconds(1)).build().expect("the options are usable");
-        let (session, tp) = (world.recorder.new_session(), first_partition());
+        let session = world.recorder.new_session();
+        let tp = first_partition();
         let wanted = TopicPartition::new(&*tp.topic, tp.partition);
         while !stop.is_set() {
             if let Err(error) = client.refresh().await {

@@ -51,7 +51,8 @@ impl Scenario {
     /// Waits until every kind of client is working, then runs the script.
     pub fn run(&self, harness: &mut Harness<'_>) -> Result<(), Failure> {
         harness.until(Duration::from_secs(30), "the clients did not begin to work", |harness| {
-            let (work, plan) = (&harness.work, &harness.plan);
+            let work = &harness.work;
+            let plan = &harness.plan;
             let idle = work.acknowledged < 20 * plan.producers as u64
                 || (plan.readers > 0 && work.read == 0)
                 || (plan.members > 0 && work.commits == 0);

@@ -73,8 +73,10 @@ fn lost_answer(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let asked = nodes_except(harness, &[controller])[0];
     let name = format!("short-lived-{}", harness.world.now_us());
     let (go, told): (Signal, Arc<Mutex<Option<strandline_client::Result<()>>>>) = Default::default();
-    let (address, wanted, stop, answer) =
-        (harness.world.address_of(asked), name.clone(), go.clone(), told.clone());
+    let address = harness.world.address_of(asked);
+    let wanted = name.clone();
+    let stop = go.clone();
+    let answer = told.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let made = client.admin().create_topic(NewTopic::new(&wanted).partitions(1)).await;

@@ -52,7 +52,8 @@ fn replaced_at_minimum(harness: &mut Harness<'_>) -> Result<(), Failure> {
 
 /// Creates a topic that needs two replicas in sync, and has a replica on [`NODE`].
 fn create_topic(operator: &mut Operator<'_, '_>, replicas: usize) -> Result<Arc<str>, Failure> {
-    let (topic, replicas) = (operator.new_topic_name(), Some(replicas));
+    let topic = operator.new_topic_name();
+    let replicas = Some(replicas);
     let spec =
         TopicSpec { topic: topic.clone(), partitions: 3, replicas, may_grow: false, min_insync: Some(2) };
     operator.insist(Command::CreateTopic(spec))?;

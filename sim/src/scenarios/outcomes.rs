@@ -21,7 +21,8 @@ pub const DEPOSED_LEADER: Scenario = Scenario {
 };
 
 fn deposed_leader(harness: &mut Harness<'_>) -> Result<bool, Failure> {
-    let (tp, unknown) = (first_partition(), harness.work.unknown);
+    let tp = first_partition();
+    let unknown = harness.work.unknown;
     let (leader, one, other) = get_trio(harness, &tp)?;
     let slow = harness.slow_disk(one, ms(100));
     harness.require(seconds(5), "both followers had an unconfirmed batch", |harness| {
@@ -50,7 +51,8 @@ pub const EXPIRED_IN_FLIGHT: Scenario = Scenario {
 };
 
 fn expired_in_flight(harness: &mut Harness<'_>) -> Result<bool, Failure> {
-    let (tp, unknown) = (first_partition(), harness.work.unknown);
+    let tp = first_partition();
+    let unknown = harness.work.unknown;
     let (leader, ..) = get_trio(harness, &tp)?;
     let cut = harness.cut(&hosts(harness.world.node_ids()), &[PRODUCER.to_owned()]);
     // The delivery timeout is 20 s, and the producer needs some of it to connect again.

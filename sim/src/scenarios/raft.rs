@@ -183,7 +183,8 @@ fn ask(
     request: impl AsyncFnOnce(Admin) -> strandline_client::Result<()> + Clone + 'static,
 ) -> Result<strandline_client::Result<()>, Failure> {
     let told: Arc<Mutex<Option<strandline_client::Result<()>>>> = Arc::default();
-    let (address, answer) = (harness.world.address_of(node), told.clone());
+    let address = harness.world.address_of(node);
+    let answer = told.clone();
     let code = async move |world: ClientWorld| {
         let client = world.sdk(&address).build().expect("the options are usable");
         let result = request.clone()(client.admin()).await;
@@ -226,7 +227,9 @@ fn metadata_behind(harness: &mut Harness<'_>) -> Result<bool, Failure> {
 async fn storm(world: ClientWorld, bootstrap: String, topic: String, stop: Signal) {
     let client = world.sdk(&bootstrap).build().expect("the options are usable");
     let one = |number: u64| {
-        let (client, topic, stop) = (client.clone(), topic.clone(), stop.clone());
+        let client = client.clone();
+        let topic = topic.clone();
+        let stop = stop.clone();
         async move {
             for round in 0.. {
                 if stop.is_set() {
@@ -260,7 +263,8 @@ pub fn frequent_snapshots(config: &mut NodeConfig) {
 /// Starts a client that changes metadata until the returned signal is set.
 pub fn start_storm(harness: &mut Harness<'_>) -> Signal {
     let stop = Signal::default();
-    let (bootstrap, topic) = (harness.world.bootstrap(), harness.plan.topics[0].name.clone());
+    let bootstrap = harness.world.bootstrap();
+    let topic = harness.plan.topics[0].name.clone();
     let told = stop.clone();
     let code = async move |world| storm(world, bootstrap.clone(), topic.clone(), told.clone()).await;
     harness.world.add_client(&format!("storm-{}", harness.world.now_us()), software(code));
@@ -435,7 +439,8 @@ fn disruptive_server(harness: &mut Harness<'_>) -> Result<(), Failure> {
     let known =
         |harness: &Harness<'_>, id| harness.world.views().get(&id).map_or(0, |view| view.raft.committed);
     let term = |harness: &Harness<'_>| others.iter().map(|id| harness.world.views()[id].raft.term).max();
-    let (before, stood) = (term(harness), known(harness, deaf));
+    let before = term(harness);
+    let stood = known(harness, deaf);
     harness.run_for(seconds(6))?;
     let after = term(harness);
     if known(harness, deaf) > stood + 2 || known(harness, others[0]) <= stood {
@@ -453,7 +458,8 @@ fn disruptive_server(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // Ten election timeouts. The deaf voter is heard again. With pre-vote it asks before it becomes a
     // candidate, and no other node has a reason to support it.
     harness.run_for(seconds(4))?;
-    let (leads, now) = (harness.controller(), term(harness));
+    let leads = harness.controller();
+    let now = term(harness);
     if leads == Some(controller) && now == after {
         return Ok(());
     }

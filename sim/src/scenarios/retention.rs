@@ -48,7 +48,8 @@ fn retention_under_reader(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let start = |harness: &Harness<'_>| {
         harness.leader_of(&tp).and_then(|leader| harness.replica(leader, &tp)).map_or(0, |at| at.log_start)
     };
-    let (told, stood) = (harness.history.len(), end(harness));
+    let told = harness.history.len();
+    let stood = end(harness);
     let paused = harness.pause("reader-0");
     if !harness.wait(seconds(40), |harness| start(harness) > stood)? {
         return Ok(false);

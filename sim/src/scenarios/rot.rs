@@ -108,7 +108,9 @@ fn journal_rot(harness: &mut Harness<'_>) -> Result<bool, Failure> {
     let trio = harness.partition(&tp).replicas.clone();
     // Waits for this replica's last record, followed by so much other data that the damage cannot look like
     // the torn end of the journal.
-    let (mut flushed, mut file, mut end) = (0, PathBuf::new(), 0);
+    let mut flushed = 0;
+    let mut file = PathBuf::new();
+    let mut end = 0;
     let has_moved_on = |harness: &Harness<'_>| {
         let written = harness.world.node(one).machine().disk.last_write(".journal");
         let (Some(at), Some(written)) = (harness.replica(one, &tp), written) else { return false };

@@ -56,7 +56,8 @@ impl Terminal {
     fn begin(&self, recorder: &Recorder, session: Session) -> Option<(Invocation, Option<Duration>)> {
         let mut state = self.0.lock();
         let State::Submitted(invocation, gives_up_after) = &*state else { return None };
-        let (begun, call) = ((invocation.clone(), *gives_up_after), recorder.new_call());
+        let begun = (invocation.clone(), *gives_up_after);
+        let call = recorder.new_call();
         recorder.record(NAME, EventKind::Command { session, call, invocation: invocation.clone() });
         *state = State::Running(session, call);
         Some(begun)

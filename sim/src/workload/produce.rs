@@ -161,7 +161,8 @@ pub async fn produce(world: ClientWorld, plan: ProducerPlan, stop: Signal) {
         let tp = Tp::new(plan.topic.as_str(), partition);
         // Records that are repeated later may be appended out of order, so the order of an idempotent
         // producer is not expected.
-        let (acks, idempotent) = (plan.acks, plan.idempotent && !keyed);
+        let acks = plan.acks;
+        let idempotent = plan.idempotent && !keyed;
         // Without idempotence the SDK does not repeat records that got no answer.
         let sent = EventKind::Send { session, attempt, tp, acks, idempotent, once: true, key };
         world.recorder.record(&world.name, sent);

@@ -99,8 +99,10 @@ fn impatient_client(world: &ClientWorld, bootstrap: &str) -> Client {
 
 /// The prober of one topic.
 pub async fn probe(world: ClientWorld, bootstrap: &str, topic: &str, stop: &Signal) {
-    let (client, session) = (impatient_client(&world, bootstrap), world.recorder.new_session());
-    let (tp, mut rng) = (TopicPartition::new(topic, 0), world.seed.fork("prober").rng());
+    let client = impatient_client(&world, bootstrap);
+    let session = world.recorder.new_session();
+    let tp = TopicPartition::new(topic, 0);
+    let mut rng = world.seed.fork("prober").rng();
     let mut deep_rounds = if topic == ARCHIVE { DEEP_DELETION_ROUNDS } else { 0 };
     while !stop.is_set() {
         let probe = probe_once(&world, session, &client, &tp, &mut rng).await.unwrap_or_else(|error| {
@@ -160,7 +162,8 @@ async fn probe_once(
 
 /// The switcher.
 pub async fn switch(world: ClientWorld, bootstrap: &str, stop: &Signal) {
-    let (client, mut rng) = (impatient_client(&world, bootstrap), world.seed.fork("switcher").rng());
+    let client = impatient_client(&world, bootstrap);
+    let mut rng = world.seed.fork("switcher").rng();
     while !stop.is_set() {
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..4_000))).await;
         let wanted = [(ENABLE, rng.random_bool(0.75)), (COPY_DISABLE, rng.random_bool(0.2))];

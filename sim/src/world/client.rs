@@ -49,7 +49,8 @@ pub struct ClientWorld {
 impl ClientWorld {
     /// Builder for an SDK client on this world's network, clock and randomness.
     pub fn sdk(&self, bootstrap: &str) -> strandline_client::ClientBuilder {
-        let (clock, recorder) = (self.clock.clone(), self.recorder.clone());
+        let clock = self.clock.clone();
+        let recorder = self.recorder.clone();
         let builder = strandline_client::Client::builder()
             .bootstrap(bootstrap)
             .client_id(&*self.name)
@@ -133,13 +134,19 @@ impl ClientHost {
     }
 
     pub(super) fn software(&self) -> Software {
-        let (name, software, seed) = (self.name.clone(), self.software.clone(), self.seed);
-        let (recorder, clock, current) = (self.recorder.clone(), self.clock.clone(), self.current.clone());
-        let (interface, connections) = (self.interface.clone(), self.connections.clone());
+        let name = self.name.clone();
+        let software = self.software.clone();
+        let seed = self.seed;
+        let recorder = self.recorder.clone();
+        let clock = self.clock.clone();
+        let current = self.current.clone();
+        let interface = self.interface.clone();
+        let connections = self.connections.clone();
         let login = self.login.clone();
         Rc::new(move || {
             let (number, life) = current.lock().clone();
-            let (host, trace) = (name.clone(), recorder.trace.clone());
+            let host = name.clone();
+            let trace = recorder.trace.clone();
             let world = ClientWorld {
                 name: name.clone(),
                 life: number,

@@ -41,7 +41,8 @@ impl World {
     /// Applies a fault that destroys stored data, and lets the oracle see what is left.
     pub fn damage<T>(&mut self, id: u64, fault: impl FnOnce(&SimDisk) -> T) -> T {
         let disk = &self.node(id).machine().disk;
-        let (before, result) = (disk.fork(0), fault(disk));
+        let before = disk.fork(0);
+        let result = fault(disk);
         self.compare_disk(id, &before);
         result
     }

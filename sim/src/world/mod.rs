@@ -399,7 +399,8 @@ impl World {
         let bucket = self.bucket.as_ref().map(SimBucket::connect);
         let node =
             NodeHost::new(config, &self.network, bucket, self.seed.fork("node").nth(id), self.trace.clone());
-        let (name, software) = (node.name().to_owned(), node.software());
+        let name = node.name().to_owned();
+        let software = node.software();
         self.hosts.add(&name, software);
         self.copies.add_disk(id, node.machine().disk.clone());
         self.trace.note(&name, format_args!("starts for the first time"));
@@ -441,7 +442,8 @@ impl World {
     pub fn add_client(&mut self, name: &str, software: ClientSoftware) {
         let interface = self.network.add_host(name);
         let seed = self.seed.fork("client").fork(name);
-        let (recorder, login) = (self.recorder.clone(), self.login.clone());
+        let recorder = self.recorder.clone();
+        let login = self.login.clone();
         let client = ClientHost::new(name, interface, software, seed, recorder, login);
         self.hosts.add(name, client.software());
         self.clients.insert(Arc::from(name), client);

@@ -85,7 +85,8 @@ impl NodeHost {
         config.advertise_grpc = Some(HostPort::new(&*host, GRPC_PORT));
         config.advertise_peer = Some(HostPort::new(&*host, PEER_PORT));
         config.advertise_kafka = config.listen_kafka.as_ref().map(|_| HostPort::new(&*host, KAFKA_PORT));
-        let (disk, pace) = (SimDisk::new(seed.fork("disk").value()), DiskPace::default());
+        let disk = SimDisk::new(seed.fork("disk").value());
+        let pace = DiskPace::default();
         let machine = Machine {
             interface: network.add_host(&host),
             host,

@@ -214,7 +214,8 @@ impl SimBucket {
 
     /// Returns a separate bucket with the same objects, and with the deleted ones that `revives` chooses.
     pub fn copy(&self, revives: impl Fn(&str) -> bool) -> SimBucket {
-        let (copy, store) = (SimBucket::default(), self.store.lock());
+        let copy = SimBucket::default();
+        let store = self.store.lock();
         let all = store.deleted.iter().filter(|(path, _)| revives(path)).chain(&store.objects);
         copy.store.lock().objects = all.map(|(path, content)| (path.clone(), content.clone())).collect();
         copy
@@ -369,10 +370,12 @@ struct Call<'a> {
 
 impl Call<'_> {
     fn begin(handle: &SimBucket, count: fn(&mut Counts)) -> Call<'_> {
-        let (own, parent) = (handle.own.lock(), handle.parent.lock());
+        let own = handle.own.lock();
+        let parent = handle.parent.lock();
         let store = own.elsewhere.as_ref().or(parent.elsewhere.as_ref()).unwrap_or(&handle.store).clone();
         count(&mut store.lock().counts);
-        let (one, all) = (own.faults, parent.faults);
+        let one = own.faults;
+        let all = parent.faults;
         let faults = Faults {
             outage: one.outage || all.outage,
             delay: one.delay + all.delay,
@@ -386,7 +389,8 @@ impl Call<'_> {
     }
 
     fn count_upload(&mut self) {
-        let (mut route, mut store) = (self.handle.own.lock(), self.handle.store.lock());
+        let mut route = self.handle.own.lock();
+        let mut store = self.handle.store.lock();
         route.uploads += 1;
         store.uploads_max = store.uploads_max.max(route.uploads);
         self.is_upload = true;

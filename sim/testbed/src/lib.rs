@@ -40,7 +40,8 @@ const CLOCK_LEAD: Duration = Duration::from_secs(86_400);
 /// After ten simulated minutes, if a task keeps time from passing, or if a task of a process panics.
 #[track_caller]
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
-    let (future, mut output) = (Box::pin(future), None);
+    let future = Box::pin(future);
+    let mut output = None;
     world().run(std::pin::pin!(async { output = Some(future.await) }));
     output.expect("the future is ready")
 }

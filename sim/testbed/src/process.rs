@@ -37,7 +37,8 @@ impl Process {
     pub fn new() -> Process {
         let mut processes = world().processes.borrow_mut();
         let seed = processes.len() as u64 + 1;
-        let (runtime, pace) = (step::paused_runtime(seed), DiskPace::default());
+        let runtime = step::paused_runtime(seed);
+        let pace = DiskPace::default();
         let on_fatal =
             Arc::new(|worker: &str, error: &io::Error| eprintln!("worker '{worker}' failed: {error}"));
         // The disk only matters if reads take time.

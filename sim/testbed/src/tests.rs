@@ -8,7 +8,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[test]
 fn all_clocks_keep_pace_also_while_a_process_hangs() {
     run_for(SECOND);
-    let (process, began) = (Process::with_test_clock(), Instant::now());
+    let process = Process::with_test_clock();
+    let began = Instant::now();
     let woken = process.spawn(async {
         sleep(2 * SECOND).await;
         Instant::now()
@@ -23,7 +24,8 @@ fn all_clocks_keep_pace_also_while_a_process_hangs() {
 
 #[test]
 fn a_dropped_process_closes_its_connections_and_frees_its_address() {
-    let (process, mut listener) = (Process::new(), net::listen("a:1").unwrap());
+    let process = Process::new();
+    let mut listener = net::listen("a:1").unwrap();
     process.spawn(async move {
         let mut stream = listener.accept().await;
         stream.write_u8(7).await.unwrap();

@@ -129,8 +129,11 @@ impl SimWorkers {
 impl WorkerHost for SimWorkers {
     fn spawn(&self, mut worker: Box<dyn Worker>) -> Waker {
         let woken = Arc::new((AtomicBool::new(true), Notify::new()));
-        let (mine, life, on_fatal) = (woken.clone(), self.life.clone(), self.on_fatal.clone());
-        let (disk, pace) = (self.disk.clone(), self.pace.clone());
+        let mine = woken.clone();
+        let life = self.life.clone();
+        let on_fatal = self.on_fatal.clone();
+        let disk = self.disk.clone();
+        let pace = self.pace.clone();
         let mut rng = StdRng::seed_from_u64(self.seeds.lock().random());
         tokio::spawn(async move {
             while !life.is_over() {
@@ -179,7 +182,9 @@ mod tests {
 
     #[test]
     fn only_reads_outside_of_workers_delay_the_runtime() {
-        let (pace, disk, each) = (DiskPace::default(), SimDisk::new(1), Duration::from_millis(200));
+        let pace = DiskPace::default();
+        let disk = SimDisk::new(1);
+        let each = Duration::from_millis(200);
         let path = Path::new("/file");
         disk.write_file_atomically(path, b"content").unwrap();
         let file = disk.open(path, OpenMode::ReadWrite).unwrap();

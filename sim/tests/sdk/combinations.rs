@@ -22,8 +22,8 @@ fn streams_repeat_no_record_of_a_committed_transaction() {
     with_topic(2, 10, async |_, own| {
         let mut consumer = reader(&own).group("g").auto_commit(false).build()?;
         consumer.assign([tp(0), tp(1)])?;
-        let (mut good, mut failing) =
-            (consumer.partition_stream(&tp(0))?, consumer.partition_stream(&tp(1))?);
+        let mut good = consumer.partition_stream(&tp(0))?;
+        let mut failing = consumer.partition_stream(&tp(1))?;
         let producer = own.producer().transactional_id("copy").build()?;
         for offset in 0..2 {
             assert_eq!(good.recv().await.unwrap().offset, offset);

@@ -131,8 +131,9 @@ fn a_position_outside_of_the_log_follows_the_reset_policy() {
 #[test]
 fn offsets_are_found_by_time() {
     with_topic(1, 0, async |_, own| {
-        let (producer, consumer, base) =
-            (own.producer().build()?, reader(&own).build()?, own.now_ms() - 1000);
+        let producer = own.producer().build()?;
+        let consumer = reader(&own).build()?;
+        let base = own.now_ms() - 1000;
         assert_eq!((consumer.beginning_offset(&tp(0)).await?, consumer.end_offset(&tp(0)).await?), (0, 0));
         for time in [10, 30, 20] {
             drop(producer.send(Record::to("t").timestamp_ms(base + time)).await?);
@@ -169,7 +170,8 @@ fn a_wider_assignment_keeps_positions_and_pauses() {
 fn a_commit_keeps_its_metadata() {
     with_topic(2, 10, async |_, own| {
         let position = OffsetAndMetadata { metadata: "grüße\0".to_owned(), ..OffsetAndMetadata::new(4) };
-        let (consumer, offsets) = (reader(&own).group("g").build()?, BTreeMap::from([(tp(0), position)]));
+        let consumer = reader(&own).group("g").build()?;
+        let offsets = BTreeMap::from([(tp(0), position)]);
         consumer.commit_offsets(&offsets).await?;
         assert_eq!(consumer.committed(&[tp(0), tp(1)]).await?, offsets);
         Ok(())

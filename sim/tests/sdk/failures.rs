@@ -57,7 +57,8 @@ fn a_dead_cluster_shows_in_the_state_and_the_retry_cause() {
 fn each_call_has_one_deadline() {
     with_topic(1, 1, async |node, own| {
         let hasty = builder(node).operation_timeout(ms(3000)).build()?;
-        let (admin, mut consumer) = (hasty.admin(), member(reader(&hasty))?);
+        let admin = hasty.admin();
+        let mut consumer = member(reader(&hasty))?;
         take(&mut consumer, 1).await?;
         node.hang(ms(60_000));
         let mut start = Instant::now();
@@ -113,7 +114,8 @@ fn a_forbidden_topic_is_an_error_until_it_is_allowed() {
         assert_eq!(admin.remove_acls(&[AclFilter::default()], true).await?.len(), 1);
 
         let ann = log_in("ann")?;
-        let (producer, mut consumer) = (ann.producer().build()?, member(reader(&ann))?);
+        let producer = ann.producer().build()?;
+        let mut consumer = member(reader(&ann))?;
         assert!(take(&mut consumer, 1).await.unwrap_err().is_access_denied());
         assert!(producer.send(Record::to("t")).await.unwrap_err().is_access_denied());
         admin.add_access_rules(&[allow(ResourceType::Topic, "t")]).await?;
@@ -134,8 +136,10 @@ fn a_forbidden_topic_is_an_error_until_it_is_allowed() {
 fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
     async fn test(nodes: &[Node]) -> Result<()> {
         create(&nodes[0], "t", 3, 0).await?;
-        let (writing, reading) = (client(&nodes[0]), client(&nodes[0]));
-        let (producer, mut consumer) = (writing.producer().build()?, reader(&reading).build()?);
+        let writing = client(&nodes[0]);
+        let reading = client(&nodes[0]);
+        let producer = writing.producer().build()?;
+        let mut consumer = reader(&reading).build()?;
         let leader = writing.admin().cluster_status().await?.raft_leader.unwrap();
         let topic = writing.topic("t").await?;
         let partition = topic.partitions.iter().find(|p| p.leader == Some(leader)).unwrap().partition;
@@ -143,7 +147,8 @@ fn a_frozen_leader_costs_half_a_second_more_than_its_election() {
         let record = Record::to("t").partition(partition);
         producer.send_and_wait(record.clone()).await?;
         take(&mut consumer, 1).await?;
-        let (observer, other) = (client(&nodes[0]).admin(), nodes[leader as usize % 3].grpc());
+        let observer = client(&nodes[0]).admin();
+        let other = nodes[leader as usize % 3].grpc();
         nodes[leader as usize - 1].hang(ms(60_000));
         let elected = async {
             loop {

@@ -112,7 +112,8 @@ fn a_member_that_exceeds_max_poll_interval_loses_its_partitions_and_joins_again(
 fn a_static_member_restarts_without_a_rebalance_and_is_fenced_by_its_double() {
     with_topic(2, 0, async |_, own| {
         let start = |id: &str| member(reader(&own).group_instance_id(id).assignors([Assignor::Range]));
-        let (mut one, mut other) = (start("one")?, start("other")?);
+        let mut one = start("one")?;
+        let mut other = start("other")?;
         run(&mut [&mut one, &mut other], 10_000).await?;
         let before = (one.assignment(), other.membership());
         one.close().await?;

@@ -95,7 +95,8 @@ async fn next_offset(consumer: &mut Consumer) -> Result<i64> {
 
 /// Polls the consumers in turn for this long, and returns their records.
 async fn run(consumers: &mut [&mut Consumer], millis: u64) -> Result<Vec<ConsumerRecord>> {
-    let (end, mut records) = (Instant::now() + ms(millis), Vec::new());
+    let end = Instant::now() + ms(millis);
+    let mut records = Vec::new();
     while Instant::now() < end {
         for consumer in consumers.iter_mut() {
             records.extend(consumer.poll(1000, ms(100)).await?);

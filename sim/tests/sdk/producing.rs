@@ -48,7 +48,8 @@ fn absent_and_empty_parts_stay_apart_with_each_codec() {
         for codec in
             [Compression::None, Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd]
         {
-            let (producer, empty) = (own.producer().compression(codec).build()?, RecordRef::to("t"));
+            let producer = own.producer().compression(codec).build()?;
+            let empty = RecordRef::to("t");
             for record in
                 [empty, empty.key("").value(""), empty.key(&[0xff_u8]).value(&text).headers(&headers)]
             {
@@ -73,7 +74,8 @@ fn the_delivery_and_the_consumer_agree_on_the_timestamp() {
         let appended =
             NewTopic::new("appended").partitions(1).config("message.timestamp.type", "LogAppendTime");
         own.admin().create_topic(appended).await?;
-        let (producer, earlier) = (own.producer().build()?, own.now_ms() - 5000);
+        let producer = own.producer().build()?;
+        let earlier = own.now_ms() - 5000;
         for topic in ["t", "appended"] {
             let delivery = producer.send_and_wait(Record::to(topic).timestamp_ms(earlier)).await?;
             let page = own

@@ -143,7 +143,9 @@ impl Log {
     }
 
     pub fn start_flush(&mut self, token: FlushToken) {
-        let (start, records, beginnings) = (self.start, self.records.clone(), self.beginnings);
+        let start = self.start;
+        let records = self.records.clone();
+        let beginnings = self.beginnings;
         self.begun += 1;
         self.flushes.push(Flush { token, start, records, beginnings, number: self.begun });
     }

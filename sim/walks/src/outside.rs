@@ -12,7 +12,8 @@ impl World {
         if !node.up {
             return None;
         }
-        let (durable, end) = (node.log.durable, node.log.end());
+        let durable = node.log.durable;
+        let end = node.log.end();
         let keep = durable + dice.below((end - durable + 1) as u64) as i64;
         self.stats.lost_tails += u64::from(keep < end);
         match node.log.old.take() {
@@ -84,7 +85,8 @@ impl World {
     }
 
     pub fn damage(&mut self, dice: &mut Dice) -> Option<String> {
-        let (id, at) = (dice.broker(), dice.below(64));
+        let id = dice.broker();
+        let at = dice.below(64);
         let node = self.nodes.get_mut(&id)?;
         if !node.up || node.replica.is_damaged() || node.log.durable == node.log.start {
             return None;

@@ -81,7 +81,8 @@ impl World {
     }
 
     fn produce(&mut self, dice: &mut Dice) -> Option<String> {
-        let (id, now_ms) = (dice.broker(), self.now_ms);
+        let id = dice.broker();
+        let now_ms = self.now_ms;
         let node = self.nodes.get_mut(&id)?;
         let Position::Leader(leader) = &mut node.position else { return None };
         let acks = if dice.one_in(4) { Acks::Leader } else { Acks::All };
@@ -149,7 +150,8 @@ impl World {
             }
             Position::Follower(follower) => {
                 let ack = follower.flushed(flush.token, end);
-                let (to, leader_epoch) = (follower.leader(), follower.epoch());
+                let to = follower.leader();
+                let leader_epoch = follower.epoch();
                 if let (Some(flushed_end), Some(broker_epoch)) = (ack, node.registered) {
                     self.stats.acks += 1;
                     let number = follower.outstanding().expect("an acknowledgement between requests");
@@ -286,7 +288,8 @@ impl World {
 
     /// A leader responds to a waiting request, with records if there are some, else with its offsets.
     fn push(&mut self, dice: &mut Dice) -> Option<String> {
-        let (id, to) = (dice.broker(), dice.broker());
+        let id = dice.broker();
+        let to = dice.broker();
         self.push_to(id, to, 1 + dice.below(4) as usize).then(|| format!("{id} pushes to {to}"))
     }
 
@@ -294,7 +297,8 @@ impl World {
         let Some(node) = self.nodes.get_mut(&id) else { return false };
         let Some(leader) = node.leader() else { return false };
         let Some(&(number, from)) = node.waiting.get(&to) else { return false };
-        let (high_watermark, log_start) = (leader.high_watermark(), leader.log_start());
+        let high_watermark = leader.high_watermark();
+        let log_start = leader.log_start();
         let leader_epoch = leader.epoch();
         let (outcome, records) = if from < log_start {
             (FetchOutcome::BelowLogStart { log_start }, vec![])
@@ -347,7 +351,8 @@ impl World {
 
     fn image_moves(&mut self, dice: &mut Dice) -> Option<String> {
         let id = dice.broker();
-        let (at, last) = (self.nodes[&id].image, self.history.len() - 1);
+        let at = self.nodes[&id].image;
+        let last = self.history.len() - 1;
         if !self.nodes[&id].up || at == last {
             return None;
         }

@@ -165,7 +165,8 @@ impl Node {
     }
 
     fn log_state(&self) -> LogState {
-        let (start, end) = (Offset(self.log.start), Offset(self.log.end()));
+        let start = Offset(self.log.start);
+        let end = Offset(self.log.end());
         LogState { start, end, flushed: Offset(self.flushed), last_epoch: self.log.last_epoch() }
     }
 }
@@ -214,7 +215,8 @@ impl World {
             now_ms: 0,
         });
         if profile.joins {
-            let (id, epoch) = (BrokerId(3), world.nodes[&BrokerId(3)].registered.expect("registered"));
+            let id = BrokerId(3);
+            let epoch = world.nodes[&BrokerId(3)].registered.expect("registered");
             world.apply(&Command::FenceBroker { id, epoch });
             world.apply(&Command::UnfenceBroker { id, epoch });
         }

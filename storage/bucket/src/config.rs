@@ -139,8 +139,8 @@ impl BucketConfig {
         let retry = RetryConfig { max_retries: 3, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         let client: Arc<dyn ObjectStore> = match scheme {
             "s3" => {
-                let (builder, keys) =
-                    (self.amazon(name)?, [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint]);
+                let builder = self.amazon(name)?;
+                let keys = [AmazonS3ConfigKey::S3Endpoint, AmazonS3ConfigKey::Endpoint];
                 let http = http(keys.iter().find_map(|key| builder.get_config_value(key)));
                 Arc::new(builder.with_client_options(http).with_retry(retry).build().map_err(explain)?)
             }
@@ -229,7 +229,8 @@ impl BucketConfig {
 
 /// Describes why a client cannot be built. The HTTP client itself says only "builder error".
 fn explain(error: object_store::Error) -> String {
-    let (text, cause) = (error.to_string(), crate::store::reason(&error));
+    let text = error.to_string();
+    let cause = crate::store::reason(&error);
     if cause.contains("certificate") {
         format!(
             "{cause}; install the package ca-certificates, or set SSL_CERT_FILE to the file of a private CA"

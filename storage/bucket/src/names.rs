@@ -118,7 +118,8 @@ impl PartitionDir {
         let rest = path.splitn(4, '/').nth(3)?;
         if let Some(start) = rest.strip_suffix(".start") {
             let [epoch, offset] = numbers(start)?;
-            let (epoch, offset) = (epoch.parse().ok()?, offset.parse().ok()?);
+            let epoch = epoch.parse().ok()?;
+            let offset = offset.parse().ok()?;
             return (self.start(epoch, offset) == path).then_some(Entry::Start(epoch, offset));
         }
         if let Some(run) = path.strip_suffix(".abandoned") {

@@ -174,7 +174,8 @@ impl Header {
             return Err(damage(format!("it has version {version}, not {VERSION}; use a newer release")));
         }
         let mut header: Header = postcard::from_bytes(&bytes[AT_FIELDS..]).map_err(damage)?;
-        let (mut base, mut size) = (header.base, 0);
+        let mut base = header.base;
+        let mut size = 0;
         for block in &mut header.blocks {
             (block.base, block.position) = (base, bytes.len() as u64 + size);
             (base, size) = (block.end, size + u64::from(block.bytes));
@@ -235,7 +236,8 @@ pub fn encode(contents: Contents<'_>, block_bytes: usize) -> Result<Bytes, Damag
     }
     // Checksums have a fixed size, so the header keeps its size when they are filled in.
     let mut object = Header { base, end, blocks, epochs, aborted, topic }.encode();
-    let (mut header, header_bytes) = (Header::decode(&object)?, object.len());
+    let mut header = Header::decode(&object)?;
+    let header_bytes = object.len();
     object.reserve_exact(batches.iter().map(Bytes::len).sum());
     batches.iter().for_each(|bytes| object.extend_from_slice(bytes));
     for block in &mut header.blocks {

@@ -80,7 +80,8 @@ impl Store {
     pub async fn list_some(&self, prefix: &str, limit: usize) -> Result<Vec<Listed>, BucketError> {
         let whole = &self.path(prefix)?;
         let attempt = |deadline| async move {
-            let (mut objects, mut listed) = (self.client.list(Some(whole)).take(limit), Vec::new());
+            let mut objects = self.client.list(Some(whole)).take(limit);
+            let mut listed = Vec::new();
             loop {
                 let object = match timeout(deadline, objects.next()).await.ok()? {
                     Some(Ok(object)) => object,
@@ -144,7 +145,8 @@ impl Store {
 impl Bucket for Store {
     fn put<'a>(&'a self, path: &'a str, content: Bytes) -> BucketCall<'a, ()> {
         Box::pin(async move {
-            let (client, whole) = (self.client.clone(), self.path(path)?);
+            let client = self.client.clone();
+            let whole = self.path(path)?;
             // Dropping the handle ends the task.
             let (task, handle) = async move { client.put(&whole, content.into()).await }.remote_handle();
             upload_threads()?.spawn(task);

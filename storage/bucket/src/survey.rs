@@ -38,7 +38,8 @@ impl Survey {
 
     /// Like [`Survey::of`], for the log as it was while `last` was its last run.
     pub fn until(dir: &PartitionDir, listing: &[Listed], last: Option<RunName>) -> Survey {
-        let (mut start, mut abandoned) = (None, BTreeSet::new());
+        let mut start = None;
+        let mut abandoned = BTreeSet::new();
         let mut runs = BTreeMap::<RunName, Vec<(ObjectName, u64)>>::new();
         for Listed { path, bytes } in listing {
             match dir.parse(path) {

@@ -80,8 +80,8 @@ fn paths_keep_their_spelling_and_no_other_is_parsed() {
 fn version_1_keeps_its_bytes() {
     let batches = [batch(0), batch(2), batch(4)].concat();
     let [first, second] = [&batches[..154], &batches[154..]].map(|block| crc32c(block).to_be_bytes());
-    let (prefix, lists) =
-        ([0, 0, 0, 1, 0, 0, 0, 50, 2, 12, 2], b"\x01\x0a\0\x01\x0e\x02\x12\x01t\x04\x03\x01\x01k\x01v");
+    let prefix = [0, 0, 0, 1, 0, 0, 0, 50, 2, 12, 2];
+    let lists = b"\x01\x0a\0\x01\x0e\x02\x12\x01t\x04\x03\x01\x01k\x01v";
     let checked = [&prefix[..], &[8, 154, 1, 100], &first, &[12, 77, 92], &second, lists].concat();
     assert_eq!(sample(), [&b"SLTO"[..], &crc32c(&checked).to_be_bytes(), &checked, &batches].concat());
     assert_eq!(read(&sample()), Ok(batches));
@@ -101,7 +101,8 @@ fn every_flipped_bit_and_every_cut_is_noticed() {
 
 #[test]
 fn a_wrong_header_with_a_valid_checksum_never_yields_other_batches() {
-    let (object, size) = (sample(), Header::size(&sample()).unwrap());
+    let object = sample();
+    let size = Header::size(&sample()).unwrap();
     for (at, byte) in (8..size).flat_map(|at| (0..=255).map(move |byte| (at, byte))) {
         let mut forged = object.to_vec();
         forged[at] = byte;
@@ -136,7 +137,8 @@ fn damaged_batches_and_wrong_offsets_are_not_encoded() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_header_takes_a_second_request_and_must_match_its_name() {
-    let (bucket, batches) = (SimBucket::default(), [batch(0)]);
+    let bucket = SimBucket::default();
+    let batches = [batch(0)];
     let mut contents = contents(0, 2, &batches);
     contents.aborted = contents.aborted.repeat(5000);
     bucket.insert("x", encode(contents, 1).unwrap());

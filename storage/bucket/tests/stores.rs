@@ -121,7 +121,8 @@ async fn minio_keeps_the_contract_and_its_refusals_name_their_cause() {
         return std::io::stderr().write_all(line.as_bytes()).unwrap();
     };
     let good = config("s3://records", &address);
-    let (store, began) = (Store::open(&good).unwrap(), Instant::now());
+    let store = Store::open(&good).unwrap();
+    let began = Instant::now();
     while let Err(error) = store.list("").await {
         assert!(began.elapsed() < Duration::from_secs(120), "{error}");
         tokio::time::sleep(Duration::from_millis(100)).await;

@@ -50,7 +50,8 @@ fn upper(bucket: usize) -> u64 {
     if bucket < SLICES {
         return bucket as u64;
     }
-    let (power, slice) = (bucket / SLICES - 1, bucket % SLICES);
+    let power = bucket / SLICES - 1;
+    let slice = bucket % SLICES;
     ((SLICES + slice + 1) as u64) << power
 }
 

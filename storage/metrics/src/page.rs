@@ -225,7 +225,8 @@ fn in_text_format(open_metrics: &str, counters: &[&str]) -> String {
             Some("EOF") => continue,
             Some(head) => {
                 let mut words = head.splitn(3, ' ');
-                let (what, name) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+                let what = words.next().unwrap_or_default();
+                let name = words.next().unwrap_or_default();
                 let total = if counters.binary_search(&name).is_ok() { "_total" } else { "" };
                 let rest = words.next().unwrap_or_default();
                 write!(text, "# {what} {name}{total} {rest}").expect("writing to a string");

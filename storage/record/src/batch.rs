@@ -309,7 +309,8 @@ pub fn validate_batch(bytes: &[u8], limits: BatchLimits) -> Result<BatchHeader, 
     }
     let offsets = i64::from(header.last_offset_delta) + 1;
     let count = i64::from(header.count);
-    let (attributes, log) = (header.attributes, limits.origin == BatchOrigin::Log);
+    let attributes = header.attributes;
+    let log = limits.origin == BatchOrigin::Log;
     if count < 0 || count > offsets || !log && (count == 0 || count != offsets) {
         return Err(BatchError::InvalidCount { count: header.count, offsets });
     }

@@ -185,7 +185,8 @@ fn check<const IDS: bool>(
 ) -> Result<RecordFacts, RecordsError> {
     let mut invalid = Vec::new();
     let mut max_timestamp = NO_TIMESTAMP;
-    let (mut malformed, mut sizes) = (None, RecordSizes::default());
+    let mut malformed = None;
+    let mut sizes = RecordSizes::default();
     for index in 0..header.count() {
         let mut schemas = [PartSchema::default(); 2];
         match check_record::<IDS>(records, index, &mut schemas) {

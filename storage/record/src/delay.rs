@@ -45,7 +45,8 @@ impl ScannedRecord<'_> {
 fn find<'a>(
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> Result<Option<i64>, DeliverAtError> {
-    let (mut found, mut similar) = (None, None);
+    let mut found = None;
+    let mut similar = None;
     for (name, value) in headers {
         if name == DELIVER_AT.as_bytes() {
             let time_ms = parse(value.unwrap_or_default())?;
@@ -120,7 +121,8 @@ impl DelayCheck {
 
     /// Reads the records of a batch that [`crate::check_records`] has accepted.
     pub fn read(&mut self, batch: &DecodedBatch) {
-        let (header, mut records) = (batch.header(), batch.scan());
+        let header = batch.header();
+        let mut records = batch.scan();
         for index in 0..header.count() as usize {
             if self.refused.len() == INVALID_RECORDS_MAX {
                 return;
@@ -156,7 +158,8 @@ impl DelayCheck {
     }
 
     fn check_limit(&mut self, index: usize, time_ms: i64, origin: &str, origin_ms: i64) {
-        let (delay_ms, max_ms) = (time_ms.saturating_sub(origin_ms), self.delay_max_ms);
+        let delay_ms = time_ms.saturating_sub(origin_ms);
+        let max_ms = self.delay_max_ms;
         if delay_ms > max_ms {
             let reason = format!(
                 "has {DELIVER_AT} {time_ms}, {delay_ms} ms after {origin} ({origin_ms}), but \

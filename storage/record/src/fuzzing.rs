@@ -72,7 +72,9 @@ pub fn fetch_answer(data: &[u8]) {
         let aborted = [(ProducerId(7), Offset(2))];
         let copy =
             FetchedBatches { bytes: &bytes, from, upto: None, aborted: &aborted, skips: &skips }.committed();
-        let (copy, mut next, mut records) = (copy.batches, from, 0);
+        let copy = copy.batches;
+        let mut next = from;
+        let mut records = 0;
         for batch in SharedBatchIter::new(copy.bytes().clone()) {
             let (header, batch) = batch.expect("a copy has whole batches");
             assert_eq!(header.base_offset(), next, "a copy is contiguous");
@@ -95,7 +97,8 @@ pub fn fetch_answer(data: &[u8]) {
 
 /// Corrects the checksums of batches and of messages of the old formats.
 fn with_checksums(data: &[u8]) -> Bytes {
-    let (mut rest, mut corrected) = (Bytes::copy_from_slice(data), Vec::new());
+    let mut rest = Bytes::copy_from_slice(data);
+    let mut corrected = Vec::new();
     while let Some(Entry { bytes: Ok(entry), .. }) = Entry::take(&mut rest) {
         let mut entry = entry.to_vec();
         if entry[at::MAGIC] < 2 {

@@ -111,7 +111,8 @@ mod tests {
         for (from, to) in Compression::ALL.into_iter().flat_map(|from| Compression::ALL.map(|to| (from, to)))
         {
             let rules = IntakeRules { codec: Some(to), ..IntakeRules::default() };
-            let (sent, wanted) = (batch(from, &[5, 9, 7]), batch(to, &[5, 9, 7]));
+            let sent = batch(from, &[5, 9, 7]);
+            let wanted = batch(to, &[5, 9, 7]);
             assert_eq!(rules.recode(&sent, wanted.len() - 1), None, "{from} to {to}");
             assert_eq!(rules.recode(&sent, wanted.len()), (from != to).then_some(wanted), "{from} to {to}");
         }

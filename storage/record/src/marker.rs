@@ -98,7 +98,8 @@ impl Marker {
             TransactionOutcome::Committed => COMMIT,
             TransactionOutcome::Aborted => ABORT,
         };
-        let (mut key, mut value) = ([0; 4], [0; 6]);
+        let mut key = [0; 4];
+        let mut value = [0; 6];
         key[2..].copy_from_slice(&kind.to_be_bytes());
         value[2..].copy_from_slice(&self.number.0.to_be_bytes());
         let stamp = ProducerStamp { id: self.producer, epoch: self.epoch, base_sequence: NO_SEQUENCE };

@@ -24,13 +24,16 @@ pub fn decode_part(
     admit: &mut dyn FnMut(usize) -> bool,
 ) -> Result<DecodedBatch, BatchError> {
     let header = BatchHeader::parse(batch)?;
-    let (needed, codec) = (header.size_in_bytes(), header.compression());
+    let needed = header.size_in_bytes();
+    let codec = header.compression();
     let payload =
         batch.get(HEADER_BYTES..needed).ok_or(BatchError::Truncated { needed, available: batch.len() })?;
     let (reader, limit) = codec.decompress_stream(payload, limits.max_decompressed_bytes)?;
     let mut stream = Stream { reader, codec, limit, taken: 0, error: None };
-    let (mut records, mut count) = (BytesMut::new(), 0i32);
-    let (mut previous, mut last_delta) = (-1, header.last_offset_delta());
+    let mut records = BytesMut::new();
+    let mut count = 0i32;
+    let mut previous = -1;
+    let mut last_delta = header.last_offset_delta();
     for index in 0..header.count().max(0) as usize {
         let malformed = |error: Option<BatchError>| {
             error.unwrap_or(BatchError::InvalidRecord { index, reason: "it is cut or out of order" })
@@ -79,7 +82,8 @@ impl Head {
         let length = usize::try_from(i32::try_from(stream.number()?).ok()?).ok()?;
         let end = stream.taken.checked_add(length)?;
         stream.skip(1)?; // attributes
-        let (timestamp, delta) = (stream.number()?, i32::try_from(stream.number()?).ok()?);
+        let timestamp = stream.number()?;
+        let delta = i32::try_from(stream.number()?).ok()?;
         Some(Head { timestamp, delta, rest: end.checked_sub(stream.taken)? })
     }
 }
@@ -119,7 +123,9 @@ mod tests {
                 builder.append(1000 - 7 * n, None, Some(&value[..]), &[RecordHeader::new("h", None)]);
             }
             let batch = builder.build();
-            let (mut records, mut from, mut admitted) = (Vec::new(), Offset(0), 0);
+            let mut records = Vec::new();
+            let mut from = Offset(0);
+            let mut admitted = 0;
             while from < Offset(170) {
                 let mut admit = |_| {
                     admitted += 1;

@@ -82,7 +82,8 @@ pub fn decode_batch(batch: Bytes, limits: DecodeLimits) -> Result<DecodedBatch, 
 /// checksum again.
 pub fn decode_verified_batch(batch: Bytes, limits: DecodeLimits) -> Result<DecodedBatch, BatchError> {
     let header = BatchHeader::parse(&batch)?;
-    let (needed, available) = (header.size_in_bytes(), batch.len());
+    let needed = header.size_in_bytes();
+    let available = batch.len();
     if available < needed {
         return Err(BatchError::Truncated { needed, available });
     }

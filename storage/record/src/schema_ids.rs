@@ -189,7 +189,8 @@ mod tests {
 
     #[test]
     fn ids_and_guids_are_found_with_every_codec_in_memory_and_in_a_stream() {
-        let (good, bad) = (header("__value_schema_id", GUID), header("__value_schema_id", Uuid::nil()));
+        let good = header("__value_schema_id", GUID);
+        let bad = header("__value_schema_id", Uuid::nil());
         let null = RecordHeader::new("__value_schema_id", None);
         let cut = RecordHeader::new("__value_schema_id", Some(Bytes::from_static(&[1; 16])));
         // Value, headers, and whether the record passes.
@@ -226,7 +227,8 @@ mod tests {
 
     #[test]
     fn keys_and_values_are_judged_apart_and_a_record_is_named_once() {
-        let (seven, eight) = (&b"\0\0\0\0\x07"[..], &b"\0\0\0\0\x08"[..]);
+        let seven = &b"\0\0\0\0\x07"[..];
+        let eight = &b"\0\0\0\0\x08"[..];
         let mut builder = BatchBuilder::new(Compression::None);
         for (key, value) in [(Some(eight), seven), (None, seven), (Some(seven), eight), (Some(eight), eight)]
         {

@@ -14,7 +14,8 @@ pub fn visit_timestamps(
     visit: &mut dyn FnMut(Offset, i64) -> bool,
 ) -> Result<(), BatchError> {
     let header = BatchHeader::parse(batch)?;
-    let (needed, codec) = (header.size_in_bytes(), header.compression());
+    let needed = header.size_in_bytes();
+    let codec = header.compression();
     let payload =
         batch.get(HEADER_BYTES..needed).ok_or(BatchError::Truncated { needed, available: batch.len() })?;
     let (reader, limit) = codec.decompress_stream(payload, limits.max_decompressed_bytes)?;

@@ -139,14 +139,16 @@ fn under_log_append_time_every_record_has_the_leaders_timestamp() {
 
 #[test]
 fn consecutive_batches_are_iterated_and_a_partial_tail_is_distinguished_from_damage() {
-    let (first, second) = (batch(1), batch(2));
+    let first = batch(1);
+    let second = batch(2);
     let both = [&first[..], &second[..]].concat();
     for cut in 0..=both.len() {
         let mut iter = BatchIter::new(&both[..cut]);
         let mut shared = SharedBatchIter::new(Bytes::copy_from_slice(&both[..cut]));
         let mut whole = 0;
         let error = loop {
-            let (item, same) = (iter.next(), shared.next());
+            let item = iter.next();
+            let same = shared.next();
             assert_eq!(
                 item.clone().map(|i| i.map(|(h, b)| (h, b.to_vec()))),
                 same.map(|i| i.map(|(h, b)| (h, b.to_vec())))

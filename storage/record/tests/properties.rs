@@ -43,7 +43,8 @@ fn build(records: &mut [Record], compression: Compression, base: i64) -> Bytes {
     let mut builder = BatchBuilder::new(compression);
     builder.set_base_offset(Offset(base));
     for record in records {
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         let estimate = builder.size_if_appended(record.timestamp_ms, key, value, &record.headers);
         let delta = builder.append(record.timestamp_ms, key, value, &record.headers);
         assert_eq!(builder.estimated_bytes(), estimate);

@@ -250,7 +250,9 @@ impl Notes {
         }
         self.unsynced.take(shared, &mut inner, tp);
         let record = inner.record(tp);
-        let (end, journaled, truncations) = (record.end, record.journaled, inner.truncations);
+        let end = record.end;
+        let journaled = record.journaled;
+        let truncations = inner.truncations;
         drop(inner);
         assert!(record.is_sound(), "a log keeps its invariants: {record:?}");
         self.records.push(record);

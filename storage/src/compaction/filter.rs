@@ -170,7 +170,9 @@ impl Filter {
             return Some(BatchAction::Keep);
         };
         // Two passes over the records need less memory than one that keeps all of them.
-        let (mut kept, mut tombstones, mut removed) = (0u64, false, 0u64);
+        let mut kept = 0u64;
+        let mut tombstones = false;
+        let mut removed = 0u64;
         for record in decoded.iter().flatten() {
             match self.judge(rules, header, &record) {
                 RecordAction::Keep => kept += 1,
@@ -236,7 +238,8 @@ impl Gap {
     /// Extends `gap` by a removed batch. If one filler cannot cover both (a filler has a single leader
     /// epoch), starts a new gap and returns the filler for the previous one.
     pub fn widen(gap: &mut Option<Gap>, header: &BatchHeader) -> Option<Bytes> {
-        let (base, last) = (header.base_offset(), header.last_offset());
+        let base = header.base_offset();
+        let last = header.last_offset();
         if let Some(known) = gap.as_mut()
             && known.last.plus(1) == base
             && known.epoch == header.leader_epoch()

@@ -100,8 +100,10 @@ impl Output {
             self.append(&gap.filler());
         }
         let written = self.write()?;
-        let (shared, tp) = (&log.shared, log.topic_partition());
-        let (first, last) = (&replaced[0], &replaced[replaced.len() - 1]);
+        let shared = &log.shared;
+        let tp = log.topic_partition();
+        let first = &replaced[0];
+        let last = &replaced[replaced.len() - 1];
         assert!(
             self.segment.base == first.base && self.segment.end == last.end,
             "a compacted segment covers the offsets of those that it replaces"
@@ -130,7 +132,8 @@ impl Output {
 
     /// Removes the file of a segment that did not become part of the log.
     pub fn abandon(self, log: &PartitionLog) {
-        let (shared, tp) = (&log.shared, log.topic_partition());
+        let shared = &log.shared;
+        let tp = log.topic_partition();
         drop(self.file);
         // Files that cannot be removed now are removed at the next start.
         let _ = reclaim::remove_file(shared, &segment_path(shared, tp, &self.segment));

@@ -124,7 +124,8 @@ impl Source {
         mut visit: impl FnMut(&mut PassCost, &BatchHeader, Bytes) -> Result<ControlFlow<()>, PassError>,
     ) -> Result<bool, PassError> {
         let segment = &self.segments[place.segment];
-        let (shared, tp) = (&self.log.shared, self.log.topic_partition());
+        let shared = &self.log.shared;
+        let tp = self.log.topic_partition();
         let damaged = |offset: Offset| PassError::Damaged(segment.number, offset);
         let lost = |error: io::Error, offset| match read_fault(shared, error, offset) {
             StorageFault::Damaged(offset) => damaged(offset),
@@ -173,7 +174,8 @@ impl Source {
 impl Pass {
     /// Begins a pass over a log. `None`: none is due.
     pub fn begin(log: &Arc<PartitionLog>, now_ms: i64) -> Result<Option<Pass>, PassError> {
-        let (shared, tp) = (&log.shared, log.topic_partition());
+        let shared = &log.shared;
+        let tp = log.topic_partition();
         let mut inner = log.lock();
         let Some(Candidate { segments, dirty_from, .. }) = due(&inner, now_ms) else { return Ok(None) };
         let config = inner.config.compaction.expect("it is compacted");
@@ -243,7 +245,9 @@ impl Pass {
     fn map(&mut self, budget: u64, cost: &mut PassCost) -> Result<(), PassError> {
         let Stage::Map(place) = &mut self.stage else { return Ok(()) };
         self.aborted.load(&self.source.log, &self.source.segments[place.segment])?;
-        let (keys, aborted, dirty_from) = (&mut self.keys, &self.aborted, self.dirty_from);
+        let keys = &mut self.keys;
+        let aborted = &self.aborted;
+        let dirty_from = self.dirty_from;
         let mut full_at = None;
         let ended = self.source.read(place, cost, budget, |_, header, batch| {
             if header.next_offset() <= dirty_from || header.is_control() || aborted.contains(header) {

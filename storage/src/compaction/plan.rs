@@ -54,7 +54,8 @@ pub fn candidate<'a>(
     let dirty_from = view.compacted_to.max(view.start);
     let first_dirty = segments.iter().position(|segment| segment.end > dirty_from)?;
     let bytes = |segments: &[Segment]| segments.iter().map(|segment| u128::from(segment.bytes)).sum::<u128>();
-    let (dirty, all) = (bytes(&segments[first_dirty..]), bytes(&segments));
+    let dirty = bytes(&segments[first_dirty..]);
+    let all = bytes(&segments);
     let dirty_ppm = (dirty * 1_000_000 / all.max(1)) as u32;
     let overdue = age_ms(now_ms, segments[first_dirty].first_append_ms) > config.max_lag_ms;
     let due = overdue || dirty_ppm > config.min_dirty_ppm;

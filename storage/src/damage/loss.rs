@@ -122,7 +122,8 @@ impl PartitionLog {
     ) -> Result<AcceptedLoss, RepairError> {
         self.examine_holes();
         self.check_order_of_loss(&offsets)?;
-        let (mut accepted, mut from) = (AcceptedLoss::default(), offsets.start);
+        let mut accepted = AcceptedLoss::default();
+        let mut from = offsets.start;
         loop {
             let view = self.lock_for_repair()?.view(self.topic_partition());
             from = from.max(view.start);
@@ -204,7 +205,9 @@ impl Rewrite {
         lost: &Range<Offset>,
         precedents: &Precedents,
     ) -> Result<Endings, StorageFault> {
-        let (shared, view, mut endings) = (&self.log.shared, &self.view, Endings::default());
+        let shared = &self.log.shared;
+        let view = &self.view;
+        let mut endings = Endings::default();
         if !hole.may_hold_marker && precedents.is_empty() || !view.transactions.begin_below(lost.start) {
             return Ok(endings);
         }
@@ -265,7 +268,8 @@ impl Rewrite {
         hole: &Hole,
         before: &Producers,
     ) -> Result<BTreeMap<ProducerId, (Marker, Offset)>, StorageFault> {
-        let (open, mut found) = (before.transactions.open().count(), BTreeMap::new());
+        let open = before.transactions.open().count();
+        let mut found = BTreeMap::new();
         let mut is_done = open == 0;
         for segment in self.view.segments.iter().filter(|it| it.end >= hole.to.offset).take(SEARCHED_SEGMENTS)
         {

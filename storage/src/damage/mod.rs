@@ -89,7 +89,8 @@ pub(crate) struct Hole {
 impl Hole {
     /// A hole that covers a whole segment.
     fn covering(segment: &Segment) -> Self {
-        let (from, to) = (Boundary::start_of(segment), Boundary::end_of(segment));
+        let from = Boundary::start_of(segment);
+        let to = Boundary::end_of(segment);
         Hole { number: segment.number, from, to, may_hold_marker: true }
     }
 
@@ -236,7 +237,8 @@ impl Inner {
     /// Notes that a part of a listed segment may be damaged, for recovery. Both ends are boundaries of batches.
     /// [`Inner::settle_damage`] must follow.
     pub fn note_damaged_range(&mut self, number: u64, offsets: Range<Offset>, bytes: Range<u64>) {
-        let (from, to) = ((bytes.start, offsets.start).into(), (bytes.end, offsets.end).into());
+        let from = (bytes.start, offsets.start).into();
+        let to = (bytes.end, offsets.end).into();
         self.add_hole(Hole { number, from, to, may_hold_marker: true });
     }
 

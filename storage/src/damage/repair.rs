@@ -107,7 +107,8 @@ impl PartitionLog {
     /// Reads about `max_bytes`, and at least the batch that holds `from`, for the repair of another replica. It also serves a
     /// log that has [lost its end](Self::damaged), below the mark. Empty at the end.
     pub fn read_for_repair(self: &Arc<Self>, from: Offset, max_bytes: usize) -> Result<Bytes, ReadError> {
-        let (inner, tp) = (self.lock(), self.topic_partition());
+        let inner = self.lock();
+        let tp = self.topic_partition();
         let Some(mark) = inner.damaged.filter(|_| inner.health == Health::Good) else {
             drop(inner);
             return Ok(self.read(from, max_bytes, true, Offset(i64::MAX))?.bytes);
@@ -118,7 +119,8 @@ impl PartitionLog {
             return Err(ReadError::OutOfRange { log_start: view.start, log_end: mark });
         }
         let Some(segment) = view.segment_of(from) else { return Ok(Bytes::new()) };
-        let (walk, mut bytes) = (view.walk(&self.shared, segment), Vec::new());
+        let walk = view.walk(&self.shared, segment);
+        let mut bytes = Vec::new();
         let walked = walk.run(walk.before(from), |piece| match piece {
             Piece::Hole(hole) if hole.to.offset <= from => ControlFlow::Continue(()),
             Piece::Batch(header, _) if header.next_offset() <= from => ControlFlow::Continue(()),
@@ -143,11 +145,13 @@ impl PartitionLog {
     /// Repairs the segment that holds `offset` from the file that has its name now. Somebody may have put a good copy in
     /// the place of the file that the store has open.
     pub(crate) fn repair_from_named_file(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let inner = self.lock_for_repair()?;
         let damaged = inner.segment_of(offset).filter(|segment| !inner.damage.of(segment).is_empty());
         let Some(segment) = damaged else { return Ok(()) };
-        let (view, mut rewrite) = (inner.view(tp), Rewrite::new(self, inner.view(tp), vec![segment]));
+        let view = inner.view(tp);
+        let mut rewrite = Rewrite::new(self, inner.view(tp), vec![segment]);
         drop(inner);
         let file = shared.disk.open_without_spares(&segment_path(shared, tp, &segment), OpenMode::Read).ok();
         let walk = view.walk(shared, segment).through_holes().in_file(file);
@@ -259,7 +263,8 @@ impl RangeRepair {
     /// upgrade the bound is the log end, and damaged replicas would each wait for the whole log of another.
     fn lower_purged_to(&mut self) {
         let Rewrite { log, view, purged_to, .. } = &self.rewrite;
-        let (from, to) = (self.cleaned_to().1, view.damage.purged_to);
+        let from = self.cleaned_to().1;
+        let to = view.damage.purged_to;
         let is_filled = |hole: &Hole| {
             hole.from.offset >= from.max(*purged_to)
                 && matches!(self.rewrite.patches_of(hole), [run] if hole.offsets() == (run.from.offset..run.to.offset))
@@ -270,7 +275,8 @@ impl RangeRepair {
         }
         let has_all_records =
             view.segments.iter().filter(|it| it.end > from && it.base < to).all(|segment| {
-                let (walk, mut is_whole) = (view.walk(&log.shared, *segment), true);
+                let walk = view.walk(&log.shared, *segment);
+                let mut is_whole = true;
                 let walked = walk.run(walk.before(from), |piece| {
                     let (end, is_complete) = match piece {
                         Piece::Batch(header, _) => (header.next_offset(), !lacks_records(header)),
@@ -287,8 +293,9 @@ impl RangeRepair {
     }
 
     fn take(&mut self, hole: &Hole, header: &BatchHeader, batch: &[u8]) -> Result<(), RepairError> {
-        let (base, end, wanted) =
-            (header.base_offset(), header.next_offset(), hole.from.offset.max(self.next));
+        let base = header.base_offset();
+        let end = header.next_offset();
+        let wanted = hole.from.offset.max(self.next);
         let free_from = self.rewrite.patches_of(hole).last().map_or(hole.from.offset, |last| last.to.offset);
         let part = base.max(free_from)..end.min(hole.to.offset);
         if base > wanted || !header.is_filler() && part != (base..end) {
@@ -297,7 +304,8 @@ impl RangeRepair {
                 hole.to.offset
             )));
         }
-        let (view, epoch) = (&self.rewrite.view, header.leader_epoch());
+        let view = &self.rewrite.view;
+        let epoch = header.leader_epoch();
         if [part.start.max(view.start), part.end.plus(-1)].iter().any(|at| view.epochs.at(*at) != Some(epoch))
         {
             let reason = format!("the batch at offset {base} has leader epoch {epoch}, unlike this log");
@@ -380,7 +388,8 @@ impl RangeRepair {
     /// Whether the patches of a differing hole revive no record, and leave no transaction open for ever.
     fn is_safe(&self, hole: &Hole) -> bool {
         let Rewrite { view, purged_to, segments, .. } = &self.rewrite;
-        let (received, from) = (&self.received[&hole.from.offset], hole.from.offset.max(view.start));
+        let received = &self.received[&hole.from.offset];
+        let from = hole.from.offset.max(view.start);
         let (cleaned_here, cleaned_there) = self.cleaned_to();
         let purged_here = if received.has_data { view.damage.purged_to } else { Offset::ZERO };
         let purged_there = hole.to.offset.min(*purged_to);
@@ -439,7 +448,8 @@ impl RangeRepair {
         if is_decided || !self.drop_unsafe_patches() {
             return;
         }
-        let (log, tp) = (self.rewrite.log.clone(), self.rewrite.view.tp);
+        let log = self.rewrite.log.clone();
+        let tp = self.rewrite.view.tp;
         let Ok(mut inner) = log.lock_for_repair() else { return };
         let end = inner.damage.purged_to.max(self.end);
         if inner.active().is_some_and(|active| active.base < end) {

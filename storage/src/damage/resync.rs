@@ -39,7 +39,9 @@ const FAILURES_MAX: usize = 16;
 
 /// Reads `len` bytes, with zeros in the place of those that are missing or that the device does not return.
 pub(super) fn read_remains(file: &dyn DiskFile, position: u64, len: u64) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut filled, mut failures) = (vec![0; len as usize], 0, 0);
+    let mut bytes = vec![0; len as usize];
+    let mut filled = 0;
+    let mut failures = 0;
     while filled < bytes.len() && failures < FAILURES_MAX {
         let at = position + filled as u64;
         match file.read_at(&mut bytes[filled..], at) {
@@ -104,7 +106,9 @@ impl Search<'_> {
     /// Returns the end of the damage at the start of `bytes`, if the headers prove it.
     fn end_by_headers(&self, bytes: &mut [u8]) -> Option<End> {
         let field = |at: usize| Some(u32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-        let (length, crc, delta) = (field(LENGTH_AT)?, field(CRC_AT)?, field(DELTA_AT)?);
+        let length = field(LENGTH_AT)?;
+        let crc = field(CRC_AT)?;
+        let delta = field(DELTA_AT)?;
         let base = self.hole.from.offset.get();
         let next = Offset(base.checked_add(i64::from(delta) + 1)?);
         let ends = (HEADER_BYTES..=bytes.len()).filter_map(|size| Some((size, self.boundary(bytes, size)?)));
@@ -168,7 +172,8 @@ impl Search<'_> {
     fn end_of_long_run(&self) -> io::Result<Option<Boundary>> {
         let Hole { from, to, .. } = self.hole;
         let last = to.position.min(self.file.len()?).saturating_sub(self.batch_bytes_max());
-        let (mut position, mut candidates) = (from.position + 1, 0);
+        let mut position = from.position + 1;
+        let mut candidates = 0;
         while position < last && candidates < CANDIDATES_MAX {
             let bytes = read_remains(self.file, position, SEARCH_BYTES + HEADER_BYTES as u64)?;
             let found = (position..).zip(bytes.windows(HEADER_BYTES)).find_map(|(position, bytes)| {

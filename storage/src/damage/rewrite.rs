@@ -40,7 +40,8 @@ struct Draft {
 
 impl Draft {
     fn create(log: &Arc<PartitionLog>, like: Segment) -> Result<Draft, RepairError> {
-        let (shared, tp) = (&log.shared, log.topic_partition());
+        let shared = &log.shared;
+        let tp = log.topic_partition();
         let _directories = shared.directories.lock();
         let number = log.lock_for_repair()?.take_compacted_number();
         if shared.has_logs() {
@@ -85,7 +86,8 @@ impl Draft {
 
 impl Drop for Draft {
     fn drop(&mut self) {
-        let (shared, tp) = (&self.log.shared, self.log.topic_partition());
+        let shared = &self.log.shared;
+        let tp = self.log.topic_partition();
         self.file = None;
         if !self.is_listed && !shared.is_stopped() {
             let _ = reclaim::remove_file(shared, &segment_path(shared, tp, &self.segment));
@@ -220,7 +222,8 @@ impl Rewrite {
     /// copies of the old files.
     pub fn install(&mut self, keeps_old: bool) -> Result<Option<PathBuf>, RepairError> {
         self.spool.as_mut().map_or(Ok(()), Draft::flush)?;
-        let (shared, tp) = (&self.log.shared, self.view.tp);
+        let shared = &self.log.shared;
+        let tp = self.view.tp;
         check_room(shared, self.segments.iter().map(|old| old.bytes).sum())?;
         let mut outputs = self.segments.iter().map(|old| self.write(old)).collect::<Result<Vec<_>, _>>()?;
         let dirs = [log_dir(&shared.root, tp), shared.root.join(LOGS)];
@@ -264,7 +267,8 @@ impl Rewrite {
     }
 
     fn write(&self, old: &Segment) -> Result<Output, RepairError> {
-        let (shared, tp) = (&self.log.shared, self.view.tp);
+        let shared = &self.log.shared;
+        let tp = self.view.tp;
         let index = SparseIndex::new(old.base, self.view.index_interval_bytes);
         let draft = Draft::create(&self.log, *old)?;
         let mut output = Output { draft, index, damage: Damage::default(), first_transactional: None };
@@ -399,11 +403,13 @@ impl PartitionLog {
     /// Writes the segment that holds `offset` to a new file. That saves the batches of a file that is open but has lost its
     /// name, and removes holes below the log start.
     pub(crate) fn rewrite_segment(self: &Arc<Self>, offset: Offset) -> Result<(), RepairError> {
-        let (mut inner, tp) = (self.lock_for_repair()?, self.topic_partition());
+        let mut inner = self.lock_for_repair()?;
+        let tp = self.topic_partition();
         if inner.active().is_some_and(|active| active.base <= offset) {
             inner.close_active(&self.shared, tp);
         }
-        let (view, segment) = (inner.view(tp), inner.segment_of(offset).ok_or(RepairError::Changed)?);
+        let view = inner.view(tp);
+        let segment = inner.segment_of(offset).ok_or(RepairError::Changed)?;
         drop(inner);
         Rewrite::new(self, view, vec![segment]).install(false).map(drop)
     }
@@ -412,7 +418,8 @@ impl PartitionLog {
 /// Copies the files of segments durably into a new directory in `orphaned/`, and returns it. `None`: no file is left. They
 /// cannot be moved, because a crash must still find them in the log.
 pub(crate) fn keep_copies(log: &PartitionLog, segments: &[Segment]) -> Result<Option<PathBuf>, RepairError> {
-    let (shared, tp) = (&log.shared, log.topic_partition());
+    let shared = &log.shared;
+    let tp = log.topic_partition();
     check_room(shared, segments.iter().map(|segment| segment.bytes).sum())?;
     let directories = shared.directories.lock();
     let (orphaned, dir) = orphaned_dir(shared, &log_dir_name(tp))?;

@@ -23,7 +23,8 @@ impl PartitionLog {
     /// Takes what the log lacks from an unlisted file, and removes it. It moves to `orphaned/` if the log did not take all
     /// that it may need. After a failure the file stays for [`examine_holes`](Self::examine_holes).
     pub(crate) fn use_up(self: &Arc<Self>, unlisted: Segment) {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let path = segment_path(shared, tp, &unlisted);
         match self.repair_from_unlisted(&unlisted) {
             // If this fails, the next start removes it.
@@ -48,7 +49,8 @@ impl PartitionLog {
         self: &Arc<Self>,
         unlisted: &Segment,
     ) -> Result<Unlisted, RepairError> {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let view = self.lock().view(tp);
         // A shorter file is unfinished or compacted, and not worth delaying the start.
         let is_replaced = |old: &Segment| old.base == unlisted.base && old.bytes <= unlisted.bytes;

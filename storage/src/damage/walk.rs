@@ -82,7 +82,9 @@ impl View {
     }
 
     pub fn walk<'a>(&'a self, shared: &'a Shared, segment: Segment) -> Walk<'a> {
-        let (holes, file, index) = (self.damage.of(&segment), OnceCell::new(), OnceCell::new());
+        let holes = self.damage.of(&segment);
+        let file = OnceCell::new();
+        let index = OnceCell::new();
         Walk { shared, view: self, segment, holes, gives_up: false, file, index }
     }
 }
@@ -142,7 +144,9 @@ impl Walk<'_> {
 
     /// The index of the segment or of its beginning, if there is one.
     pub fn index(&self) -> Option<&SparseIndex> {
-        let (shared, tp, segment) = (self.shared, self.view.tp, &self.segment);
+        let shared = self.shared;
+        let tp = self.view.tp;
+        let segment = &self.segment;
         let in_memory = || match segment.closed {
             true => shared.indexes.get((tp, segment.number)),
             false => self.view.active_index.clone().filter(|_| self.view.segments.back() == Some(segment)),
@@ -228,7 +232,8 @@ impl Walk<'_> {
 
     /// Reads the batch that holds `suspect` and some after it, to find their holes.
     pub fn examine(&self, suspect: Offset) -> Result<(), StorageFault> {
-        let (from, mut read) = (self.before(suspect), 0);
+        let from = self.before(suspect);
+        let mut read = 0;
         self.bypass_cache(from, 2 * EXAMINED_BYTES);
         let walked = self.run(from, |piece| {
             if let Piece::Batch(header, bytes) = piece

@@ -97,7 +97,8 @@ fn decode(bytes: &[u8], setting: u128) -> Option<(Chunk, usize)> {
         return None;
     }
     let offset = |bytes, at| Offset(number(bytes, at) as i64);
-    let (from, to) = (offset(chunk, 16), offset(chunk, 24));
+    let from = offset(chunk, 16);
+    let to = offset(chunk, 24);
     let entries = chunk[HEADER..].chunks_exact(ENTRY);
     let entries: Vec<(Hash, Offset)> =
         entries.map(|entry| ([number(entry, 0), number(entry, 8)], offset(entry, 16))).collect();
@@ -126,7 +127,8 @@ pub fn read(
     };
     let left = usize::try_from(file.len()?.saturating_sub(position)).unwrap_or(usize::MAX);
     let bytes = file.read_vec_at(left.min(max_bytes.max(CHUNK_MAX)), position)?;
-    let (mut chunks, mut at) = (Vec::new(), 0);
+    let mut chunks = Vec::new();
+    let mut at = 0;
     while let Some((chunk, size)) = decode(&bytes[at..], setting) {
         chunks.push(chunk);
         at += size;
@@ -178,7 +180,8 @@ impl PartitionLog {
     }
 
     fn save_keys_up_to(&self, durable: Option<Offset>) -> io::Result<bool> {
-        let (shared, tp) = (&self.shared, self.topic_partition());
+        let shared = &self.shared;
+        let tp = self.topic_partition();
         let unsaved = self.lock().unsaved_keys(shared, durable);
         let Some((segment, place, chunk, changes, setting, has_more)) = unsaved else { return Ok(false) };
         let bytes = encode(&chunk, setting);
@@ -234,7 +237,8 @@ impl Dedup {
                 self.without_file = Some(segment.number);
                 return;
             }
-            let (next, to) = (self.next, chunk.to.min(segment.end));
+            let next = self.next;
+            let to = chunk.to.min(segment.end);
             let new = chunk.entries.iter().filter(|(_, offset)| next <= *offset && *offset < to);
             self.index.begin(chunk.entries.len());
             new.for_each(|(hash, offset)| self.index.push(*hash, *offset, now_ms));

@@ -160,7 +160,8 @@ impl Index {
 
     /// Number of the first entry at or above this offset.
     fn number_at(&self, offset: Offset) -> u64 {
-        let (mut low, mut high) = (self.first, self.behind_last());
+        let mut low = self.first;
+        let mut high = self.behind_last();
         while low < high {
             let middle = low + (high - low) / 2;
             match self.entry(middle).offset < offset.get() {
@@ -231,7 +232,8 @@ impl Index {
 
     fn put_in_table(&mut self, number: u64, tag: u32) {
         assert_eq!(self.tabled, number, "the table takes entries in their order");
-        let (first, len) = (self.first as u32, self.len as u32);
+        let first = self.first as u32;
+        let len = self.len as u32;
         self.table.insert(tag, number as u32, |number| number.wrapping_sub(first) < len);
         self.tabled = number + 1;
     }
@@ -421,7 +423,8 @@ impl Index {
 
     /// Releases memory after a burst, and when no keys have been looked up for long.
     fn shrink(&mut self) {
-        let (first, len) = (self.first as u32, self.len as u32);
+        let first = self.first as u32;
+        let len = self.len as u32;
         let tabled = (self.tabled - self.first) as usize;
         if self.table.slots() > 4 * tabled.max(64) {
             self.table.rebuild(|number| number.wrapping_sub(first) < len);
@@ -532,10 +535,12 @@ mod tests {
             1 => (0..20u8).prop_map(Step::Start),
         ], 0..300), max in 1..60usize) {
             // With one mark per millisecond, expiry is exact.
-            let (window, budget) = (256, KeyBudget::new(max));
+            let window = 256;
+            let budget = KeyBudget::new(max);
             let mut index = Index::new(window, budget.clone());
             let mut list: VecDeque<Listed> = VecDeque::new();
-            let (mut now, mut end) = (0, 0i64);
+            let mut now = 0;
+            let mut end = 0i64;
             for step in steps {
                 match step {
                     Step::Lead(ref keys, more) | Step::Follow(ref keys, more) => {

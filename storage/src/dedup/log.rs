@@ -116,7 +116,9 @@ impl PartitionLog {
             (inner.segments.clone(), config.clone(), inner.window_start(now_ms, config.window_ms))
         };
         // Of older segments nothing would be kept.
-        let (disk, tp, mut keys) = (&*self.shared.disk, self.topic_partition(), 0);
+        let disk = &*self.shared.disk;
+        let tp = self.topic_partition();
+        let mut keys = 0;
         for segment in segments.iter().rev().take_while(|segment| segment.end > from) {
             keys += file::count(disk, &file::keys_path(&self.shared, tp, segment));
             if keys > self.shared.dedup.max() as u64 {
@@ -139,7 +141,8 @@ impl PartitionLog {
         self.begin_keys(now_ms);
         let (from, end, changes, saved) = {
             let mut inner = self.lock();
-            let (start, end) = (inner.start, inner.end);
+            let start = inner.start;
+            let end = inner.end;
             inner.dedup.advance(end);
             let segment =
                 |from| inner.segments.get(inner.segments.partition_point(|segment| segment.end <= from));

@@ -125,7 +125,8 @@ pub(crate) fn for_each_key(
 impl Dedup {
     fn new(config: DedupConfig, next: Offset, budget: Arc<KeyBudget>) -> Dedup {
         let index = Index::new(config.window_ms, budget);
-        let (place, reading) = (Place::default(), Place::default());
+        let place = Place::default();
+        let reading = Place::default();
         Dedup {
             config,
             index,

@@ -60,7 +60,9 @@ impl<'a> PatientReads<'a> {
     /// Fills the buffer up to the end of the file. Blocks that stay unreadable become zeros, so that the checksums over
     /// them do not match.
     pub fn read_around(&self, file: &dyn DiskFile, buffer: &mut [u8], at: u64) -> io::Result<ReadAround> {
-        let (mut filled, mut gaps, mut failed) = (0, Vec::new(), 0u32);
+        let mut filled = 0;
+        let mut gaps = Vec::new();
+        let mut failed = 0u32;
         while filled < buffer.len() {
             let position = at + filled as u64;
             match self.repeat(|| file.read_at(&mut buffer[filled..], position)) {
@@ -109,7 +111,8 @@ mod tests {
     #[test]
     fn an_error_that_passes_leaves_no_gap() {
         let (disk, content) = spoiled(&[(1, Some(3)), (5, Some(2))]);
-        let (reads, file) = (PatientReads::new(&disk), disk.open(Path::new(PATH), OpenMode::Read).unwrap());
+        let reads = PatientReads::new(&disk);
+        let file = disk.open(Path::new(PATH), OpenMode::Read).unwrap();
         let mut buffer = vec![0; 50_000];
         let found = reads.read_around(&*file, &mut buffer, 100).unwrap();
         assert_eq!(found, ReadAround { filled: content.len() - 100, gaps: Vec::new() });
@@ -119,7 +122,8 @@ mod tests {
     #[test]
     fn blocks_that_stay_unreadable_become_zeros_and_cost_a_limited_time() {
         let (disk, mut content) = spoiled(&[(1, None), (9, None)]);
-        let (reads, file) = (PatientReads::new(&disk), disk.open(Path::new(PATH), OpenMode::Read).unwrap());
+        let reads = PatientReads::new(&disk);
+        let file = disk.open(Path::new(PATH), OpenMode::Read).unwrap();
         let mut buffer = vec![7; content.len()];
         let found = reads.read_around(&*file, &mut buffer, 0).unwrap();
         assert_eq!(found, ReadAround { filled: content.len(), gaps: vec![4096..8192, 36_864..40_000] });

@@ -141,8 +141,10 @@ mod tests {
     fn the_longest_operation_is_found_until_it_returns() {
         // A separate list: other tests of this process use the real disk, with another clock.
         let operations = Operations::new();
-        let (seconds, path) = (Duration::from_secs, |name: &str| Arc::from(Path::new(name)));
-        let (sync, write) = (path("/sync"), path("/write"));
+        let seconds = Duration::from_secs;
+        let path = |name: &str| Arc::from(Path::new(name));
+        let sync = path("/sync");
+        let write = path("/write");
         let begin = |operation, path: &Arc<Path>, lengthy, at| {
             let place = operations.add_thread();
             enter(&place, Begun { operation, path: path.clone(), at: seconds(at), lengthy })

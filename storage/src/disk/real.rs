@@ -505,7 +505,8 @@ impl DiskFile for RealFile {
 
     #[cfg(target_os = "linux")]
     fn start_write_back(&self, offset: u64, len: u64) -> io::Result<()> {
-        let (offset, len) = (file_offset(offset)?, file_offset(len)?);
+        let offset = file_offset(offset)?;
+        let len = file_offset(len)?;
         let _in_progress = begin_lengthy("sync_file_range", &self.path);
         // SAFETY: a plain system call on a descriptor that is open. SYNC_FILE_RANGE_WRITE starts the writing and waits
         // for nothing.
@@ -541,7 +542,8 @@ mod tests {
 
     #[test]
     fn a_watched_file_system_is_synced_through_the_descriptor_that_was_opened_first() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
+        let disk = RealDisk::new();
+        let dir = tempfile::tempdir().expect("a directory");
         let root = dir.path().join("data");
         fs::create_dir(&root).expect("it is created");
         disk.watch_filesystem(&root).expect("it opens");
@@ -556,7 +558,8 @@ mod tests {
 
     #[test]
     fn written_bytes_have_a_place_and_holes_have_none() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
+        let disk = RealDisk::new();
+        let dir = tempfile::tempdir().expect("a directory");
         let file = disk.open(&dir.path().join("file"), OpenMode::CreateNew).expect("it opens");
         file.write_all_at(&[IoSlice::new(&[1; 100_000])], 0).expect("it writes");
         file.set_len(1 << 20).expect("it grows");

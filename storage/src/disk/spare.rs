@@ -70,7 +70,8 @@ mod tests {
 
     #[test]
     fn a_file_is_opened_with_a_descriptor_from_the_reserve() {
-        let (spares, missing) = (Spares::new(), Cell::new(0));
+        let spares = Spares::new();
+        let missing = Cell::new(0);
         let open = || match missing.get() {
             0 => Ok(()),
             more => {

@@ -151,8 +151,10 @@ mod tests {
 
     #[test]
     fn a_tree_includes_logs_that_are_a_link() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
-        let (root, large) = (dir.path().join("root"), dir.path().join("large"));
+        let disk = RealDisk::new();
+        let dir = tempfile::tempdir().expect("a directory");
+        let root = dir.path().join("root");
+        let large = dir.path().join("large");
         [&root, &large].into_iter().for_each(|path| disk.create_dir_all(path).expect("it is created"));
         disk.write_file_atomically(&large.join("segment"), b"bytes").expect("it is written");
         std::os::unix::fs::symlink(&large, root.join("logs")).expect("a link");
@@ -165,7 +167,8 @@ mod tests {
 
     #[test]
     fn a_tree_is_synced_file_by_file() {
-        let (disk, dir) = (RealDisk::new(), tempfile::tempdir().expect("a directory"));
+        let disk = RealDisk::new();
+        let dir = tempfile::tempdir().expect("a directory");
         disk.create_dir_all(&dir.path().join("logs/one")).expect("it is created");
         disk.write_file_atomically(&dir.path().join("logs/one/file"), b"bytes").expect("it is written");
         sync_tree(dir.path()).expect("it syncs");

@@ -100,7 +100,8 @@ mod tests {
 
     #[test]
     fn an_operation_that_does_not_return_is_fatal_and_named() {
-        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let disk = SimDisk::new(1);
+        let host = ManualHost::new();
         Watchdog::start(Arc::new(disk.clone()), Duration::from_secs(20), &host);
         disk.set_condition(Some(DiskCondition::default()));
         Watchdog::start(Arc::new(disk.clone()), Duration::from_secs(20), &host);
@@ -122,7 +123,8 @@ mod tests {
 
     #[test]
     fn the_alarm_sounds_until_it_is_heard_and_again_at_the_next_stall() {
-        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let disk = SimDisk::new(1);
+        let host = ManualHost::new();
         let calls = Arc::new(std::sync::atomic::AtomicU32::new(0));
         let count = calls.clone();
         let on_stall = move || count.fetch_add(1, std::sync::atomic::Ordering::Relaxed) % 2 == 1;

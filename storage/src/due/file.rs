@@ -43,7 +43,9 @@ pub fn encode(offsets: Range<Offset>, epoch: LeaderEpoch, entries: &[(i64, Offse
         body.extend_from_slice(&offset.get().to_le_bytes());
     }
     let latest_ms = entries.iter().map(|(time_ms, _)| *time_ms).max().unwrap_or(i64::MIN);
-    let (from, to, count) = (offsets.start.get(), offsets.end.get(), entries.len() as i64);
+    let from = offsets.start.get();
+    let to = offsets.end.get();
+    let count = entries.len() as i64;
     let fields = [from, to, epoch.0.into(), latest_ms, count, checksum(&body)].map(i64::to_le_bytes).concat();
     [MAGIC.as_slice(), &checksum(&fields).to_le_bytes(), &fields, &body].concat()
 }

@@ -124,7 +124,8 @@ impl PartitionLog {
         offsets: &Range<Offset>,
         search: &mut Search,
     ) -> Result<(), ReadError> {
-        let (mut next, end) = (offsets.start.max(segment.base), offsets.end.min(segment.end));
+        let mut next = offsets.start.max(segment.base);
+        let end = offsets.end.min(segment.end);
         let saved_end = self.lock().saved_times.end;
         if let Ok(file) = self.open_times(segment, OpenMode::Read) {
             let mut position = 0;
@@ -162,7 +163,8 @@ impl PartitionLog {
     pub fn save_due_times(self: &Arc<Self>) -> Result<bool, ReadError> {
         let inner = self.lock();
         let Some((segment, offsets)) = inner.unsaved_times() else { return Ok(false) };
-        let (before, truncations) = (inner.saved_times, inner.truncations);
+        let before = inner.saved_times;
+        let truncations = inner.truncations;
         drop(inner);
         let failed = |error: io::Error| ReadError::Failed(error.to_string());
         let file = self.open_times(&segment, OpenMode::ReadWriteCreate).map_err(failed)?;
@@ -218,7 +220,9 @@ impl PartitionLog {
     ) -> Result<(Vec<(i64, Offset)>, Offset), ReadError> {
         let bytes = self.read(offsets.start, READ_BYTES, true, offsets.end)?.bytes;
         let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
-        let (mut entries, mut end, mut decoded_bytes) = (Vec::new(), None, 0);
+        let mut entries = Vec::new();
+        let mut end = None;
+        let mut decoded_bytes = 0;
         for (header, batch) in BatchIter::new(&bytes).map_while(Result::ok) {
             end = Some(header.next_offset());
             // No consumer can read such a batch either.
@@ -251,7 +255,8 @@ impl Inner {
         if self.config.delay_max_ms <= 0 || self.usable().is_err() {
             return None;
         }
-        let (saved, mut from) = (self.saved_times, self.saved_times.end.max(self.start));
+        let saved = self.saved_times;
+        let mut from = self.saved_times.end.max(self.start);
         // A file has no gaps, so the rest of a segment waits for the repair of its hole.
         while self.damage.after(from).first().is_some_and(|hole| hole.from.offset <= from) {
             from = self.segment_of(from)?.end;

@@ -52,7 +52,8 @@ pub struct Load {
 
 impl Load {
     pub fn of(group: &[Pending]) -> Self {
-        let (mut bytes, mut files) = (0, BTreeSet::new());
+        let mut bytes = 0;
+        let mut files = BTreeSet::new();
         for Pending { entry, .. } in group {
             if let Op::Append { number, bytes: appended, .. } = &entry.op {
                 bytes += appended.len();
@@ -139,7 +140,8 @@ impl Choice {
                     self.doubts = if better { 0 } else { DOUBTS };
                 }
                 self.groups += 1;
-                let (groups, times) = (LOOK_AGAIN >> self.doubts, (LOOK_AGAIN / LOOKS) >> self.doubts);
+                let groups = LOOK_AGAIN >> self.doubts;
+                let times = (LOOK_AGAIN / LOOKS) >> self.doubts;
                 if self.groups > groups && self.since >= self.looked * times as u32 {
                     self.doubts = self.doubts.saturating_sub(1);
                     (self.groups, self.looked, self.since) = (1, Duration::ZERO, Duration::ZERO);

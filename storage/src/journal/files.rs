@@ -150,7 +150,8 @@ impl JournalFiles {
                 None => (files.raw.pop().unwrap_or_else(|| files.new_id()), false),
             }
         };
-        let (path, mode) = (self.dir.join(file_name(id)), OpenMode::ReadWriteCreate);
+        let path = self.dir.join(file_name(id));
+        let mode = OpenMode::ReadWriteCreate;
         // A file that still grows is better off in the page cache.
         let opened = if prepared { disk.open_direct(&path, mode) } else { disk.open(&path, mode) };
         let opened = opened.and_then(|file| self.sync_name(disk, id, &*file).map(|()| file));

@@ -191,7 +191,8 @@ pub fn encode_group<'a, 'b>(
     let group = buffer.bytes(group_size(entries.clone(), place) as usize);
     let (head, mut rest) = group.split_at_mut(GROUP_HEADER_BYTES + count * ENTRY_BYTES);
     let (header, table) = head.split_at_mut(GROUP_HEADER_BYTES);
-    let (mut payload_bytes, mut version) = (0, WITHOUT_REFERENCES);
+    let mut payload_bytes = 0;
+    let mut version = WITHOUT_REFERENCES;
     for (entry, slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
         if file_number(&entry.op) >= numbers::COMPACTED {
             version = VERSION;

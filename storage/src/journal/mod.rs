@@ -177,7 +177,8 @@ impl Journal {
     /// Takes queued entries up to these bounds, but at least one if there is any.
     fn take(&self, bytes_max: usize, entries_max: usize) -> Vec<Pending> {
         let mut state = self.state.lock();
-        let (mut bytes, mut count) = (0, 0);
+        let mut bytes = 0;
+        let mut count = 0;
         for pending in state.queue.iter().take(entries_max) {
             bytes += cost(&pending.entry.op);
             if count > 0 && bytes > bytes_max {

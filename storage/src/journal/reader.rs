@@ -88,7 +88,8 @@ fn scan_file(
 ) -> io::Result<Option<u64>> {
     let mut needed = None;
     let mut buffer = vec![0; SCAN_BYTES.min(len as usize)];
-    let (mut buffered_at, mut buffered) = (0, 0);
+    let mut buffered_at = 0;
+    let mut buffered = 0;
     let mut position = 0;
     while position + GROUP_HEADER_BYTES as u64 <= len {
         let within =

@@ -30,7 +30,8 @@ impl Store {
     pub fn scrub_journal(&self, cursor: &mut JournalCursor, budget_bytes: u64) -> Option<u64> {
         let shared = self.shared();
         let now = shared.journal.live_file().filter(|_| shared.journal.has_new_entries())?;
-        let (live, from) = (*cursor.file.get_or_insert(now), cursor.position);
+        let live = *cursor.file.get_or_insert(now);
+        let from = cursor.position;
         if live.generation != now.generation || from >= live.bytes {
             return None;
         }

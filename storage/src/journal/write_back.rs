@@ -236,7 +236,8 @@ mod tests {
 
     #[test]
     fn bytes_that_are_written_again_are_written_back_again() {
-        let (mut backlog, key) = (backlog(), (partition(0), 0));
+        let mut backlog = backlog();
+        let key = (partition(0), 0);
         backlog.add(key, 0..ALLOWANCE_BYTES + 1);
         assert_eq!(backlog.take(), Some((key, 0..PIECE_BYTES_MAX)));
         backlog.add(key, 0..100);
@@ -258,7 +259,8 @@ mod tests {
 
     #[test]
     fn a_follower_releases_bulk_from_the_page_cache_without_a_checkpoint() {
-        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let disk = SimDisk::new(1);
+        let host = ManualHost::new();
         let mut config = StoreConfig::new(BrokerId(1), Uuid::from_u128(2));
         config.commit_mode = CommitMode::Segments;
         let (store, _) = Store::open(Arc::new(disk.clone()), Path::new("/data"), config, &host, 0).unwrap();

@@ -197,7 +197,9 @@ impl JournalWriter {
         let size = format::group_size(entries.clone(), place);
         let number = self.next_group;
         let current = self.make_room(size)?;
-        let (file, generation, position) = (current.file.clone(), current.generation, current.position);
+        let file = current.file.clone();
+        let generation = current.generation;
+        let position = current.position;
         let directory = self.shared.directory_id;
         let bytes = format::encode_group(&mut self.buffer, directory, generation, number, place, entries);
         assert_eq!(bytes.len() as u64, size, "a group has the size that room was made for");
@@ -217,7 +219,8 @@ impl JournalWriter {
         if cfg!(debug_assertions) {
             self.check_invariants(current, group);
         }
-        let (generation, seq) = (current.generation, group[group.len() - 1].entry.seq);
+        let generation = current.generation;
+        let seq = group[group.len() - 1].entry.seq;
         self.durable = Some((self.next_group - 1, seq));
         let journal = &self.shared.journal;
         journal.done(group, LiveFile { id: current.id, generation, bytes: current.position });
@@ -226,7 +229,8 @@ impl JournalWriter {
 
     /// Asserts the invariants in the head of [`super`] for a group that has just become durable.
     fn check_invariants(&self, current: &Current, group: &[Pending]) {
-        let (number, position) = (self.next_group - 1, self.shared.journal.position());
+        let number = self.next_group - 1;
+        let position = self.shared.journal.position();
         assert!(self.durable.is_none_or(|(last, _)| last + 1 == number), "a group follows a durable one");
         assert!(current.position.is_multiple_of(format::BLOCK as u64), "no durable block is written again");
         assert!(
@@ -401,7 +405,8 @@ mod tests {
     #[test]
     fn a_steady_load_soon_uses_only_prepared_files() {
         const FILE_BYTES: u64 = 4 << 20;
-        let (disk, host) = (SimDisk::new(1), ManualHost::new());
+        let disk = SimDisk::new(1);
+        let host = ManualHost::new();
         let config = StoreConfig {
             journal_file_bytes: FILE_BYTES,
             ..StoreConfig::new(BrokerId(1), Uuid::from_u128(2))

@@ -123,7 +123,8 @@ impl PartitionLog {
             return Ok(Some(found));
         }
         let asked = range.clone();
-        let (mut truncations, mut retries) = (None, 0);
+        let mut truncations = None;
+        let mut retries = 0;
         // The start of the range moves to the next segment in each round, and may pass its end.
         while retries < ATTEMPTS {
             let inner = self.lock();
@@ -171,7 +172,8 @@ impl PartitionLog {
         inner: MutexGuard<'_, Inner>,
         segment: &Segment,
     ) -> Result<Option<Arc<SegmentTransactions>>, ReadError> {
-        let (shared, tp) = (&self.shared, self.tp);
+        let shared = &self.shared;
+        let tp = self.tp;
         let upto = inner.segments.iter().take_while(|earlier| earlier.end <= segment.end);
         let segments: VecDeque<Segment> = upto.copied().collect();
         let view = inner.view(tp);

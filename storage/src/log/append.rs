@@ -174,7 +174,9 @@ impl PartitionLog {
             keys_required: compacted,
         };
         let mut max_timestamps = Vec::with_capacity(headers.len());
-        let (mut at, mut refused, mut sizes) = (0, Vec::new(), Vec::new());
+        let mut at = 0;
+        let mut refused = Vec::new();
+        let mut sizes = Vec::new();
         for header in &headers {
             let batch = batches.slice(at..at + header.size_in_bytes());
             at += header.size_in_bytes();
@@ -359,7 +361,8 @@ impl PartitionLog {
         let rest = inner.rest_of_filler(batches, &mut headers);
         let batches = rest.as_ref().unwrap_or(batches);
         inner.check_continues(&headers)?;
-        let (now_ms, mut at) = (self.shared.time(now_ms), 0);
+        let now_ms = self.shared.time(now_ms);
+        let mut at = 0;
         let written = split_by_span(&headers).try_for_each(|run| {
             let size: usize = run.iter().map(BatchHeader::size_in_bytes).sum();
             let bytes = batches.slice(at..at + size);
@@ -412,7 +415,9 @@ impl PartitionLog {
         }
         if inner.journaled {
             let active = *inner.active().expect("it was just written to");
-            let (base, end, number) = (headers[0].base_offset(), inner.end, active.number);
+            let base = headers[0].base_offset();
+            let end = inner.end;
+            let number = active.number;
             let position =
                 u32::try_from(active.bytes - bytes.len() as u64).expect("a segment is below 4 GiB");
             self.journal(inner, Op::Append { base, end, number, position, bytes: bytes.clone() });
@@ -466,7 +471,8 @@ impl Inner {
 
     /// Checks that batches from a leader or from the journal continue this log.
     pub(crate) fn check_continues(&self, headers: &[BatchHeader]) -> Result<(), AppendError> {
-        let (mut next, mut epoch) = (self.end, self.epochs.last());
+        let mut next = self.end;
+        let mut epoch = self.epochs.last();
         for (at, header) in headers.iter().enumerate() {
             let base = header.base_offset();
             let begins_inside =

@@ -74,7 +74,8 @@ impl PartitionLog {
     /// Reads the batches around a suspect offset, and notes their holes. Returns whether one is new. With `gives_up`, bytes
     /// that the device does not return count as damaged.
     pub(crate) fn locate(&self, suspect: Offset, gives_up: bool) -> Result<bool, StorageFault> {
-        let (shared, view) = (&self.shared, self.lock().view(self.tp));
+        let shared = &self.shared;
+        let view = self.lock().view(self.tp);
         let walk = view.segment_of(suspect).map(|segment| view.walk(shared, segment).giving_up(gives_up));
         let examined = walk.map_or(Ok(()), |walk| walk.examine(suspect));
         if self.lock().note_findings(shared, self.tp, &view) { Ok(true) } else { examined.map(|()| false) }
@@ -128,7 +129,8 @@ impl PartitionLog {
 
     /// Reads the damaged ranges again, and removes the parts that need no other copy.
     pub fn examine_holes(self: &Arc<Self>) {
-        let (shared, tp) = (&self.shared, self.tp);
+        let shared = &self.shared;
+        let tp = self.tp;
         let unlisted = std::mem::take(&mut self.lock().unlisted);
         unlisted.into_iter().for_each(|file| self.use_up(file));
         let (view, is_compacted) = {

@@ -318,7 +318,8 @@ impl PartitionLog {
         from: Offset,
         before: impl Fn(&SparseIndex) -> FirstRead,
     ) -> Result<ReadPlan<'a>, StorageFault> {
-        let (mut segment, log_start) = (chosen.segment, chosen.log_start);
+        let mut segment = chosen.segment;
+        let log_start = chosen.log_start;
         let FirstRead { mut position, mut offset, len: first_len } = self.begin(chosen, before)?;
         // The read stays between the holes around it.
         let (earlier, later) = chosen.holes.split_at(chosen.holes.partition_point(|it| it.to.offset <= from));
@@ -377,7 +378,8 @@ fn read_available(
         Err(error) if is_device_error(&error) => {}
         Err(error) => return Err(error),
     }
-    let (mut bytes, mut filled) = (vec![0; len], 0);
+    let mut bytes = vec![0; len];
+    let mut filled = 0;
     let error = loop {
         match file.read_at(&mut bytes[filled..], position + filled as u64) {
             Ok(0) if filled < len => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -394,7 +396,8 @@ fn read_available(
 /// Joins cached batches; a single one is not copied.
 fn joined(from: Offset, batches: Vec<CachedBatch>) -> ReadBatches {
     let (Some(first), Some(last)) = (batches.first(), batches.last()) else { return ReadBatches::none(from) };
-    let (base_offset, next_offset) = (first.base, last.end);
+    let base_offset = first.base;
+    let next_offset = last.end;
     let bytes = if batches.len() == 1 {
         first.bytes.clone()
     } else {
@@ -407,7 +410,8 @@ fn joined(from: Offset, batches: Vec<CachedBatch>) -> ReadBatches {
 
 /// Reads and checks batches. If the segment ends before the requested offset, it is damaged.
 fn read_file(plan: &ReadPlan<'_>, request: &ReadRequest) -> Result<ReadBatches, StorageFault> {
-    let (mut position, mut expected) = (plan.position, plan.offset);
+    let mut position = plan.position;
+    let mut expected = plan.offset;
     // Last batch that was skipped after reading only its header; if the next one does not fit, that header
     // may be wrong.
     let mut skipped = expected;
@@ -473,7 +477,8 @@ fn read_file(plan: &ReadPlan<'_>, request: &ReadRequest) -> Result<ReadBatches, 
             len = size.max(READ_BYTES_MIN);
             continue;
         }
-        let (begin, base_offset) = (at, expected);
+        let begin = at;
+        let base_offset = expected;
         while at < buffer.len() {
             let Ok(header) = BatchHeader::parse(&buffer[at..]) else {
                 if buffer.len() - at < HEADER_BYTES && (buffer.len() as u64) < left {

@@ -99,7 +99,8 @@ impl PartitionLog {
             true => Vec::new(),
             false => validate(batches, BatchLimits::log(FOLLOWER_BATCH_MAX))?,
         };
-        let (mut at, mut next) = (0, base);
+        let mut at = 0;
+        let mut next = base;
         for header in headers {
             let batch = batches.slice(at..at + header.size_in_bytes());
             at += header.size_in_bytes();
@@ -142,7 +143,8 @@ impl PartitionLog {
     ) -> Result<AppendOutcome, AppendError> {
         let CheckedBackup { mut bytes, mut headers, producer, resumes } = checked;
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
-        let (first, last) = (headers[0], headers[headers.len() - 1]);
+        let first = headers[0];
+        let last = headers[headers.len() - 1];
         self.shared.make_room_for_keys();
         let mut inner = self.lock();
         inner.usable()?;

@@ -94,7 +94,8 @@ pub(crate) fn closed_index(
     view: &View,
     segment: &Segment,
 ) -> Result<Arc<SparseIndex>, StorageFault> {
-    let (tp, interval_bytes) = (view.tp, view.index_interval_bytes);
+    let tp = view.tp;
+    let interval_bytes = view.index_interval_bytes;
     if let Some(index) = shared.indexes.get((tp, segment.number)) {
         return Ok(index);
     }
@@ -146,13 +147,17 @@ pub(crate) fn build_loaded(
     view: &View,
     segments: &VecDeque<Segment>,
 ) -> Result<AppendState, StorageFault> {
-    let (tp, interval, bounds) = (view.tp, view.index_interval_bytes, view.transactions);
+    let tp = view.tp;
+    let interval = view.index_interval_bytes;
+    let bounds = view.transactions;
     let end = segments.back().map_or(view.end, |last| last.end);
     let mut skipped = Vec::new();
     let mut producers = Producers::default();
     let mut index = SparseIndex::new(end, interval);
     // Position from which the batches must be scanned.
-    let (mut at, mut position, mut from) = (0, 0, segments.front().map_or(end, |s| s.base));
+    let mut at = 0;
+    let mut position = 0;
+    let mut from = segments.front().map_or(end, |s| s.base);
     // An index knows the transactions that were open when it was written. Compaction may since have removed their markers
     // from a later segment, so the scan of such a segment must begin before the first transaction.
     let mut scans_compacted = false;
@@ -397,7 +402,8 @@ impl Inner {
         headers: &[BatchHeader],
         now_ms: i64,
     ) -> Result<(), StorageFault> {
-        let (first, last) = (headers[0], headers[headers.len() - 1]);
+        let first = headers[0];
+        let last = headers[headers.len() - 1];
         self.load(shared, tp)?;
         let roll = self.must_roll(tp, bytes.len() as u64, last.next_offset(), now_ms);
         let file = if roll {
@@ -405,7 +411,8 @@ impl Inner {
         } else {
             let active = *self.active().expect("it need not be rolled");
             // A missing file is reported as damage, because it would also be missing after a restart.
-            let (start, path) = (self.start, || segment_path(shared, tp, &active));
+            let start = self.start;
+            let path = || segment_path(shared, tp, &active);
             let key = (tp, active.number);
             let file = shared.files.get_to_write(&*shared.disk, key, path, OpenMode::ReadWrite, active.bytes);
             file.map_err(|error| read_fault(shared, error, active.base.max(start)))

@@ -21,7 +21,8 @@ pub(crate) fn partition(number: i32) -> TopicPartition {
 
 /// Opens a store whose workers run when the test says so.
 pub(crate) fn open_store(disk: &SimDisk) -> (Arc<Store>, ManualHost, RecoveryReport) {
-    let (host, config) = (ManualHost::new(), StoreConfig::new(BrokerId(1), Uuid::from_u128(2)));
+    let host = ManualHost::new();
+    let config = StoreConfig::new(BrokerId(1), Uuid::from_u128(2));
     let opened = Store::open(Arc::new(disk.clone()), Path::new("/data"), config, &host, 0);
     let (store, report) = opened.expect("the store opens");
     (store, host, report)

@@ -126,7 +126,8 @@ impl PartitionLog {
     /// Returns the largest timestamp of the log's records from the batch at `from` to `end`; -1 if there are none.
     fn largest_between(self: &Arc<Self>, from: Offset, end: Offset) -> Result<i64, ReadError> {
         let log_start = self.log_start();
-        let (mut from, mut largest) = (from.max(log_start), -1);
+        let mut from = from.max(log_start);
+        let mut largest = -1;
         while from < end {
             let read = self.read_intact(from, end)?;
             if read.bytes.is_empty() {

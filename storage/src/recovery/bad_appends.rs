@@ -75,7 +75,8 @@ impl Replay<'_> {
             return Ok(self.keep_payload(tp, log, append)?);
         };
         if let Some(unread) = &mut log.unread {
-            let (bad, epoch) = (std::mem::take(&mut unread.appends), headers[0].leader_epoch());
+            let bad = std::mem::take(&mut unread.appends);
+            let epoch = headers[0].leader_epoch();
             if bad.is_empty() || inner.epochs.last().unwrap_or(LeaderEpoch(0)) != epoch {
                 return Ok(self.keep_payload(tp, log, append)?);
             }
@@ -154,7 +155,8 @@ impl Replay<'_> {
         // Later appends do not continue these.
         appends.clear();
         let end = end.max(inner.start);
-        let (mut known, mut size) = (inner.end, 0);
+        let mut known = inner.end;
+        let mut size = 0;
         for (header, batch) in BatchIter::new(bytes).map_while(Result::ok) {
             if header.next_offset() > end {
                 break;
@@ -164,7 +166,8 @@ impl Replay<'_> {
         if known < end || inner.damaged.is_some_and(|from| from.max(inner.start) < end) {
             return Ok(());
         }
-        let (number, bytes) = (*number, bytes.slice(..size));
+        let number = *number;
+        let bytes = bytes.slice(..size);
         log.unread = None;
         if size > 0 {
             self.append(inner, tp, log, number, &bytes)?;
@@ -182,7 +185,8 @@ fn is_valid(batch: &[u8]) -> bool {
 
 /// Takes each batch from the copy in which it is intact. Where neither has a header, the rest is the segment's.
 fn merge(base: Offset, journal: &[u8], segment: &[u8]) -> Bytes {
-    let (mut merged, mut next) = (Vec::with_capacity(journal.len()), base);
+    let mut merged = Vec::with_capacity(journal.len());
+    let mut next = base;
     loop {
         let at = merged.len();
         let batches = [segment, journal].map(|copy| BatchIter::new(copy.get(at..)?).next()?.ok());
@@ -200,7 +204,10 @@ fn merge(base: Offset, journal: &[u8], segment: &[u8]) -> Bytes {
 /// Returns the headers of an append if their offsets, sizes and leader epochs are those that were written: its checksum
 /// would match if each batch had the checksum that its header names.
 fn certain_headers(append: &FoundAppend) -> Option<Vec<BatchHeader>> {
-    let (mut headers, mut corrected, mut at, mut error) = (Vec::new(), append.bytes.to_vec(), 0, 0u32);
+    let mut headers = Vec::new();
+    let mut corrected = append.bytes.to_vec();
+    let mut at = 0;
+    let mut error = 0u32;
     let mut next = append.base;
     for batch in BatchIter::new(&append.bytes) {
         let (header, batch) = batch.ok().filter(|(header, _)| header.base_offset() == next)?;
@@ -220,7 +227,8 @@ fn certain_headers(append: &FoundAppend) -> Option<Vec<BatchHeader>> {
 /// Returns the batches before the first damaged one. If all seem intact, the damage is in a field without a
 /// checksum, and it may be in any of them.
 fn readable_beginning(base: Offset, bytes: &Bytes) -> Bytes {
-    let (mut next, mut size) = (base, 0);
+    let mut next = base;
+    let mut size = 0;
     for batch in BatchIter::new(bytes) {
         match batch {
             Ok((header, batch)) if header.base_offset() == next && is_valid(batch) => {

@@ -24,7 +24,8 @@ impl Replay<'_> {
     }
 
     pub(super) fn replay(&mut self, read: &ReadEntry) -> io::Result<()> {
-        let (entry, tp) = (&read.entry, read.entry.tp);
+        let entry = &read.entry;
+        let tp = read.entry.tp;
         if self.is_known(read) || self.torn.contains(&tp) {
             return Ok(());
         }
@@ -95,7 +96,9 @@ impl Replay<'_> {
         let Some(log) = self.logs.remove(&tp) else { return };
         self.buffered -= log.buffer.len();
         let mut inner = log.log.lock();
-        let (start, next_number, numbers_end) = (inner.start, inner.next_number, inner.numbers_end());
+        let start = inner.start;
+        let next_number = inner.next_number;
+        let numbers_end = inner.numbers_end();
         inner.reset(self.shared, tp, start);
         drop(inner);
         self.shared.raise_number(numbers_end);
@@ -120,7 +123,9 @@ impl Replay<'_> {
     ) -> io::Result<Option<FoundAppend>> {
         let mut append = match read.entry.op {
             Op::Append { base, end, number, ref bytes, .. } => {
-                let (size, crc, intact) = (read.payload_bytes, read.payload_crc, read.intact);
+                let size = read.payload_bytes;
+                let crc = read.payload_crc;
+                let intact = read.intact;
                 FoundAppend { base, end: Some(end), number, size, crc, bytes: bytes.clone(), intact }
             }
             Op::Reference(Reference { base, number, position, bytes: size, crc }) => {
@@ -145,7 +150,8 @@ impl Replay<'_> {
 
     /// Applies an entry that is newer than the last applied one.
     fn apply(&mut self, tp: TopicPartition, log: &mut RecoveringLog, read: &ReadEntry) -> io::Result<()> {
-        let (shared, entry) = (self.shared, &read.entry);
+        let shared = self.shared;
+        let entry = &read.entry;
         if entry.prev != log.log.lock().applied_seq {
             // Without a lost entry, nothing explains the break.
             log.broken |= self.unexplained == 0;

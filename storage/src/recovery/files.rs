@@ -57,7 +57,8 @@ impl Replay<'_> {
         size: usize,
         crc: u32,
     ) -> io::Result<(Bytes, bool)> {
-        let (tp, mut found) = (log.log.topic_partition(), Bytes::new());
+        let tp = log.log.topic_partition();
+        let mut found = Bytes::new();
         // Of two files with this number, the other one has other bytes.
         for (first, len) in log.files.numbered(number).filter(|(_, len)| *len > position) {
             let segment = Segment::new(first, number, self.now_ms);
@@ -158,12 +159,14 @@ impl Replay<'_> {
             return Ok(());
         }
         let active = *inner.active().expect("what is buffered belongs to it");
-        let (key, path) = ((tp, active.number), segment_path(self.shared, tp, &active));
+        let key = (tp, active.number);
+        let path = segment_path(self.shared, tp, &active);
         let position = active.bytes - log.buffer.len() as u64;
         let mut bytes = std::mem::take(&mut log.buffer);
         self.buffered -= bytes.len();
         // The file may be missing or short. It then gets a hole, which is a damaged range already.
-        let (disk, mode) = (&*self.shared.disk, OpenMode::ReadWriteCreate);
+        let disk = &*self.shared.disk;
+        let mode = OpenMode::ReadWriteCreate;
         let open = || self.shared.files.get_to_write(disk, key, || path.clone(), mode, position);
         let file = match open() {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {

@@ -85,7 +85,8 @@ impl Replay<'_> {
 
     /// Disposes of the outputs of compaction and repair that no checkpoint lists, once the log has what it lacks from them.
     pub(super) fn dispose_of_outputs(&mut self, log: &RecoveringLog, files: Vec<Segment>) -> io::Result<()> {
-        let (tp, mut inner) = (log.log.topic_partition(), log.log.lock());
+        let tp = log.log.topic_partition();
+        let mut inner = log.log.lock();
         let may_lack_end = !inner.ends_whole || log.adopts || self.report.torn_tail;
         let mut sources = Vec::new();
         for file in files {

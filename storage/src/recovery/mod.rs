@@ -127,7 +127,8 @@ fn check_volumes(
     directory: Uuid,
     manifest: &Manifest,
 ) -> Result<(), OpenError> {
-    let (logs, journal) = (root.join(LOGS), root.join(JOURNAL));
+    let logs = root.join(LOGS);
+    let journal = root.join(JOURNAL);
     let expected =
         |holds_files| if manifest.marked || holds_files { Expected::Files } else { Expected::Nothing };
     let with_files =
@@ -193,7 +194,8 @@ fn identify(
     };
     if let Some(meta) = &meta {
         if meta.node != config.node_id {
-            let (found, expected) = (meta.node, config.node_id);
+            let found = meta.node;
+            let expected = config.node_id;
             return Err(OpenError::OtherNode { path: root.to_owned(), found, expected });
         }
         if let (Some(found), Some(expected)) = (meta.cluster, config.cluster_id)
@@ -329,7 +331,8 @@ pub(crate) fn open(
     };
     let shared = Shared::new(disk, root, config, parts);
 
-    let (clean, timestamps_count_from_ms) = (manifest.clean, manifest.timestamps_count_from_ms);
+    let clean = manifest.clean;
+    let timestamps_count_from_ms = manifest.timestamps_count_from_ms;
     let ReplayResult { mut report, unjournaled, reconsidered, orphans } =
         replay::run(&shared, reads, manifest, &scan, groups, durable_seq, now_ms).map_err(failed(root))?;
     let appended = |log: &Arc<PartitionLog>| log.lock().segments.iter().map(|s| s.newest_append_ms).max();

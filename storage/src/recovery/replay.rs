@@ -370,7 +370,8 @@ impl Replay<'_> {
 
     /// Restores a log from the checkpoint's record and checks that its files exist.
     fn restore(&mut self, record: LogRecord, mut files: LogFiles) -> io::Result<()> {
-        let (tp, adopts) = (record.tp, !record.journaled);
+        let tp = record.tp;
+        let adopts = !record.journaled;
         // After a lost end, earlier files may still be on their way to `orphaned/`.
         let unlisted_from = if record.damaged.is_some() { 0 } else { record.next_number };
         let segments = record.segments.clone();

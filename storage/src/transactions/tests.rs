@@ -29,7 +29,8 @@ impl State {
     }
 
     fn abort(&mut self, id: i64) {
-        let (outcome, number) = (TransactionOutcome::Aborted, TransactionNumber(1));
+        let outcome = TransactionOutcome::Aborted;
+        let number = TransactionNumber(1);
         let marker = Marker { producer: ProducerId(id), epoch: ProducerEpoch(0), outcome, number };
         self.append(marker.to_batch(1).to_vec());
     }
@@ -50,7 +51,8 @@ fn too_many_undecided_transactions_only_delay_the_stable_end() {
     assert_eq!(transactions.undecided.len(), UNDECIDED_MAX);
     let mut before = Offset::ZERO;
     for high_watermark in 0..=state.end.get() {
-        let (stable, exact) = (transactions.stable_end(Offset(high_watermark)), Offset(high_watermark & !1));
+        let stable = transactions.stable_end(Offset(high_watermark));
+        let exact = Offset(high_watermark & !1);
         assert!(before <= stable && stable <= exact, "at {high_watermark}");
         assert!(stable == exact || high_watermark < 2 * UNDECIDED_MAX as i64 + 2, "at {high_watermark}");
         before = stable;
@@ -92,6 +94,7 @@ fn the_list_of_a_segment_fills_up() {
     }
     let mut found = Vec::new();
     assert!(state.producers.transactions.aborted().collect(&(Offset(10)..Offset(12)), &mut found));
-    let (first_offset, marker_offset) = (Offset(10), Offset(11));
+    let first_offset = Offset(10);
+    let marker_offset = Offset(11);
     assert_eq!(found, [AbortedTransaction { producer: ProducerId(1), first_offset, marker_offset }]);
 }

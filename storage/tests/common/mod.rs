@@ -179,7 +179,8 @@ pub struct LogState {
 }
 
 pub fn see(log: &Arc<PartitionLog>) -> LogState {
-    let (start, end) = (log.log_start(), log.log_end());
+    let start = log.log_start();
+    let end = log.log_end();
     let mut batches = Vec::new();
     let mut from = start;
     while from < end {
@@ -379,7 +380,8 @@ impl Modelled {
             }
             Err(error) => panic!("append: {error}"),
         }
-        let (base, end) = (state.end, state.end + i64::from(count));
+        let base = state.end;
+        let end = state.end + i64::from(count);
         state.batches.push(Seen { base, end, epoch: self.epoch, id });
         state.end = end;
         self.history(n).push(Some(state));

@@ -60,8 +60,11 @@ pub struct Seen {
 
 /// Reads all records, and checks that batches are contiguous and epochs do not decrease.
 pub fn read_all(log: &Arc<PartitionLog>) -> Vec<Seen> {
-    let (start, end) = (log.log_start(), log.log_end());
-    let (mut from, mut next, mut epoch) = (start, None, LeaderEpoch(-1));
+    let start = log.log_start();
+    let end = log.log_end();
+    let mut from = start;
+    let mut next = None;
+    let mut epoch = LeaderEpoch(-1);
     let mut seen = Vec::new();
     while from < end {
         let read =
@@ -83,7 +86,8 @@ pub fn read_all(log: &Arc<PartitionLog>) -> Vec<Seen> {
                     assert_eq!(value.len(), 6 + (number % 40) as usize, "the value is whole");
                     number
                 });
-                let (key, offset) = (record.key.expect("a key")[0], record.offset.get());
+                let key = record.key.expect("a key")[0];
+                let offset = record.offset.get();
                 seen.push(Seen { offset, key, value, timestamp: record.timestamp_ms });
             }
         }
@@ -221,7 +225,8 @@ impl Keyed {
     /// Checks that all records read were written that way, and that only records that may be missing are.
     pub fn check(&self) {
         let log = self.log();
-        let (start, end) = (log.log_start().get(), log.log_end().get());
+        let start = log.log_start().get();
+        let end = log.log_end().get();
         let written: BTreeMap<i64, Seen> = self.written.iter().map(|seen| (seen.offset, *seen)).collect();
         let seen = read_all(&log);
         for record in &seen {

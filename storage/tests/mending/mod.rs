@@ -19,7 +19,9 @@ pub fn ranges(log: &PartitionLog) -> Vec<(i64, i64)> {
 
 /// Reads the batches that are not damaged, by their base offsets.
 pub fn readable(log: &Arc<PartitionLog>) -> BTreeMap<i64, Bytes> {
-    let (mut from, end, mut batches) = (log.log_start(), log.log_end(), BTreeMap::new());
+    let mut from = log.log_start();
+    let end = log.log_end();
+    let mut batches = BTreeMap::new();
     while from < end {
         let next = match log.read(from, 1000, true, end) {
             Ok(read) => {
@@ -48,7 +50,8 @@ pub fn segments(disk: &SimDisk) -> Vec<(PathBuf, u64)> {
 /// Returns file and positions of the batch that holds `offset`. The headers before it must be intact.
 pub fn place_of(disk: &SimDisk, offset: i64) -> (PathBuf, Range<u64>) {
     for (path, len) in segments(disk) {
-        let (bytes, mut position) = (disk.read_file(&path, len).unwrap(), 0);
+        let bytes = disk.read_file(&path, len).unwrap();
+        let mut position = 0;
         for (header, batch) in BatchIter::new(&bytes).flatten() {
             let end = position + batch.len() as u64;
             if (header.base_offset()..header.next_offset()).contains(&Offset(offset)) {
@@ -88,7 +91,8 @@ pub fn mend(
     source: &Arc<PartitionLog>,
     takes_loss: bool,
 ) -> Result<Mended, RepairError> {
-    let (mut from, mut mended) = (Offset(0), Mended::default());
+    let mut from = Offset(0);
+    let mut mended = Mended::default();
     while let Some(mut repair) = log.begin_repair(from, takes_loss)? {
         while let Some(wanted) = repair.wanted() {
             mended.fetches += 1;

@@ -34,8 +34,10 @@ pub fn batch(puts: &[Put], producer: Option<(i64, i16, i32)>, transactional: boo
 /// Reads up to `upto` as a Kafka client does: it skips a producer's transactional batches from the first offset of a
 /// listed transaction to the next abort marker, and keeps nothing from one answer to the next.
 pub fn read_committed(log: &Arc<PartitionLog>, upto: i64, max_bytes: usize) -> Records {
-    let (start, upto) = (log.log_start(), Offset(upto));
-    let (mut from, mut records) = (start, Records::new());
+    let start = log.log_start();
+    let upto = Offset(upto);
+    let mut from = start;
+    let mut records = Records::new();
     loop {
         let cached = log.read_cached_with_aborted(|| log.read_cached(from, max_bytes, true, upto)).unwrap();
         let (read, mut listed) = log.read_with_aborted(|| log.read(from, max_bytes, true, upto)).unwrap();
@@ -146,7 +148,8 @@ impl Transactional {
         });
         let bytes = batch(&puts, stamp, id.is_some());
         let outcome = self.log().check_and_append(&bytes, LeaderEpoch(self.epoch), self.now).unwrap();
-        let (base, end) = (outcome.base_offset.get(), outcome.last_offset.get() + 1);
+        let base = outcome.base_offset.get();
+        let end = outcome.last_offset.get() + 1;
         self.appended.push(Appended { base, end, producer, content: Content::Records { puts, bytes } });
         base
     }
@@ -163,7 +166,8 @@ impl Transactional {
         let marker = Marker { producer: ProducerId(id), epoch: ProducerEpoch(epoch), outcome, number };
         let base =
             self.log().append_marker(&marker, LeaderEpoch(self.epoch), self.now).unwrap().base_offset.get();
-        let (producer, content) = (Some((id, epoch)), Content::Marker(marker));
+        let producer = Some((id, epoch));
+        let content = Content::Marker(marker);
         self.appended.push(Appended { base, end: base + 1, producer, content });
         base
     }
@@ -238,7 +242,8 @@ impl Transactional {
 
     /// Compares a log, this one or a copy, with the list. Returns its committed records.
     pub fn check_log(&self, log: &Arc<PartitionLog>) -> Records {
-        let (start, end) = (log.log_start().get(), log.log_end().get());
+        let start = log.log_start().get();
+        let end = log.log_end().get();
         for high_watermark in self.high_watermark..=end {
             // A transaction whose first batches were deleted may count from there or from its next batch.
             let allowed =
@@ -247,7 +252,8 @@ impl Transactional {
             assert!(allowed.contains(&stable), "stable end {stable} at {high_watermark}, not {allowed:?}");
         }
         let stable = log.stable_end(Offset(self.high_watermark)).get();
-        let (read, expected) = (read_committed(log, stable, 1 << 20), self.committed(start, stable));
+        let read = read_committed(log, stable, 1 << 20);
+        let expected = self.committed(start, stable);
         assert_eq!(read, read_committed(log, stable, 1), "the size of reads changes nothing");
         if self.config.compaction.is_none() {
             assert_eq!(read, expected);
@@ -303,7 +309,8 @@ impl Transactional {
 
     /// Copies the log from its start into a new replica.
     pub fn copy(&self) -> (Node, Arc<PartitionLog>) {
-        let (node, log) = (Node::open(&SimDisk::new(1)), self.log());
+        let node = Node::open(&SimDisk::new(1));
+        let log = self.log();
         let copy = node.store.open_log(tp(0), &self.config).unwrap();
         copy.reset_to(log.log_start()).unwrap();
         while copy.log_end() < log.log_end() {

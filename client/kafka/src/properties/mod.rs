@@ -179,8 +179,8 @@ impl File<'_> {
             if jaas.get("tokenauth").is_some_and(|value| value == "true") {
                 return Err("delegation tokens are not supported; authenticate as a user".to_owned());
             }
-            let (user, password) =
-                (need("username", &["sasl.username"])?, need("password", &["sasl.password"])?);
+            let user = need("username", &["sasl.username"])?;
+            let password = need("password", &["sasl.password"])?;
             return Ok(Sasl { mechanism, user, password, token_url: None, scope: None });
         }
         // They choose the cluster and the identity in Confluent Cloud, so a login without them is another one.

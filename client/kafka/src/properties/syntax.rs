@@ -30,7 +30,8 @@ pub fn entries(bytes: &[u8]) -> Vec<Property> {
         if first.is_empty() || first.starts_with(['#', '!']) {
             continue;
         }
-        let (mut line, mut part) = (String::new(), first);
+        let mut line = String::new();
+        let mut part = first;
         while part.bytes().rev().take_while(|byte| *byte == b'\\').count() % 2 == 1 {
             line.push_str(&part[..part.len() - 1]);
             part = lines.next().map_or("", |(_, next)| next);
@@ -64,7 +65,8 @@ fn decode(bytes: &[u8]) -> String {
 
 /// Returns the `name=value` options of a JAAS entry: `Module required name="value" other='value';`.
 pub fn jaas_options(entry: &str) -> BTreeMap<String, String> {
-    let (mut options, mut chars) = (BTreeMap::new(), entry.chars().peekable());
+    let mut options = BTreeMap::new();
+    let mut chars = entry.chars().peekable();
     while chars.peek().is_some_and(|c| *c != ';') {
         let name = unescape(&mut chars, |c| c == '=' || c == ';' || c.is_whitespace());
         skip_spaces(&mut chars);

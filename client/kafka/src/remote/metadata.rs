@@ -105,7 +105,8 @@ fn topic_of(mut topic: MetadataResponseTopic) -> Result<Topic, ResponseError> {
 
 /// Joins host and port. Returns `None` unless they can be an address.
 pub(super) fn address_of(host: &str, port: i32) -> Option<String> {
-    let (host, port) = (host.trim_matches(['[', ']']), u16::try_from(port).ok()?);
+    let host = host.trim_matches(['[', ']']);
+    let port = u16::try_from(port).ok()?;
     let is_host = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:%".contains(&byte);
     if host.is_empty() || host.len() > HOST_BYTES_MAX || !host.bytes().all(is_host) {
         return None;

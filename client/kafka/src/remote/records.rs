@@ -45,7 +45,8 @@ impl Remote {
     ) -> BoxFuture<'a, Vec<Result<Listed, RemoteError>>> {
         Box::pin(async move {
             let refreshed = self.refresh(partitions).await;
-            let (mut found, mut by_leader) = (Found::new(), BTreeMap::<i32, BTreeSet<(&str, i32)>>::new());
+            let mut found = Found::new();
+            let mut by_leader = BTreeMap::<i32, BTreeSet<(&str, i32)>>::new();
             for &(topic, index) in partitions {
                 let leader = self.known.lock().leader(topic, index);
                 match (leader, &refreshed) {

@@ -126,13 +126,15 @@ impl Session {
             muted_until: Arc::new(Mutex::new(Instant::now())),
         };
         if let Some(credentials) = &credentials {
-            let (version, began) = (session.version::<SaslAuthenticateRequest>(0..=2)?, Instant::now());
+            let version = session.version::<SaslAuthenticateRequest>(0..=2)?;
+            let began = Instant::now();
             let login = credentials.login();
             let lifetime = session.connection.log_in_for(&login, version, STEP_TIMEOUT).await;
             let lifetime = lifetime.map_err(failed(""))?;
             session.renew_at = lifetime.map(|lifetime| began + lifetime.min(LIFETIME_MAX).mul_f64(RENEW_AT));
         }
-        let (version, request) = (session.version::<MetadataRequest>(VERSIONS)?, metadata_request(Some(&[])));
+        let version = session.version::<MetadataRequest>(VERSIONS)?;
+        let request = metadata_request(Some(&[]));
         let hint = if credentials.is_none() { "; the listener may need SASL authentication" } else { "" };
         let metadata =
             session.connection.call(version, &request, STEP_TIMEOUT).await.map_err(failed(hint))?;
@@ -190,7 +192,8 @@ impl Session {
         within: Duration,
     ) -> impl Future<Output = Result<Q::Response, RemoteError>> + use<Q> {
         let response = self.connection.begin(version, request, within + self.throttled());
-        let (address, muted_until) = (self.address.clone(), self.muted_until.clone());
+        let address = self.address.clone();
+        let muted_until = self.muted_until.clone();
         async move {
             let response = response.await.map_err(|error| RemoteError::of(&address, error))?;
             if let Some(pause) = throttle_of(&response) {

@@ -52,7 +52,8 @@ impl Dial for Mock {
         &'a self,
         address: &'a str,
     ) -> BoxFuture<'a, Result<(Box<dyn Stream>, Option<Credentials>), RemoteError>> {
-        let (id, mock) = (if address == "b1:1" { 1 } else { 2 }, self.clone());
+        let id = if address == "b1:1" { 1 } else { 2 };
+        let mock = self.clone();
         Box::pin(async move {
             mock.0.lock().dialled.push(id);
             if mock.0.lock().down == Some(id) {
@@ -224,7 +225,8 @@ async fn a_connection_is_replaced_before_its_login_expires() {
 async fn a_quota_delays_the_next_fetch_but_no_other_request() {
     let (mock, remote) = cluster();
     mock.0.lock().throttle_ms = 30_000;
-    let (fetch, began) = (|| remote.fetch("t", 0, 0, 1, Isolation::Committed), Instant::now());
+    let fetch = || remote.fetch("t", 0, 0, 1, Isolation::Committed);
+    let began = Instant::now();
     assert!(fetch().await.unwrap_err().is_transient());
     mock.0.lock().throttle_ms = 0;
     assert_eq!((end(&remote).await, began.elapsed()), (Ok(1), Duration::ZERO));

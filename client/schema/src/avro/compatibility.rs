@@ -52,8 +52,8 @@ struct Comparison<'a> {
 
 impl<'a> Comparison<'a> {
     fn types(&mut self, reader_id: TypeId, writer_id: TypeId, place: Place<'_>) {
-        let (reader, writer): (&'a Type, &'a Type) =
-            (&self.reader.types[reader_id], &self.writer.types[writer_id]);
+        let reader: &'a Type = &self.reader.types[reader_id];
+        let writer: &'a Type = &self.writer.types[writer_id];
         if !self.budget.spend(1) {
             return;
         }
@@ -174,7 +174,8 @@ impl<'a> Comparison<'a> {
     }
 
     fn mismatch(&mut self, reader: TypeId, writer: TypeId, place: Place<'_>, advice: &str) {
-        let (reader, writer) = (self.reader.describe(reader), self.writer.describe(writer));
+        let reader = self.reader.describe(reader);
+        let writer = self.writer.describe(writer);
         self.report(place, &format!("the reader's {reader} cannot read the writer's {writer}; {advice}"));
     }
 

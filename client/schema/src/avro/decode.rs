@@ -110,7 +110,8 @@ impl Decoder<'_> {
         let id = union.branches[position];
         let branch = &self.model.types[id];
         let shape = branch.shape();
-        let (start, input) = (self.out.len(), self.input);
+        let start = self.out.len();
+        let input = self.input;
         if union.with_shape(shape) == [position] && !self.could_look_tagged(union, branch) {
             self.value(id, depth)?;
             // NaN is a string, and a date out of range is a number. Such a scalar is decoded again, with its tag.

@@ -131,7 +131,8 @@ pub(super) fn decimal_bytes(
 /// Returns the JSON number for the bytes of a `big-decimal`: the unscaled value as `bytes`, then the scale as `int`.
 pub(super) fn big_decimal_text(bytes: &[u8]) -> Option<String> {
     let mut input = Input(bytes);
-    let (unscaled, scale) = (input.bytes().ok()?, i32::try_from(input.long().ok()?).ok()?);
+    let unscaled = input.bytes().ok()?;
+    let scale = i32::try_from(input.long().ok()?).ok()?;
     match usize::try_from(scale) {
         _ if !input.0.is_empty() => None,
         Ok(scale @ ..=MAX_PRECISION) => decimal_text(unscaled, scale.cast_signed()),
@@ -156,7 +157,8 @@ impl Temporal {
         let (seconds, fraction) = match self {
             Temporal::Date => (value.checked_mul(SECONDS_PER_DAY)?, String::new()),
             Temporal::Time { digits } | Temporal::Timestamp { digits, .. } => {
-                let (unit, width) = (10_i64.pow(digits), digits as usize);
+                let unit = 10_i64.pow(digits);
+                let width = digits as usize;
                 (value.div_euclid(unit), format!("{:0width$}", value.rem_euclid(unit)))
             }
         };

@@ -169,7 +169,8 @@ impl Parser {
         let Some(Json::Array(list)) = json.get("fields") else {
             return Err(format!("the record '{}' needs an array 'fields'", named.name.full()));
         };
-        let (mut fields, mut by_name) = (Vec::new(), BTreeMap::new());
+        let mut fields = Vec::new();
+        let mut by_name = BTreeMap::new();
         for json in list {
             let field = self.field(json, &named.name)?;
             if by_name.insert(field.name.clone(), fields.len()).is_some() {
@@ -282,7 +283,8 @@ fn enumeration(json: &Json, named: Named) -> Result<Kind, String> {
     let Some(Json::Array(list)) = json.get("symbols") else {
         return Err(in_enum("expected an array 'symbols'".into()));
     };
-    let (mut symbols, mut by_symbol) = (Vec::new(), BTreeMap::new());
+    let mut symbols = Vec::new();
+    let mut by_symbol = BTreeMap::new();
     for symbol in list {
         let symbol = symbol
             .as_str()

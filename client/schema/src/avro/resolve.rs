@@ -45,7 +45,8 @@ impl Rewriter<'_> {
     fn value(&mut self, reader: &Model, to: TypeId, from: TypeId, out: &mut Vec<u8>) -> Result<(), Failure> {
         self.spend(1)?;
         let writer = self.writer;
-        let (target, source) = (&reader[to], &writer[from]);
+        let target = &reader[to];
+        let source = &writer[from];
         let mismatch = || {
             format!("the reader's {} cannot read the writer's {}", reader.describe(to), writer.describe(from))
         };

@@ -172,7 +172,9 @@ impl Count<'_> {
             return self.keywords(plan, part);
         }
         let key = (id, part.address());
-        let (left, own, heaviest) = (self.left, self.own, self.heaviest);
+        let left = self.left;
+        let own = self.own;
+        let heaviest = self.heaviest;
         (self.own, self.heaviest) = (0, 0);
         if let Some(&again) = self.known.get(&key) {
             self.spend(again)?;

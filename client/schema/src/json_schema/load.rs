@@ -162,7 +162,9 @@ impl<'a> Loader<'a> {
 
     /// Sets the parent, resource and weight of each subschema, and returns [`Graph::anchors`].
     fn note_origins(&mut self) -> Vec<BTreeSet<usize>> {
-        let (mut resources, mut names, mut anchors) = (BTreeMap::new(), BTreeMap::new(), Vec::new());
+        let mut resources = BTreeMap::new();
+        let mut names = BTreeMap::new();
+        let mut anchors = Vec::new();
         for (id, value, base) in &self.read {
             let resource = *resources.entry(base.as_str()).or_insert_with(|| {
                 anchors.push(BTreeSet::new());
@@ -477,7 +479,8 @@ impl<'a> Loader<'a> {
         }
         while let Some((value, scope)) = pending.pop() {
             for name in anchor_names(value) {
-                let (targets, anchor) = (self.dynamic_target(name), self.intern(value, scope.clone()));
+                let targets = self.dynamic_target(name);
+                let anchor = self.intern(value, scope.clone());
                 self.nodes[targets].edges.push((Step::Same, anchor));
             }
             for inner in scope.draft.subresources_of(value) {
@@ -511,7 +514,8 @@ fn levels(count: usize, parents: &BTreeMap<NodeId, NodeId>) -> Vec<usize> {
 /// Points every reference at the end of its chain.
 fn shorten_references(nodes: &mut [Node]) -> Result<(), String> {
     for start in 0..nodes.len() {
-        let (mut chain, mut end) = (Vec::new(), start);
+        let mut chain = Vec::new();
+        let mut end = start;
         while let Shape::Reference(next) = nodes[end].shape {
             if chain.len() == nodes.len() {
                 return Err("a chain of $ref leads back to itself and never reaches a schema".to_owned());

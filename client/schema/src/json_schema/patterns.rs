@@ -140,7 +140,8 @@ impl States {
 /// Escapes a hyphen after a class, as in `[\w-.]`. Java and browsers read it as itself, and our engine refuses it.
 pub(super) fn respelled(pattern: &str) -> String {
     let mut out = String::with_capacity(pattern.len());
-    let (mut letters, mut in_brackets) = (pattern.chars().peekable(), false);
+    let mut letters = pattern.chars().peekable();
+    let mut in_brackets = false;
     while let Some(letter) = letters.next() {
         out.push(letter);
         match letter {

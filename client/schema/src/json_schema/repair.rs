@@ -86,7 +86,8 @@ pub(super) fn address(text: &str) -> String {
     if uri::from_str(text).is_ok() {
         return text.to_owned();
     }
-    let (bytes, fragment) = (text.as_bytes(), text.find('#'));
+    let bytes = text.as_bytes();
+    let fragment = text.find('#');
     let mut escaped = String::with_capacity(text.len());
     for (at, &byte) in bytes.iter().enumerate() {
         let is_allowed = match byte {

@@ -32,7 +32,8 @@ pub(super) fn is_cheap_to_compile(graph: &Graph) -> bool {
     let once: usize = graph.nodes.iter().map(|node| node.weight + node.edges.len()).sum();
     let mut scopes = vec![Scope { resource: None, length: 0, anchors: Rc::default() }];
     let mut extensions = BTreeMap::new();
-    let (mut compiled, mut open) = (BTreeSet::new(), BTreeSet::new());
+    let mut compiled = BTreeSet::new();
+    let mut open = BTreeSet::new();
     let mut pending = vec![Task::Enter { from: ROOT, to: ROOT, scope: 0 }];
     let mut steps = 0;
     while let Some(task) = pending.pop() {

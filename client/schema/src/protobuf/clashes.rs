@@ -54,7 +54,8 @@ impl Clashes {
     /// Adds a suffix to each name of a file that clashes with an earlier one.
     pub fn separate(&mut self, file: &mut FileDescriptorProto) {
         self.flaw = None;
-        let (package, is_proto3) = (file.package().to_owned(), file.syntax() == "proto3");
+        let package = file.package().to_owned();
+        let is_proto3 = file.syntax() == "proto3";
         self.scope(&package, &mut file.message_type, &mut file.enum_type, is_proto3);
     }
 
@@ -111,7 +112,8 @@ fn separate_fields(message: &mut DescriptorProto, is_proto3: bool) {
         // The linker reports the repeated name with its line.
         return;
     }
-    let (mut folded_names, mut json_names) = (BTreeSet::new(), BTreeSet::new());
+    let mut folded_names = BTreeSet::new();
+    let mut json_names = BTreeSet::new();
     for (index, field) in message.field.iter_mut().enumerate() {
         let json_name = field.json_name.clone().unwrap_or_else(|| camel_case(field.name(), false));
         let is_similar =

@@ -12,7 +12,8 @@ const MAX_FIELDS: usize = 1_000_000;
 
 pub(super) fn problems(reader: &FileDescriptor, writer: &FileDescriptor) -> Vec<String> {
     let mut comparison = Comparison::default();
-    let (new, old) = (reader.package_name(), writer.package_name());
+    let new = reader.package_name();
+    let old = writer.package_name();
     if new != old {
         comparison.report(
             "PACKAGE_CHANGED",
@@ -169,7 +170,8 @@ impl Comparison {
 
     /// Reports a oneof that has fields which the writer could set together.
     fn oneof(&mut self, oneof: &OneofDescriptor, writer: &MessageDescriptor) {
-        let (mut free, mut oneofs) = (0, BTreeSet::new());
+        let mut free = 0;
+        let mut oneofs = BTreeSet::new();
         for old in oneof.fields().filter_map(|field| writer.get_field(field.number())) {
             match old.containing_oneof().filter(|oneof| !oneof.is_synthetic()) {
                 Some(origin) => drop(oneofs.insert(origin.name().to_owned())),
@@ -188,7 +190,8 @@ impl Comparison {
     }
 
     fn field(&mut self, reader: &FieldDescriptor, writer: &FieldDescriptor) {
-        let (new, old) = (Family::of(reader), Family::of(writer));
+        let new = Family::of(reader);
+        let old = Family::of(writer);
         let code = match (reader.kind(), writer.kind()) {
             _ if new != old && new.is_scalar() && old.is_scalar() => "FIELD_SCALAR_KIND_CHANGED",
             _ if new != old => "FIELD_KIND_CHANGED",
@@ -206,7 +209,8 @@ impl Comparison {
             }
             _ => return,
         };
-        let (new, old) = (type_of(reader), type_of(writer));
+        let new = type_of(reader);
+        let old = type_of(writer);
         let text = format!(
             "{} is {new} for the reader and {old} for the writer; use a new field number",
             place(reader)

@@ -288,7 +288,8 @@ fn map_entries(
     depth: usize,
 ) -> Result<BTreeMap<Vec<u8>, Vec<u8>>, Refusal> {
     let slot = |field: FieldDescriptor| Slot { presence: true, ..Slot::from(&field) };
-    let (key_slot, value_slot) = (slot(entry.map_entry_key_field()), slot(entry.map_entry_value_field()));
+    let key_slot = slot(entry.map_entry_key_field());
+    let value_slot = slot(entry.map_entry_value_field());
     let mut entries = BTreeMap::new();
     for (name, value) in json.as_object().ok_or_else(|| mismatch("an object", json))? {
         let within = |refusal: Refusal| refusal.within(format!(".{name:.100}"));

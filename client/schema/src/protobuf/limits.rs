@@ -23,8 +23,11 @@ pub(super) fn without_comments(text: &str) -> Result<String, String> {
         let line = 1 + text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count();
         format!("line {line}: {cause}")
     };
-    let (mut at, mut braces, mut brackets) = (0, 0usize, 0usize);
-    let (mut commas, mut repeated) = (0usize, 0usize);
+    let mut at = 0;
+    let mut braces = 0usize;
+    let mut brackets = 0usize;
+    let mut commas = 0usize;
+    let mut repeated = 0usize;
     while at < bytes.len() {
         let rest = &text.as_bytes()[at..];
         let mut length = 1;

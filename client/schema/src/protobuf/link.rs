@@ -98,7 +98,9 @@ impl<'a> Linker<'a> {
         self.open.push(name.to_owned());
         let public: BTreeSet<i32> = std::mem::take(&mut proto.public_dependency).into_iter().collect();
         proto.weak_dependency.clear();
-        let (mut seen, mut indirect, mut own) = (BTreeSet::new(), BTreeSet::new(), Reexports::default());
+        let mut seen = BTreeSet::new();
+        let mut indirect = BTreeSet::new();
+        let mut own = Reexports::default();
         for (index, import) in (0..).zip(std::mem::take(&mut proto.dependency)) {
             if !seen.insert(import.clone()) || !self.link_import(&import)? {
                 continue;

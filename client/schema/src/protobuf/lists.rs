@@ -16,7 +16,10 @@ const MAX_ITEMS: usize = 256;
 pub(super) fn wrap(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut out = String::with_capacity(text.len());
-    let (mut at, mut copied, mut previous, mut depth) = (0, 0, b' ', 0usize);
+    let mut at = 0;
+    let mut copied = 0;
+    let mut previous = b' ';
+    let mut depth = 0usize;
     while let Some(&byte) = bytes.get(at) {
         match byte {
             b'"' | b'\'' => at += string_length(&bytes[at..]).unwrap_or(1) - 1,

@@ -18,7 +18,8 @@ pub(super) fn escape(text: &str) -> Option<String> {
         return None;
     }
     let is_of_word = |letter: char| letter.is_ascii_alphanumeric() || "_-.".contains(letter);
-    let (mut out, mut rest) = (String::with_capacity(text.len()), text);
+    let mut out = String::with_capacity(text.len());
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         let length = match first {
             '"' | '\'' => string_length(rest.as_bytes())?,

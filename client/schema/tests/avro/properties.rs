@@ -155,7 +155,8 @@ proptest! {
 
     #[test]
     fn decoding_and_encoding_gives_the_same_bytes(sample in samples()) {
-        let (schema, body) = (avro(&sample.top_level(true).0), body_of(&sample));
+        let schema = avro(&sample.top_level(true).0);
+        let body = body_of(&sample);
         let json = schema.decode(&body).unwrap().json;
         prop_assert!(serde_json::from_str::<serde_json::Value>(&json).is_ok(), "{}", json);
         prop_assert_eq!(schema.encode(&json, None), Ok(body), "{}", json);
@@ -174,7 +175,8 @@ proptest! {
     #[test]
     fn printing_is_stable_and_keeps_the_meaning(sample in samples()) {
         let schema = avro(&sample.top_level(true).0);
-        let (canonical, normalized) = (avro(schema.canonical_text()), avro(&schema.normalized_text()));
+        let canonical = avro(schema.canonical_text());
+        let normalized = avro(&schema.normalized_text());
         prop_assert_eq!(canonical.canonical_text(), schema.canonical_text());
         prop_assert_eq!(normalized.canonical_text(), schema.normalized_text());
         prop_assert_eq!(normalized.normalized_text(), schema.normalized_text());

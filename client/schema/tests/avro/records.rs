@@ -108,7 +108,8 @@ fn dates_and_times_are_text_and_may_be_given_as_numbers() {
         ("long", "local-timestamp-millis", "0", "1970-01-01T00:00:00.000"),
     ];
     for (base, name, number, text) in cases {
-        let (schema, body) = (logical(base, name), avro(r#""long""#).encode(number, None).unwrap());
+        let schema = logical(base, name);
+        let body = avro(r#""long""#).encode(number, None).unwrap();
         assert_coded(&schema, &format!("{text:?}"), &body);
         assert_eq!(avro(&schema).encode(number, None).unwrap(), body);
     }
@@ -259,7 +260,8 @@ fn recursion_ends_at_the_same_depth_in_both_directions() {
 #[test]
 fn decimals_outside_the_specification_and_big_decimals_are_numbers_and_never_base64() {
     let decimal = |attributes: &str| format!(r#"{{"type":"bytes","logicalType":"decimal",{attributes}}}"#);
-    let (hundreds, big) = (decimal(r#""precision":64,"scale":-2"#), logical("bytes", "big-decimal"));
+    let hundreds = decimal(r#""precision":64,"scale":-2"#);
+    let big = logical("bytes", "big-decimal");
     assert_coded(&hundreds, "-1200", &[0xf4]);
     assert_coded(&hundreds, "0", &[0]);
     assert_contains(&encode_error(&hundreds, "1250"), "times 1E2");

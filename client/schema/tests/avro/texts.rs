@@ -110,7 +110,8 @@ fn references_stay_names_and_resolved_writes_them_out() {
         let fields = [field("from", from), field("to", r#""geo.Address""#)].join(",");
         format!(r#"{{"type":"record","name":"Parcel","namespace":"post","fields":[{fields}]}}"#)
     };
-    let (named, imports) = (parcel(r#""geo.Address""#), [zone, &address, zone]);
+    let named = parcel(r#""geo.Address""#);
+    let imports = [zone, &address, zone];
     let resolved = parcel(concat!(
         r#"{"type":"record","name":"Address","namespace":"geo","fields":["#,
         r#"{"name":"zone","type":{"type":"enum","name":"Zone","symbols":["EU"]}}]}"#
@@ -199,8 +200,8 @@ fn the_deepest_schemas_fit_the_stack_and_deeper_ones_are_refused() {
 #[test]
 fn a_long_namespace_cannot_multiply_the_size_of_a_schema() {
     let with_aliases = |namespace: usize, aliases: usize| {
-        let (namespace, aliases) =
-            ("n".repeat(namespace), repeated(aliases, |index| format!(r#""A{index}""#)));
+        let namespace = "n".repeat(namespace);
+        let aliases = repeated(aliases, |index| format!(r#""A{index}""#));
         parse_with(
             &format!(r#"{{"type":"fixed","name":"{namespace}.F","size":1,"aliases":[{aliases}]}}"#),
             &[],

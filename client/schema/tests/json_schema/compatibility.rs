@@ -190,8 +190,11 @@ fn properties_may_be_added_to_closed_objects_and_removed_from_open_ones() {
         (&[DRAFT_2020], "unevaluatedProperties", "UNEVALUATED_PROPERTIES"),
     ] {
         let object = |rest: &str, more: &str| format!("{{'{keyword}':{rest}{more}}}");
-        let (integer, number) = ("{'type':'integer'}", "{'type':'number'}");
-        let (closed, integers, numbers) = (object("false", ""), object(integer, ""), object(number, ""));
+        let integer = "{'type':'integer'}";
+        let number = "{'type':'number'}";
+        let closed = object("false", "");
+        let integers = object(integer, "");
+        let numbers = object(number, "");
         let kg = |rest: &str, schema: &str, more: &str| {
             object(rest, &format!(",'properties':{{'kg':{schema}}}{more}"))
         };
@@ -250,7 +253,8 @@ fn dependencies_may_only_shrink() {
 
 #[test]
 fn items_may_be_added_to_closed_arrays_and_removed_from_open_ones() {
-    let (integer, number) = ("{'type':'integer'}", "{'type':'number'}");
+    let integer = "{'type':'integer'}";
+    let number = "{'type':'number'}";
     check(
         BOTH,
         &[
@@ -299,7 +303,8 @@ fn alternatives_may_be_added_and_constraints_removed() {
         let members: Vec<_> = types.split(' ').map(|name| format!("{{'type':'{name}'}}")).collect();
         format!("{{'{keyword}Of':[{}]}}", members.join(","))
     };
-    let (changed, unmatched) = ("COMBINED_TYPE_CHANGED", "COMBINED_TYPE_SUBSCHEMAS_CHANGED");
+    let changed = "COMBINED_TYPE_CHANGED";
+    let unmatched = "COMBINED_TYPE_SUBSCHEMAS_CHANGED";
     check(
         BOTH,
         &[

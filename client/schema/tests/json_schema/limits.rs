@@ -19,8 +19,8 @@ fn nest(depth: usize, open: &str, inner: &str, close: &str) -> String {
 #[test]
 fn long_chains_of_references_need_no_stack() {
     let link = |next: &str| format!(r#"{{"items":{next}}}"#);
-    let (numbers, integers) =
-        (chain(2000, link, r#"{"type":"number"}"#), chain(2000, link, r#"{"type":"integer"}"#));
+    let numbers = chain(2000, link, r#"{"type":"number"}"#);
+    let integers = chain(2000, link, r#"{"type":"integer"}"#);
     assert_eq!(problems(&integers, &numbers), [""; 0]);
     assert_contains(&problems(&numbers, &integers)[0], "TYPE_NARROWED");
     assert_eq!(mismatch(&parse(&numbers), &nest(128, "[", "", "]")), "");
@@ -196,7 +196,8 @@ fn long_lists_and_repeated_references_count_as_steps() {
 #[test]
 fn a_wide_pattern_on_a_long_text_is_refused_in_values_names_and_comparisons() {
     let long = "ab".repeat(150_000);
-    let (value, name) = (format!(r#""{long}""#), format!(r#"{{"{long}":1}}"#));
+    let value = format!(r#""{long}""#);
+    let name = format!(r#"{{"{long}":1}}"#);
     let by_name = r#"{"patternProperties":{"a[ab]{20000}c":{"type":"null"}}}"#;
     for (schema, record) in [
         (r#"{"pattern":"a[ab]{20000}c"}"#, &value),

@@ -41,7 +41,8 @@ fn assert_refused(text: &str, imports: &[(&str, &str)], says: &str) {
 /// Checks that every text of a schema leads back to it.
 #[track_caller]
 fn assert_stable(schema: &Schema, imports: &[(&str, &str)]) {
-    let (canonical, normalized) = (schema.canonical_text(), schema.normalized_text());
+    let canonical = schema.canonical_text();
+    let normalized = schema.normalized_text();
     assert_eq!(parse_with(canonical, imports).canonical_text(), canonical);
     let again = parse_with(&normalized, imports);
     assert_eq!((again.canonical_text(), again.normalized_text().as_str()), (&*normalized, &*normalized));

@@ -49,7 +49,8 @@ fn names_that_connectors_make_of_topics_and_columns_are_kept() {
              message Key {{ .shop-db.2024.orders.E my-e = 1; {more} }} enum E {{ A = 0; B-C = 1; D = -1; }}"
         )))
     };
-    let (old, new) = (file(""), file("map<string, E> by-name = 2;"));
+    let old = file("");
+    let new = file("map<string, E> by-name = 2;");
     assert_eq!((old.record_name(), old.check_new()), (Some("shop-db.2024.orders.Key"), Ok(())));
     assert_stable(&new, &[]);
     assert_coded(&old, r#"{"my-e":"B-C"}"#, &[0, 8, 1]);

@@ -37,7 +37,8 @@ impl Generator {
         loop {
             self.names += 1;
             // Multiplying by a unit modulo a prime gives distinct numbers in no order.
-            let (name, number) = (self.names, 3 * (self.names * 37 % 1009) + 1);
+            let name = self.names;
+            let number = 3 * (self.names * 37 % 1009) + 1;
             let kind = self.pick(&["int32", "sfixed64", "string", "bytes", "double", "bool", "Top", "Color"]);
             let option = self.pick(&[
                 "",

@@ -289,7 +289,8 @@ fn an_undefined_option_and_its_missing_import_are_kept_and_do_not_hide_tags() {
 #[test]
 fn a_descriptor_keeps_the_entry_of_a_map_only_where_a_message_path_counts_it() {
     let text = proto3("message Outer { map<string, int32> counts = 1; message Inner { bool on = 1; } }");
-    let (written, sent) = (parse(&text), parse(&compiled(&text)));
+    let written = parse(&text);
+    let sent = parse(&compiled(&text));
     assert!(sent.canonical_text().contains("message CountsEntry {\n    option map_entry = true;"));
     assert_eq!(sent.normalized_text(), written.normalized_text());
     for (schema, index, order) in

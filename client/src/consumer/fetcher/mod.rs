@@ -228,7 +228,8 @@ impl Fetcher {
                 questions.entry((!known).then(|| tp.topic.clone())).or_default().push((tp, incarnation));
             }
             for wanted in questions.into_values() {
-                let (inner, group) = (inner.clone(), group.clone());
+                let inner = inner.clone();
+                let group = group.clone();
                 let reset = self.shared.state.lock().positions.reset_policy();
                 self.committed.push(Box::pin(async move {
                     let result = committed(&inner, &group, &wanted, reset).await;
@@ -497,7 +498,8 @@ impl Fetcher {
                         for_user |= state.positions.fetched(tp, asked.incarnation, &fetched) && some;
                     }
                     Some(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
-                        let (start, end) = (result.log_start_offset, result.high_watermark);
+                        let start = result.log_start_offset;
+                        let end = result.high_watermark;
                         state.positions.read_from(tp, asked.incarnation, asked.topic_id);
                         state.positions.out_of_range(tp, asked.incarnation, start, end);
                         for_user = true;

@@ -123,7 +123,8 @@ proptest! {
                 prop_assert!(member.owned().is_empty());
             }
             steps.extend(member.complete(partitions.clone()));
-            let (mut gated, mut committed) = (false, Partitions::new());
+            let mut gated = false;
+            let mut committed = Partitions::new();
             for step in steps {
                 match step {
                     Step::Gate => { prop_assert!(!gated); gated = true; committed.clear(); }

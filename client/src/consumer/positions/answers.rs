@@ -96,7 +96,9 @@ impl Positions {
         slot.high_watermark = slot.high_watermark.max(answer.high_watermark);
         slot.log_start = slot.log_start.max(answer.log_start);
         let asked = slot.fetch_offset;
-        let (mut end, mut epoch, mut from) = (asked, slot.fetch_epoch, None);
+        let mut end = asked;
+        let mut epoch = slot.fetch_epoch;
+        let mut from = None;
         let mut batches = BatchIter::new(&answer.batches);
         let mut damaged = None;
         let mut covered = 0;

@@ -301,7 +301,8 @@ async fn a_paused_partition_is_not_fetched_and_resumes_where_it_was() {
 #[tokio::test]
 async fn a_failed_fetch_waits_for_its_delay() {
     let mut positions = at(AutoOffsetReset::Error, 0);
-    let (w, now) = (want(&positions), Instant::now());
+    let w = want(&positions);
+    let now = Instant::now();
     positions.fetching(&w.partition, w.incarnation);
     positions.failed(&w.partition, w.incarnation, now + Duration::from_secs(1));
     assert!(positions.due_fetches(now, 1 << 20).is_empty());

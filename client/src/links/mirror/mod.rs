@@ -103,7 +103,8 @@ impl Links {
         if let Plan::Refuse(reason) = plan::switch(&pairs, &Claims::default()) {
             return Err(rejected(reason));
         }
-        let (mut topics, mut aborted) = (Vec::new(), BTreeSet::<String>::new());
+        let mut topics = Vec::new();
+        let mut aborted = BTreeSet::<String>::new();
         for pair in pairs {
             let is_open = pair.here.is_some_and(|here| here.state() == v1::LinkTopicState::Open);
             if let Some(there) = pair.there.filter(|_| !is_open) {
@@ -145,7 +146,8 @@ impl Links {
     /// this cluster was not.
     pub async fn rejoin(&self, primary: &Links, link: &str, topics: &[String]) -> Result<Vec<String>> {
         let clusters = Clusters::find(self, primary, link, topics).await?;
-        let (timeout, is_ordered) = (self.client.inner.options.operation_timeout, !topics.is_empty());
+        let timeout = self.client.inner.options.operation_timeout;
+        let is_ordered = !topics.is_empty();
         Ok(clusters.run("the rejoin", timeout, |pairs, _| plan::rejoin(pairs, is_ordered)).await?.topics)
     }
 
@@ -226,7 +228,8 @@ impl<'a> Clusters<'a> {
         let (own_id, own) = here.mirror(link).await?;
         let answer = there.describe("", true).await.map_err(of_other)?;
         if answer.cluster_id != own.cluster_id_there {
-            let (wanted, found) = (&own.cluster_id_there, &answer.cluster_id);
+            let wanted = &own.cluster_id_there;
+            let found = &answer.cluster_id;
             return Err(rejected(format!(
                 "the link leads to cluster {wanted}, but the other address to {found}"
             )));
@@ -238,7 +241,8 @@ impl<'a> Clusters<'a> {
         };
         let topics = select(topics, own.topics.iter().chain(&other.topics))?;
         let name = |settings: Option<v1::LinkSettings>| settings.unwrap_or_default().name;
-        let (here, there) = ((here, name(own.settings)), (there, name(other.settings)));
+        let here = (here, name(own.settings));
+        let there = (there, name(other.settings));
         Ok(Clusters { here, there, topics, is_paused: own.paused, switch: None })
     }
 
@@ -248,7 +252,8 @@ impl<'a> Clusters<'a> {
         timeout: Duration,
         decide: impl Fn(&[Pair], &Claims) -> Plan,
     ) -> Result<Switched> {
-        let (began, mut progress) = (Instant::now(), Progress::default());
+        let began = Instant::now();
+        let mut progress = Progress::default();
         loop {
             let obstacle = match self.look().await {
                 Ok(Some((pairs, groups))) => {

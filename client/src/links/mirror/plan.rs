@@ -269,7 +269,8 @@ fn first_obstacle(
     there: &LinkTopicInfo,
     check: impl Fn(&LinkPartitionInfo, &LinkPartitionInfo) -> Option<String>,
 ) -> Option<String> {
-    let (own, other) = (here.partitions.len(), there.partitions.len());
+    let own = here.partitions.len();
+    let other = there.partitions.len();
     if own != other {
         return Some(format!("has {own} partitions here and {other} there"));
     }

@@ -213,7 +213,8 @@ mod tests {
             ..Default::default()
         };
         let pairs = [Pair { name: "orders".into(), here: None, there: Some(there) }];
-        let (mut options, mut progress) = (Switch::default(), Progress::default());
+        let mut options = Switch::default();
+        let mut progress = Progress::default();
         assert!(matches!(spare_transactions(&options, &pairs, &mut progress), Some(Plan::Wait(_))));
         tokio::time::sleep(TRANSACTIONS_WAIT).await;
         let planned = spare_transactions(&options, &pairs, &mut progress);

@@ -15,7 +15,8 @@ fn topic(state: LinkTopicState, version: u64, end: i64) -> LinkTopicInfo {
         behind_ms: Some(0),
         ..Default::default()
     };
-    let (name, partitions) = ("orders".to_owned(), vec![partition]);
+    let name = "orders".to_owned();
+    let partitions = vec![partition];
     LinkTopicInfo { name, state: state.into(), version, partitions, ..Default::default() }
 }
 
@@ -49,7 +50,8 @@ struct World {
 impl World {
     /// The switch towards `own` looks at both sides, or its request arrives.
     fn advance(mut self, own: usize) -> World {
-        let (switch, other) = (&mut self.switches[own], 1 - own);
+        let switch = &mut self.switches[own];
+        let other = 1 - own;
         if let Some((side, version, state, claim)) = switch.request.take() {
             let side = &mut self.sides[side];
             if side.version == version {
@@ -179,7 +181,8 @@ fn only_a_switch_hands_records_over() {
 
 #[test]
 fn an_old_transaction_does_not_count_as_lag() {
-    let (mut here, mut there) = (topic(Copying, 1, 4), topic(Open, 1, 9));
+    let mut here = topic(Copying, 1, 4);
+    let mut there = topic(Open, 1, 9);
     (here.partitions[0].behind_ms, there.partitions[0].stable_end) = (Some(60_000), Some(4));
     assert!(matches!(plan::switch(&pair(here, there), &Claims::new()), Plan::Here(_)));
 }

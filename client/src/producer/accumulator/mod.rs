@@ -206,7 +206,8 @@ impl Accumulator {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, topic.partitions as i32).get(),
             (None, None) => {
-                let (slots, partitions) = (&topic.slots, &self.partitions);
+                let slots = &topic.slots;
+                let partitions = &self.partitions;
                 let queued = |p: i32| partitions[slots[p as usize]].queued_bytes;
                 topic.sticky.take_turns(self.unsettled_bytes == 0, &topic.available, queued);
                 topic.sticky.pick(weight, due_bytes, &topic.available, queued, &mut self.rng)
@@ -216,7 +217,8 @@ impl Accumulator {
         let Some(slot) = number.map(|number| topic.slots[number]) else {
             return AppendResult::NoSuchPartition;
         };
-        let (key, value) = (record.key, record.value);
+        let key = record.key;
+        let value = record.value;
         let target = &mut self.partitions[slot];
         let mut wake = false;
         let max_open = self.limits.max_open;

@@ -63,7 +63,8 @@ impl ProducerIdentity {
             return;
         }
         self.retry_at = None;
-        let (inner, old) = (inner.clone(), self.current);
+        let inner = inner.clone();
+        let old = self.current;
         self.request = Some(Box::pin(async move {
             let request = v1::InitProducerIdRequest {
                 producer_id: old.map_or(-1, |i| i.id),

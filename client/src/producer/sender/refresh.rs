@@ -60,7 +60,8 @@ impl MetadataRefresh {
             return;
         }
         self.wanted = false;
-        let (inner, topics) = (inner.clone(), topics());
+        let inner = inner.clone();
+        let topics = topics();
         self.running = Some(Box::pin(async move { inner.refresh(&topics).await }));
     }
 

@@ -31,8 +31,8 @@ impl Sender {
                 continue;
             }
             let metadata = self.client.inner.metadata.lock();
-            let (topic, route) =
-                (metadata.topic(&queue.topic), metadata.route(&queue.topic, queue.partition));
+            let topic = metadata.topic(&queue.topic);
+            let route = metadata.route(&queue.topic, queue.partition);
             drop(metadata);
             let partitions = topic.as_ref().map(|topic| topic.partitions.len());
             if let Some(partitions) = partitions.filter(|partitions| queue.partition as usize >= *partitions)
@@ -157,7 +157,8 @@ impl Sender {
                     leader_epoch,
                     batches: batch.bytes.clone(),
                 });
-                let (number, ticket) = (batch.number, outgoing.ticket);
+                let number = batch.number;
+                let ticket = outgoing.ticket;
                 batches.push(SentBatch { number, slot, ticket, topic_id, partition: queue.partition });
                 if queue.window.has_waiting() {
                     rest.push((slot, leader_epoch));

@@ -50,7 +50,8 @@ impl UnseenFailures {
 
     pub(super) fn log_at_once(&mut self) {
         let Some(error) = self.first.take() else { return };
-        let (records, unknown) = (std::mem::take(&mut self.records), std::mem::take(&mut self.unknown));
+        let records = std::mem::take(&mut self.records);
+        let unknown = std::mem::take(&mut self.unknown);
         tracing::warn!(
             records,
             unknown,

@@ -207,7 +207,8 @@ impl Transaction {
             if offsets.iter().any(|offsets| !offsets.is_empty()) {
                 self.turn.mark_used();
             }
-            let (id, identity) = (&self.turn.id, self.turn.identity());
+            let id = &self.turn.id;
+            let identity = self.turn.identity();
             let added = offsets.iter().map(|offsets| id.add_offsets(identity, offsets));
             let added = futures::future::try_join_all(added);
             // The offsets travel beside the last records, which saves a round trip.

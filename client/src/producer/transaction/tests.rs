@@ -200,7 +200,8 @@ async fn misuse_and_older_nodes_get_clear_errors() {
 #[tokio::test(start_paused = true)]
 async fn offsets_count_with_the_commit_and_a_rewind_returns_to_them() {
     let (broker, _server, client) = start();
-    let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
+    let producer = producer(&client);
+    let mut consumer = consumer(&client, AutoOffsetReset::Earliest);
     consumer.subscribe(["in"]).unwrap();
     for (first, commit, committed) in
         [(0, false, None), (0, true, Some(2)), (2, false, Some(2)), (2, true, Some(4))]
@@ -221,7 +222,8 @@ async fn offsets_count_with_the_commit_and_a_rewind_returns_to_them() {
 #[tokio::test(start_paused = true)]
 async fn a_rewind_before_the_first_commit_does_not_skip_to_the_latest_record() {
     let (broker, _server, client) = start();
-    let (mut consumer, tp) = (consumer(&client, AutoOffsetReset::Latest), TopicPartition::new("in", 0));
+    let mut consumer = consumer(&client, AutoOffsetReset::Latest);
+    let tp = TopicPartition::new("in", 0);
     consumer.assign([tp.clone()]).unwrap();
     broker.until("the start", |_| consumer.position(&tp).is_some()).await;
     broker.set_end("in", 0, 8);
@@ -234,7 +236,8 @@ async fn a_rewind_before_the_first_commit_does_not_skip_to_the_latest_record() {
 #[tokio::test(start_paused = true)]
 async fn a_transaction_with_records_of_a_partition_that_the_consumer_lost_is_aborted() {
     let (broker, _server, client) = start();
-    let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
+    let producer = producer(&client);
+    let mut consumer = consumer(&client, AutoOffsetReset::Earliest);
     consumer.assign([TopicPartition::new("in", 0)]).unwrap();
     consumer.poll(2, LONG).await.unwrap();
     let transaction = with_record(&producer).await;
@@ -250,7 +253,8 @@ async fn a_transaction_with_records_of_a_partition_that_the_consumer_lost_is_abo
 #[tokio::test(start_paused = true)]
 async fn the_offsets_of_a_member_that_the_group_has_removed_abort_the_transaction() {
     let (broker, _server, client) = start();
-    let (producer, mut consumer) = (producer(&client), consumer(&client, AutoOffsetReset::Earliest));
+    let producer = producer(&client);
+    let mut consumer = consumer(&client, AutoOffsetReset::Earliest);
     consumer.subscribe(["in"]).unwrap();
     consumer.poll(2, LONG).await.unwrap();
     let transaction = with_record(&producer).await;

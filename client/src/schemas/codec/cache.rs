@@ -75,7 +75,8 @@ mod tests {
 
     #[test]
     fn an_unknown_id_is_forgotten_sooner_than_a_schema() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         cache.insert(Key::Id(1), known(1), 10, now);
         cache.insert(Key::Id(2), unknown(), 0, now);
         let held = |after| [1, 2].map(|id| cache.get(&Key::Id(id), now + after).is_some());
@@ -86,7 +87,8 @@ mod tests {
 
     #[test]
     fn many_unknown_ids_neither_grow_the_cache_nor_displace_a_schema() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         cache.insert(Key::Id(1), known(1), 10, now);
         (2..MAX_ENTRIES as u32 + 50).for_each(|id| cache.insert(Key::Id(id), unknown(), 0, now));
         assert_eq!(cache.entries.len(), MAX_ENTRIES);
@@ -95,7 +97,8 @@ mod tests {
 
     #[test]
     fn large_texts_displace_the_oldest_schemas() {
-        let (mut cache, now) = (Cache::default(), Instant::now());
+        let mut cache = Cache::default();
+        let now = Instant::now();
         for id in [3, 1, 2, 2] {
             let later = now + Duration::from_secs(cache.entries.len() as u64);
             cache.insert(Key::Id(id), known(id), MAX_TEXT_BYTES / 2, later);

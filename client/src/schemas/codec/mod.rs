@@ -128,7 +128,8 @@ impl Codec {
     ) -> Result<DecodedPayload, CodecError> {
         let (writer, guid, body) = self.writer_of(part, payload, headers).await?;
         let decoded = writer.schema.decode(&body).map_err(|error| writer.mismatch(error))?;
-        let (id, kind) = (writer.id, writer.schema.kind());
+        let id = writer.id;
+        let kind = writer.schema.kind();
         Ok(DecodedPayload { id, guid, kind, json: decoded.json, message: decoded.message })
     }
 
@@ -255,7 +256,9 @@ impl Codec {
 
     fn remember(&self, key: Key, found: &FoundSchema) -> Result<ResolvedSchema, CodecError> {
         let imports: Vec<Import> = imports_of(found).collect();
-        let (id, guid, content) = (found.schema.id, found.schema.guid, &found.schema.content);
+        let id = found.schema.id;
+        let guid = found.schema.guid;
+        let content = &found.schema.content;
         let in_default_context = !found.schema.subject.starts_with(":.");
         let resolved = match parse(content, &imports) {
             Ok(schema) => Ok(ResolvedSchema { id, guid, in_default_context, schema }),

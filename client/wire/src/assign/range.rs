@@ -22,7 +22,8 @@ impl Assignor for Range {
         let mut assignments = nothing(members);
         for (topic, places) in subscribers(partitions_per_topic, &ordered) {
             let partitions = partitions_per_topic[topic].max(0) as usize;
-            let (each, more) = (partitions / places.len(), partitions % places.len());
+            let each = partitions / places.len();
+            let more = partitions % places.len();
             let mut next = 0;
             for (nth, place) in places.into_iter().enumerate() {
                 let end = next + each + usize::from(nth < more);

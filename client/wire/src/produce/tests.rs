@@ -40,7 +40,8 @@ fn plain(request: &ProduceRequest) -> Vec<u8> {
 /// Decodes all requests in `bytes`, cut into frames of these sizes in turn. Also returns whether the bytes
 /// end between two requests.
 fn read(mut bytes: Bytes, sizes: &[usize]) -> Result<(Vec<ProduceRequest>, bool), Status> {
-    let (mut requests, mut taken) = (RequestDecoder::new(LIMIT), Vec::new());
+    let mut requests = RequestDecoder::new(LIMIT);
+    let mut taken = Vec::new();
     for size in sizes.iter().cycle() {
         while let Some(request) = requests.take()? {
             taken.push(request);

@@ -214,7 +214,9 @@ impl Rules {
     fn verdict(&self, client: Client<'_>, kind: ResourceType, name: &str) -> Option<(u16, u16)> {
         let patterns = self.by_type.get(&kind)?;
         let literal = [name, ANY].into_iter().filter_map(|name| patterns.literal.get(name));
-        let (mut named, mut denied, mut allowed) = (false, 0, 0);
+        let mut named = false;
+        let mut denied = 0;
+        let mut allowed = 0;
         for by_principal in literal.chain(patterns.prefixes_of(name)) {
             named = true;
             for entry in entries_for(by_principal, client) {

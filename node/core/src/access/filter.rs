@@ -101,7 +101,8 @@ mod tests {
     fn every_condition_must_hold() {
         let rule = acl("orders", PatternType::Literal);
         assert!(AclFilter::default().matches(&rule));
-        let (topic, read) = (Some(ResourceType::Topic), Some(AclOperation::Read));
+        let topic = Some(ResourceType::Topic);
+        let read = Some(AclOperation::Read);
         let filter = AclFilter { resource: topic, operation: read, ..AclFilter::default() };
         assert!(filter.matches(&rule));
         for other in [

@@ -64,7 +64,8 @@ impl FromStr for MappingRules {
         if text.len() > MAX_RULES_BYTES {
             return Err(format!("the rules have more than {MAX_RULES_BYTES} bytes"));
         }
-        let (mut rules, mut rest) = (Vec::new(), text);
+        let mut rules = Vec::new();
+        let mut rest = text;
         while !rest.is_empty() {
             let (rule, behind) = next_rule(rest)?;
             rules.push(rule);

@@ -136,7 +136,9 @@ impl FirstMessage {
         }
         let message = std::str::from_utf8(message).map_err(|_| ScramError::Malformed)?;
         let mut parts = message.splitn(3, ',');
-        let (flag, authorization, bare) = (parts.next(), parts.next(), parts.next());
+        let flag = parts.next();
+        let authorization = parts.next();
+        let bare = parts.next();
         let (Some(flag), Some(authorization), Some(bare)) = (flag, authorization, bare) else {
             return Err(ScramError::Malformed);
         };
@@ -213,7 +215,8 @@ impl Exchange {
         ours: &str,
     ) -> (Self, String) {
         let nonce = format!("{}{ours}", first.nonce);
-        let (salt, iterations) = (encode(&credential.salt), credential.iterations);
+        let salt = encode(&credential.salt);
+        let iterations = credential.iterations;
         let answer = format!("r={nonce},s={salt},i={iterations}");
         let signed = format!("{},{answer}", first.bare);
         let binding = encode(first.header.as_bytes());
@@ -271,7 +274,8 @@ pub fn encode(bytes: &[u8]) -> String {
 pub fn decode(text: &str) -> Option<Vec<u8>> {
     let digits = text.trim_end_matches('=');
     let mut bytes = Vec::with_capacity(digits.len() * 3 / 4);
-    let (mut group, mut bits) = (0_u32, 0);
+    let mut group = 0_u32;
+    let mut bits = 0;
     for letter in digits.bytes() {
         let value = ALPHABET.iter().position(|known| *known == letter)?;
         group = group << 6 | value as u32;

@@ -104,7 +104,8 @@ impl Comparison<'_> {
     /// After a crash of all nodes, the first to register leaves an ISR that still looks sufficient. It has missed
     /// nothing if it was in that ISR when `member` had restarted already.
     fn is_witness(&self, id: BrokerId, member: BrokerId) -> bool {
-        let (own, other) = (self.reports[&id], self.reports[&member]);
+        let own = self.reports[&id];
+        let other = self.reports[&member];
         let is_after_restart = |ago_ms: u64| {
             own.received_ms.saturating_add(other.uptime_ms) >= other.received_ms.saturating_add(ago_ms)
         };

@@ -294,7 +294,8 @@ impl<'a> Plan<'a> {
     /// Looking at all replicas of a broker is the expensive part of a plan, so one look serves many moves: until the
     /// gain has halved, or one of the brokers has reached the average and others are the better pair.
     fn move_some(&mut self, from: BrokerId, to: BrokerId) -> bool {
-        let (full, free) = (self.load(from), self.load(to));
+        let full = self.load(from);
+        let free = self.load(to);
         if self.most_possible_gain(full, free) <= WORTH {
             return false;
         }
@@ -311,8 +312,10 @@ impl<'a> Plan<'a> {
         self.replace(first, from, to);
         let one = 1.0 / self.average.0;
         for (_, bytes, tp) in candidates.into_iter().skip(1) {
-            let (full, free) = (self.load(from), self.load(to));
-            let (leaves, arrives) = (bytes as f64 * full.of_byte, bytes as f64 * free.of_byte);
+            let full = self.load(from);
+            let free = self.load(to);
+            let leaves = bytes as f64 * full.of_byte;
+            let arrives = bytes as f64 * free.of_byte;
             let stays_worth = self.gain(bytes, full, free) > WORTH.max(most / 2.0);
             if !self.space.fits(tp, to) {
                 continue;
@@ -328,7 +331,8 @@ impl<'a> Plan<'a> {
     /// Gain of moving a replica of this size between brokers with these loads.
     fn gain(&self, bytes: u64, from: Load, to: Load) -> f64 {
         let one = 1.0 / self.average.0;
-        let (leaves, arrives) = (bytes as f64 * from.of_byte, bytes as f64 * to.of_byte);
+        let leaves = bytes as f64 * from.of_byte;
+        let arrives = bytes as f64 * to.of_byte;
         let of_replicas = one * (from.replicas - to.replicas - one);
         let of_disk = leaves * from.disk - arrives * to.disk - (leaves * leaves + arrives * arrives) / 2.0;
         (of_replicas + of_disk) / (one + (leaves + arrives) / 2.0)

@@ -86,7 +86,8 @@ impl Controller {
 
     /// Asks for the sizes of partitions that will be copied.
     pub(super) fn ask_sizes(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
-        let (misplaced, reassigning) = (&self.index.misplaced_replicas, &self.index.reassigning);
+        let misplaced = &self.index.misplaced_replicas;
+        let reassigning = &self.index.reassigning;
         self.sizes.keep(|tp| misplaced.contains(tp) || reassigning.contains(tp));
         for (id, partitions) in self.sizes.questions(image, now_ms) {
             let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { continue };
@@ -103,7 +104,8 @@ impl Controller {
         }
         let fitness = self.fitness(image, now_ms);
         let mut placer = Placer::new(image, &fitness);
-        let (mut planned, mut unknown) = (0, 0);
+        let mut planned = 0;
+        let mut unknown = 0;
         // A new controller learns the room on each disk from its first heartbeat.
         let mut is_counted = !self.sessions.awaits_first_heartbeat(image, now_ms);
         // Space that copies still need is not free for others, so it must be known first.
@@ -150,7 +152,8 @@ impl Placer<'_> {
     /// Returns the replicas that this partition should have; `None` if it should keep what it has or is getting,
     /// or if nothing can be done now.
     pub fn target(&self, tp: TopicPartition, partition: &Partition) -> Option<Vec<BrokerId>> {
-        let (image, held) = (self.image, target_replicas(partition));
+        let image = self.image;
+        let held = target_replicas(partition);
         let restores = image.metadata_version >= MetadataVersion::V3 && partition.leader.is_some();
         let wanted = if restores { image.intended_replicas(tp) } else { held.len() };
 

@@ -155,7 +155,8 @@ impl Sessions {
         self.disks.retain(|&id, _| image.broker(id).is_some());
         self.sessions.retain(|&id, session| image.broker(id).is_some_and(|b| b.epoch <= session.epoch));
         for (&id, broker) in image.brokers.iter().filter(|(_, broker)| !broker.fenced) {
-            let (config, comes) = (self.config, self.streams.contains_key(&id));
+            let config = self.config;
+            let comes = self.streams.contains_key(&id);
             self.sessions.entry(id).or_insert_with(|| {
                 let next_ms = now_ms + config.first_probe_after_ms;
                 Session {

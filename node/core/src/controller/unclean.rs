@@ -159,7 +159,8 @@ impl Controller {
     pub(super) fn elect_by_logs(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let leaderless = &self.index.leaderless;
         self.reports.retain(|tp, _| leaderless.contains_key(tp));
-        let (mut commands, mut questions) = (vec![], BTreeMap::<BrokerId, Vec<TopicPartition>>::new());
+        let mut commands = vec![];
+        let mut questions = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
         for (&tp, &since_ms) in leaderless {
             if commands.len() == self.config.hand_over_batch {
                 break;
@@ -236,7 +237,8 @@ impl Controller {
         let Some(winner @ (Winner::Complete(leader) | Winner::Short(leader))) = winner else {
             return Step::Ask(silent);
         };
-        let (partition_epoch, broker_epoch) = (partition.partition_epoch, all[&leader].broker_epoch);
+        let partition_epoch = partition.partition_epoch;
+        let broker_epoch = all[&leader].broker_epoch;
         Step::Elect(Box::new(match winner {
             Winner::Complete(_) => Command::ElectCompared { tp, partition_epoch, leader, broker_epoch },
             Winner::Short(_) => {

@@ -30,11 +30,14 @@ pub enum Step {
 
 /// Compares a group's progress with that `there`, which was read after `image`. Kafka's is a start offset.
 pub fn step(image: &Image, group: &str, tp: TopicPartition, there: Option<&ShareCopy>) -> Option<Step> {
-    let ((link, topic), end) = (image.links.of_topic(tp.topic)?, common_end(image, tp));
+    let (link, topic) = image.links.of_topic(tp.topic)?;
+    let end = common_end(image, tp);
     let there = there.map(|there| there.clone().cut(end));
     let Some(progress) = image.share_progress(group, tp) else { return there.map(Step::Copy) };
-    let (here, is_mirror) = (progress.position(), link.kind == LinkKind::Strandline);
-    let (start, first) = (here.start_offset().min(end), here.cursor.first.min(end));
+    let here = progress.position();
+    let is_mirror = link.kind == LinkKind::Strandline;
+    let start = here.start_offset().min(end);
+    let first = here.cursor.first.min(end);
     let sends = !is_mirror && link.way_back && topic.way_back && !progress.is_copied;
     // Members here hold locks on the progress that they have found.
     let name = &image.topics.get(&tp.topic)?.name;

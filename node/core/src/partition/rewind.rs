@@ -81,7 +81,8 @@ mod tests {
         last: Option<i32>,
         transactions: bool,
     ) -> Option<Rewinding> {
-        let (end, last_epoch) = (Offset(end), last.map(LeaderEpoch));
+        let end = Offset(end);
+        let last_epoch = last.map(LeaderEpoch);
         let log = LogState { start: Offset::ZERO, end, flushed: end, last_epoch };
         Rewinding::due(REWIND, LeaderEpoch(epoch), topic, log, transactions)
     }

@@ -53,7 +53,8 @@ impl SharePartition {
         mut end: Offset,
         most: usize,
     ) -> usize {
-        let (from, most) = (self.cursor.next, most.min(self.room()));
+        let from = self.cursor.next;
+        let most = most.min(self.room());
         let mut admitted = 0;
         for (offset, facts) in records.filter(|(offset, _)| *offset >= from) {
             let due = facts.deliver_at_ms.map(|time_ms| Due { time_ms, offset });
@@ -76,7 +77,8 @@ impl SharePartition {
 
     /// Moves `due` over at most `most` passed records whose time has come, and returns their number.
     pub fn admit_due(&mut self, most: usize, now: Now) -> usize {
-        let (most, mut admitted) = (most.min(self.room()), 0);
+        let most = most.min(self.room());
+        let mut admitted = 0;
         while admitted < most
             && let Some(due) =
                 self.delayed.first().filter(|due| now.is_confirmed && due.time_ms <= now.wall_ms)

@@ -68,7 +68,8 @@ impl SharePartition {
         let Some(lease) = self.lease_mut(offset) else { return };
         let Lock { member, serial, duration_ms, origin } = lease.lock.clone();
         let until_ms = now.wall_ms.saturating_add_unsigned(lease.until_ms.saturating_sub(now.monotonic_ms));
-        let (delivery, fetches_ahead) = (lease.delivery, lease.fetches_ahead);
+        let delivery = lease.delivery;
+        let fetches_ahead = lease.fetches_ahead;
         let saved = SavedLock { member, serial, delivery, duration_ms, until_ms, fetches_ahead, origin };
         (lease.saved, lease.save_at_ms) = (Some(Arc::new(saved)), None);
         self.save_soon(offset);

@@ -253,7 +253,8 @@ impl SharePartition {
             }
             (None, None) => Stage::Idle,
         };
-        let (deliveries, not_before_ms) = (state.count(), state.not_before_ms);
+        let deliveries = state.count();
+        let not_before_ms = state.not_before_ms;
         let facts =
             facts.map(|facts| RecordFacts { key: facts.key.filter(|_| self.rules.is_ordered), ..facts });
         self.entries.insert(

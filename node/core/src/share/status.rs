@@ -103,7 +103,9 @@ impl SharePartition {
     /// Returns the state of an open record.
     pub fn job(&self, offset: Offset, now: Now) -> Option<JobStatus> {
         let entry = self.entries.get(&offset)?;
-        let (mut deliveries, mut remaining_ms, mut member) = (entry.deliveries, None, None);
+        let mut deliveries = entry.deliveries;
+        let mut remaining_ms = None;
+        let mut member = None;
         let state = match &entry.stage {
             Stage::Finished => return None,
             Stage::Dead(_) => JobState::Dead,

@@ -147,7 +147,8 @@ fn records_from_before_an_unclean_election_count_if_they_were_visible_after_it()
 
 #[test]
 fn the_command_keeps_its_bytes() {
-    let (partition_epoch, broker_epoch) = (PartitionEpoch(2), BrokerEpoch(3));
+    let partition_epoch = PartitionEpoch(2);
+    let broker_epoch = BrokerEpoch(3);
     let command = Command::ElectCompared { tp: tp(0), partition_epoch, leader: id(1), broker_epoch };
     assert_eq!(command.encode(), [&[0x44, 16][..], &[0; 15], &[7, 0, 4, 1, 3]].concat());
     assert_eq!(command.required_version(), MetadataVersion::V12);

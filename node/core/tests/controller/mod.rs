@@ -58,7 +58,9 @@ impl Led {
         while self.now_ms < until_ms {
             self.now_ms += 100;
             for broker in self.cluster.image.brokers.values().filter(|broker| !broker.fenced) {
-                let (id, epoch, metadata_index) = (broker.id, broker.epoch, self.cluster.image.index);
+                let id = broker.id;
+                let epoch = broker.epoch;
+                let metadata_index = self.cluster.image.index;
                 let beat = Heartbeat {
                     id,
                     epoch,
@@ -93,7 +95,8 @@ impl Led {
         let log = LogEnd { last_epoch: last_epoch.map(LeaderEpoch), end: Offset(end) };
         let report = |tp: TopicPartition| {
             let leader_epoch = self.cluster.image.partition(tp).expect("it was asked for").leader_epoch;
-            let (broker_epoch, received_ms) = (self.cluster.epoch(id.get()), self.now_ms);
+            let broker_epoch = self.cluster.epoch(id.get());
+            let received_ms = self.now_ms;
             let details = self.details.get(&id.get()).cloned().unwrap_or_default();
             (tp, LogEndReport { broker_epoch, leader_epoch, log, received_ms, ..details })
         };

@@ -77,7 +77,8 @@ proptest! {
             let lists = cluster.image.partitions.values();
             lists.map(|p| p.replicas.iter().map(rack).collect::<BTreeSet<_>>().len()).collect::<Vec<_>>()
         };
-        let (moves, apart) = (plan(&cluster.image, &Fitness::default(), &Sizes::default()), racks_of(&cluster));
+        let moves = plan(&cluster.image, &Fitness::default(), &Sizes::default());
+        let apart = racks_of(&cluster);
         let moved = replicas_moved(&cluster, &moves);
         carry_out(&mut cluster, &moves);
         prop_assert!(racks_of(&cluster).iter().zip(&apart).all(|(after, before)| after >= before));

@@ -66,7 +66,9 @@ fn a_broker_that_has_recovered_makes_room_for_a_slow_one_and_a_late_mark_is_reje
 
 #[test]
 fn a_broker_that_is_sick_every_other_twenty_seconds_returns_once_and_is_forgiven_later() {
-    let (mut led, mut disk, mut returns) = (trio(MetadataVersion::V13), Window::default(), 0);
+    let mut led = trio(MetadataVersion::V13);
+    let mut disk = Window::default();
+    let mut returns = 0;
     for at in 0..1_300 {
         disk.record(if at < 600 && at % 40 < 20 { 200 } else { 1 }, led.now_ms);
         let disks = [steady(1), disk.delay(led.now_ms).unwrap(), steady(1)];

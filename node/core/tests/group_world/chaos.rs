@@ -113,7 +113,8 @@ where
         }
         let proposal = self.world.proposals.remove(n % self.world.proposals.len());
         let response = self.world.apply(&proposal.command);
-        let (before, now) = (self.views.last().expect("never empty").clone(), self.world.agreed().cloned());
+        let before = self.views.last().expect("never empty").clone();
+        let now = self.world.agreed().cloned();
         if now != before {
             self.check_agreed(before.as_deref(), now.as_deref().expect("no group is deleted here"));
             self.views.push(now);
@@ -142,7 +143,8 @@ where
 
     pub fn show(&mut self, coordinator: usize, views: usize) {
         self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
-        let (view, now) = (self.views[self.seen[coordinator]].clone(), self.world.now());
+        let view = self.views[self.seen[coordinator]].clone();
+        let now = self.world.now();
         let effects = self.world.coordinators[coordinator].on_image(view.as_ref(), &self.world.image, now);
         self.world.carry_out(coordinator, effects);
     }
@@ -151,7 +153,8 @@ where
     fn lose_coordinator(&mut self, coordinator: usize, views: usize) {
         self.seen[coordinator] = (self.seen[coordinator] + views).min(self.views.len() - 1);
         let view = self.views[self.seen[coordinator]].clone();
-        let (limits, now) = (self.world.limits.clone(), self.world.now());
+        let limits = self.world.limits.clone();
+        let now = self.world.now();
         self.world.coordinators[coordinator] = C::start(view, limits, now);
         for proposal in &mut self.world.proposals {
             if proposal.from == coordinator {

@@ -122,7 +122,8 @@ impl World {
 
     /// Sends a request to a coordinator.
     pub fn beat(&mut self, at: usize, request: HeartbeatRequest) -> ReplyId {
-        let (reply, now) = (self.reply_id(), self.now());
+        let reply = self.reply_id();
+        let now = self.now();
         let effects = self.coordinators[at].heartbeat(request, reply, &self.image, now);
         self.carry_out(at, effects);
         reply

@@ -135,7 +135,8 @@ fn a_follower_that_cannot_append_leaves_the_isr_at_once_and_returns_when_it_can(
     let _ = led.caught_up(2, 0);
     let _ = led.caught_up(3, 0);
     let _ = led.write(10);
-    let (broker_epoch, epoch) = (led.cluster.epoch(3), led.leader.epoch());
+    let broker_epoch = led.cluster.epoch(3);
+    let epoch = led.leader.epoch();
     let old = led.leader.follower_cannot_append(id(3), strandline_record::BrokerEpoch(0), epoch, led.now_ms);
     assert_eq!(old, Effects::default(), "another registration says nothing");
     let effects = led.leader.follower_cannot_append(id(3), broker_epoch, epoch, led.now_ms);

@@ -71,7 +71,8 @@ impl<'de> Visitor<'de> for Walk<'_> {
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<bool, A::Error> {
         let selected = self.path.first().and_then(|name| name.parse::<usize>().ok());
-        let (mut found, mut index) = (false, 0);
+        let mut found = false;
+        let mut index = 0;
         while let Some(element) = elements.next_element::<&'de RawValue>()? {
             found = found
                 || self.finds(element.get())

@@ -150,7 +150,8 @@ fn names_schema(record: &ConsumerRecord, part: Part, bytes: &[u8]) -> bool {
 
 impl<'a> Contents<'a> {
     fn stored(record: &'a ConsumerRecord) -> Contents<'a> {
-        let (key, value) = (record.key.as_deref(), record.value.as_deref());
+        let key = record.key.as_deref();
+        let value = record.value.as_deref();
         Contents { key: key.map(Cow::Borrowed), value: value.map(Cow::Borrowed) }
     }
 

@@ -19,7 +19,8 @@ pub(super) fn terms(text: &str) -> Result<Vec<Term>, String> {
     if text.len() > MAX_BYTES {
         return Err(format!("the filter has {} bytes, and at most {MAX_BYTES} are allowed", text.len()));
     }
-    let (mut terms, mut rest) = (Vec::new(), text.trim());
+    let mut terms = Vec::new();
+    let mut rest = text.trim();
     while !rest.is_empty() {
         if terms.len() == MAX_TERMS {
             return Err(format!("a filter has at most {MAX_TERMS} terms; put a longer text in quotes"));
@@ -162,7 +163,8 @@ fn name(text: &str) -> (&str, &str) {
 /// expressions keep theirs.
 fn quoted(text: &str) -> Option<(String, &str)> {
     let quote = text.chars().next().filter(|first| matches!(first, '"' | '\''))?;
-    let (mut inner, mut characters) = (String::new(), text[1..].chars());
+    let mut inner = String::new();
+    let mut characters = text[1..].chars();
     loop {
         match characters.next()? {
             '\\' if characters.as_str().starts_with([quote, '\\']) => inner.extend(characters.next()),

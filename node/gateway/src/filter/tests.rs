@@ -27,7 +27,8 @@ fn escaped(text: &str) -> String {
 fn any_json() -> impl Strategy<Value = String> {
     let names = [r#""a""#, r#""b""#, r#""\u0061""#, r#"",""#, r#""0""#, r#""\"a""#, r#""\/""#, r#""/""#];
     let others = ["7", "7.0", "70e-1", "-1", "null", r#""7""#, r#""\u0037""#, r#""\\""#, r#""\"a\":7""#];
-    let (name, space) = (select(names.to_vec()), select(vec!["", " ", "\r\n\t"]));
+    let name = select(names.to_vec());
+    let space = select(vec!["", " ", "\r\n\t"]);
     let scalar = select([&names[..], &others].concat()).prop_map(str::to_owned);
     scalar.prop_recursive(3, 16, 4, move |value| {
         let member = (name.clone(), space.clone(), value.clone())

@@ -98,7 +98,8 @@ impl Route {
             (item.delete.is_some(), Method::DELETE, MethodFilter::DELETE),
         ];
         let (_, method, filter) = methods.into_iter().find(|(has, ..)| *has).expect("a handler has a method");
-        let (method, path) = (Some(method), path.clone());
+        let method = Some(method);
+        let path = path.clone();
         Route { method, path, handler: handler(filter), description: Some(description), rule, usage }
     }
 

@@ -89,10 +89,12 @@ impl Declared {
     fn check(&self, request: &Request) -> Result<Vec<String>, Problem> {
         let route = request.uri().query().and_then(|_| request.extensions().get::<MatchedPath>());
         let Some(route) = route else { return Ok(Vec::new()) };
-        let (route, method) = (route.as_str(), request.method());
+        let route = route.as_str();
+        let method = request.method();
         let Query(mut pairs) = Query::<Vec<(String, String)>>::try_from_uri(request.uri())
             .map_err(|rejection| Problem::invalid(rejection.body_text()))?;
-        let (found, none) = (self.find(route, method.as_str()), Inputs::default());
+        let found = self.find(route, method.as_str());
+        let none = Inputs::default();
         let inputs = found.unwrap_or(&none);
         pairs.retain(|(name, _)| !inputs.parameters.contains(name));
         for (name, value) in pairs.iter().filter(|_| !method.is_safe()) {

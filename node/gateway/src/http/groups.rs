@@ -418,7 +418,9 @@ async fn gather(
         return Err(error.into());
     }
     let deadline = Instant::now() + wait;
-    let (mut records, mut decoded, mut bytes) = (Vec::new(), Vec::new(), 0);
+    let mut records = Vec::new();
+    let mut decoded = Vec::new();
+    let mut bytes = 0;
     while records.len() < max && bytes < max_bytes && !decoder.as_ref().is_some_and(Decoder::is_full) {
         // Once there is a record, only those that have already been fetched are added.
         let left = match records.is_empty() {

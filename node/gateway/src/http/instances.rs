@@ -63,7 +63,8 @@ impl Instances {
         now_ms: i64,
     ) -> Result<String, Problem> {
         let mut kept = self.kept.lock();
-        let (owner, free) = (access::principal(), self.max.saturating_sub(kept.len()));
+        let owner = access::principal();
+        let free = self.max.saturating_sub(kept.len());
         let own = kept.values().filter(|instance| !owner.is_empty() && instance.owner == owner).count();
         if free == 0 || !is_fair(own, free) {
             let detail = match free {

@@ -33,7 +33,9 @@ fn has_half_a_pair(json: &[u8]) -> bool {
 
 /// Whether valid JSON is nested more deeply than [`MOST`] levels.
 fn is_too_deep(json: &[u8]) -> bool {
-    let (mut depth, mut quoted, mut escaped) = (0usize, false, false);
+    let mut depth = 0usize;
+    let mut quoted = false;
+    let mut escaped = false;
     for byte in json {
         match byte {
             _ if escaped => escaped = false,

@@ -286,7 +286,9 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
     }
     let topic = &target.topic;
     // Consecutive records nearly always have the same topic, which is then looked up once.
-    let (mut looked, mut is_checked, mut wants_ids) = (None, false, false);
+    let mut looked = None;
+    let mut is_checked = false;
+    let mut wants_ids = false;
     for record in &records {
         if looked != Some(&record.topic) {
             let found = app.topic(&record.topic).await?;
@@ -337,7 +339,8 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
 
 /// Writes one record. If its batch is refused as invalid, perhaps for another caller's record, it is sent alone.
 async fn write_one(app: &App, draft: Draft) -> Result<Result<Delivery, Error>, Problem> {
-    let (topic, record): (_, Record) = (draft.topic.clone(), draft.into());
+    let topic = draft.topic.clone();
+    let record: Record = draft.into();
     match app.producer.send_and_wait(record.clone()).await {
         Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
             app.private_producers
@@ -375,7 +378,8 @@ struct Parsed {
 
 fn parse(target: &Target, headers: &HeaderMap, body: &Bytes) -> Result<Parsed, Problem> {
     let topic = &target.topic;
-    let (mut partitions, mut unencoded) = (BTreeMap::new(), Vec::new());
+    let mut partitions = BTreeMap::new();
+    let mut unencoded = Vec::new();
     let wrong = |why: String| {
         Problem::invalid(why).hint(
             "nothing was written; GET /docs describes the format of events, and ?body=value stores any other JSON \
@@ -476,7 +480,8 @@ async fn write_all(
     records: Vec<Draft>,
     mut rejections: Rejections,
 ) -> Outcome {
-    let (count, reasons) = (records.len(), rejections.values().map(Problem::message).collect::<Vec<_>>());
+    let count = records.len();
+    let reasons = rejections.values().map(Problem::message).collect::<Vec<_>>();
     let mut sent = Vec::with_capacity(count);
     for (index, record) in records.into_iter().enumerate() {
         sent.push(match rejections.remove(&index) {
@@ -484,7 +489,8 @@ async fn write_all(
             None => Ok(producer.send(record.into()).await),
         });
     }
-    let (mut results, mut first_failure) = (Vec::with_capacity(count), None);
+    let mut results = Vec::with_capacity(count);
+    let mut first_failure = None;
     for sent in sent {
         let written = match sent {
             Ok(Ok(handle)) => handle.await,

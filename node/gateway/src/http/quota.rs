@@ -80,7 +80,8 @@ impl Account {
         if self.is_unlimited() {
             return Ok(false);
         }
-        let ((principal, traffic), admin) = (&self.owner, self.quotas.app.own_client.admin());
+        let (principal, traffic) = &self.owner;
+        let admin = self.quotas.app.own_client.admin();
         match Box::pin(admin.take_turn(principal, *traffic, stage, bytes)).await {
             Ok(Turn::Unlimited) => {}
             Ok(Turn::After(wait)) => {
@@ -99,7 +100,8 @@ impl Account {
                 }
             }
         }
-        let (now, mut unlimited) = (Instant::now(), self.quotas.unlimited.lock());
+        let now = Instant::now();
+        let mut unlimited = self.quotas.unlimited.lock();
         if unlimited.len() >= MAX_UNLIMITED {
             unlimited.retain(|_, until| now < *until);
         }
@@ -195,7 +197,8 @@ pub(super) async fn count_body(bytes: usize) -> Result<(), Problem> {
 /// Holds back and counts each piece of a response.
 fn paced(body: Body, account: Account) -> Body {
     Body::from_stream(body.into_data_stream().then(move |piece| {
-        let (account, bytes) = (account.clone(), piece.as_ref().map_or(0, |bytes| bytes.len() as u64));
+        let account = account.clone();
+        let bytes = piece.as_ref().map_or(0, |bytes| bytes.len() as u64);
         async move {
             while account.count(Stage::Before, bytes).await.is_err() {
                 sleep(STREAM_PAUSE).await;

@@ -243,7 +243,8 @@ mod tests {
 
     #[test]
     fn deferred_fields_give_the_same_json_as_copied_ones() {
-        let (filler, text) = ("x".repeat(COPIED_BYTES), "€\"\n\u{1}\\ÿ😀".repeat(20_000));
+        let filler = "x".repeat(COPIED_BYTES);
+        let text = "€\"\n\u{1}\\ÿ😀".repeat(20_000);
         let document = serde_json::to_string(&text).unwrap();
         let [first, bytes, raw] = [&filler, &text, &document].map(|text| Bytes::from(text.clone()));
         let answer = (
@@ -252,7 +253,8 @@ mod tests {
             Base64(&bytes),
             Field(&raw, Form::Json, &text),
         );
-        let (mut encoded, expected) = (json(&answer), serde_json::to_vec(&answer).unwrap());
+        let mut encoded = json(&answer);
+        let expected = serde_json::to_vec(&answer).unwrap();
         assert_eq!((encoded.sections.len(), encoded.len()), (7, expected.len()));
         let pieces: Vec<Bytes> = std::iter::from_fn(|| encoded.next_piece()).collect();
         assert!(pieces.concat() == expected);

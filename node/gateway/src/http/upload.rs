@@ -157,9 +157,10 @@ mod tests {
     #[tokio::test]
     async fn a_body_is_taken_out_of_its_wrappings_within_the_limit() {
         let app = App::without_cluster();
-        let (coded, form) =
-            (("content-encoding", "GZIP"), ("content-type", "application/x-www-form-urlencoded"));
-        let (json, packed) = (br#"{"a":"b c+"}"#, gzip(br#"{"a":"b c+"}"#));
+        let coded = ("content-encoding", "GZIP");
+        let form = ("content-type", "application/x-www-form-urlencoded");
+        let json = br#"{"a":"b c+"}"#;
+        let packed = gzip(br#"{"a":"b c+"}"#);
         for (header, body, expected) in [
             (coded, &packed[..], Ok(&json[..])),
             (form, &packed, Ok(json)),

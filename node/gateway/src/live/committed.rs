@@ -153,7 +153,8 @@ mod tests {
     #[test]
     fn the_rate_of_a_reader_is_measured_between_two_updates() {
         let at = |offset| Offsets::from([(TopicPartition::new("t", 0), offset)]);
-        let (mut reader, ends) = (Reader::default(), at(100));
+        let mut reader = Reader::default();
+        let ends = at(100);
         reader.update(at(0));
         reader.tick(&ends, 1.0);
         for _ in 0..3 {

@@ -119,9 +119,11 @@ impl Found {
                     epoch: is.leader_epoch,
                 });
             }
-            let (left, joined) = (missing(&was.isr, &is.isr), missing(&is.isr, &was.isr));
+            let left = missing(&was.isr, &is.isr);
+            let joined = missing(&is.isr, &was.isr);
             if !left.is_empty() || !joined.is_empty() {
-                let (topic, partition) = (name.clone(), is.partition);
+                let topic = name.clone();
+                let partition = is.partition;
                 self.isrs.push(EventKind::Isr { topic, partition, isr: is.isr.clone(), left, joined });
             }
         }

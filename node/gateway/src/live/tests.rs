@@ -53,7 +53,9 @@ impl Stream {
                 let field = |name: &str| {
                     message.lines().find_map(|line| line.strip_prefix(name)).unwrap_or_default().to_owned()
                 };
-                let (id, event, data) = (field("id: "), field("event: "), field("data: "));
+                let id = field("id: ");
+                let event = field("event: ");
+                let data = field("data: ");
                 self.text = rest.to_owned();
                 if event.is_empty() {
                     continue;

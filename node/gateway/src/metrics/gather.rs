@@ -18,7 +18,8 @@ impl Source for App {
 }
 
 fn admission(app: &App, page: &mut Page) {
-    let (config, in_use) = (&app.config, app.admission.in_use());
+    let config = &app.config;
+    let in_use = app.admission.in_use();
     let uses = [
         (&IN_FLIGHT, "write", in_use.writes, config.max_inflight_requests),
         (&IN_FLIGHT, "read", in_use.reads, config.max_inflight_reads),

@@ -132,7 +132,8 @@ impl Zone {
     /// The offset at a time, as in `+05:45`. Offsets from before standard time also have seconds.
     pub(crate) fn offset_text(&self, ms: i64) -> String {
         let seconds = self.offset_ms(ms) / 1000;
-        let (sign, seconds) = (if seconds < 0 { '-' } else { '+' }, seconds.abs());
+        let sign = if seconds < 0 { '-' } else { '+' };
+        let seconds = seconds.abs();
         let text = format!("{sign}{:02}:{:02}", seconds / 3600, seconds / 60 % 60);
         if seconds % 60 == 0 { text } else { format!("{text}:{:02}", seconds % 60) }
     }
@@ -174,7 +175,8 @@ impl Zone {
         if !is_local_time(text) {
             return Ok((first, next));
         }
-        let (local, length_ms) = (clock(first), next - first);
+        let local = clock(first);
+        let length_ms = next - first;
         let first = self.instant(local);
         let tomorrow = local.date().tomorrow().ok().filter(|_| length_ms > 1);
         Ok((first, tomorrow.map_or(first + length_ms, |date| self.start_of_day(date))))
@@ -207,7 +209,8 @@ impl Zone {
     /// The edges of the intervals of a range, which cuts the first and the last; `None` if there are more than
     /// `most` intervals.
     pub(crate) fn edges(&self, interval: Interval, range: &Range<i64>, most: usize) -> Option<Vec<i64>> {
-        let (mut edges, mut at) = (vec![range.start], range.start);
+        let mut edges = vec![range.start];
+        let mut at = range.start;
         while at < range.end {
             if edges.len() > most {
                 return None;
@@ -304,7 +307,8 @@ mod tests {
         for name in ["Asia/Kathmandu", "+05:45", "0545"] {
             assert_eq!(minutes(name, Hour, "2024-01-01T00:00Z", "2024-01-01T01:59:59.999Z"), [15, 60, 45]);
         }
-        let (first, last) = ("2024-10-06T01:00", "2024-10-06T03:59:59.999");
+        let first = "2024-10-06T01:00";
+        let last = "2024-10-06T03:59:59.999";
         assert_eq!(minutes("Australia/Lord_Howe", Hour, first, last), [60, 30, 60]);
     }
 
@@ -376,7 +380,8 @@ mod tests {
             start in prop_oneof![-62_135_596_800_000i64..253_402_300_000_000, 0i64..1_800_000_000_000],
             length in prop_oneof![1i64..9_000_000, 1i64..400_000_000, 1i64..40_000_000_000],
         ) {
-            let (zone, end) = (zone(name), (start + length).min(253_402_300_800_000));
+            let zone = zone(name);
+            let end = (start + length).min(253_402_300_800_000);
             prop_assert!(zone.start_of(interval, start) <= start && start < zone.end_of(interval, start));
             if let Some(edges) = zone.edges(interval, &(start..end), 500) {
                 let before = zone.before(Some(interval), &edges);

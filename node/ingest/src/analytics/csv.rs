@@ -94,7 +94,8 @@ impl Table<'_> {
     }
 
     fn cells(&self, figures: &Figures) -> Vec<String> {
-        let (zone, mut cells) = (&self.question.zone, Vec::new());
+        let zone = &self.question.zone;
+        let mut cells = Vec::new();
         if let Some(ms) = figures.start_ms {
             // The offset tells the two hours apart that have the same time when the clocks go back.
             cells.push(zone.local(ms).strftime("%Y-%m-%d %H:%M:%S").to_string());

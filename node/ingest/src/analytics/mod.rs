@@ -246,7 +246,8 @@ impl Question {
         if !is_plain || self.spacing.is_some() || self.compare {
             return store.series(SeriesQuery { edges_ms, ..self.query.clone() }).await;
         }
-        let (from_ms, to_ms) = (self.from_ms, self.to_ms);
+        let from_ms = self.from_ms;
+        let to_ms = self.to_ms;
         let query = AggregateQuery { tenant, client, metric, from_ms, to_ms, by_client, by_metric };
         let series = |(key, bucket)| Series { key, points: vec![Point { bucket, ..Point::default() }] };
         Ok(store.aggregate(query).await?.into_iter().map(series).collect())

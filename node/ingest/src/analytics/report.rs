@@ -119,7 +119,8 @@ pub(super) fn percentile_name(percent: f64) -> String {
 /// equal.
 fn percentile(point: &Point, percent: f64) -> Option<f64> {
     let number = |amount: &Option<Amount>| amount.as_ref()?.to_string().parse::<f64>().ok();
-    let (min, max) = (number(&point.bucket.min)?, number(&point.bucket.max)?);
+    let min = number(&point.bucket.min)?;
+    let max = number(&point.bucket.max)?;
     let estimate = point.sketch.quantile(percent / 100.0)?;
     Some(format!("{estimate:.5e}").parse().unwrap_or(estimate).max(min).min(max))
 }

@@ -26,7 +26,8 @@ impl Fixture {
         let store =
             SqliteStore::open_aside(directory.path().join("store"), Duration::from_secs(60)).await.unwrap();
         let write = |(offset, (client, amount, time)): (i64, (&str, &str, &str))| {
-            let (amount, time_ms) = (Amount::from_event(amount).unwrap(), bound(time).unwrap().0);
+            let amount = Amount::from_event(amount).unwrap();
+            let time_ms = bound(time).unwrap().0;
             Write {
                 offset,
                 id: EventId::of(time.as_bytes()),
@@ -59,7 +60,8 @@ impl Fixture {
 
 fn in_berlin(interval: Option<Interval>, first: &str, last: &str) -> Question {
     let zone = Zone::parse("Europe/Berlin").unwrap();
-    let (from_ms, to_ms) = (zone.bound(first).ok().map(|day| day.0), zone.bound(last).ok().map(|day| day.1));
+    let from_ms = zone.bound(first).ok().map(|day| day.0);
+    let to_ms = zone.bound(last).ok().map(|day| day.1);
     Question { from_ms, to_ms, spacing: interval.map(Spacing::Fixed), zone, ..Question::default() }
 }
 

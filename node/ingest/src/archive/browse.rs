@@ -156,7 +156,8 @@ impl Archive {
                 self.ledger.with(|catalog| catalog.chunks.iter().find(is_it).cloned()).ok_or_else(unknown)?;
             let files = self.files().await?;
             let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == *tenant);
-            let (removals, source) = (self.removals().await?, chunk.span.source());
+            let removals = self.removals().await?;
+            let source = chunk.span.source();
             let lines = move |mut rows: Vec<Row>| {
                 rows.retain(|row| {
                     EventId::parse(&row.event.id)

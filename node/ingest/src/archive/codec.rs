@@ -154,7 +154,9 @@ impl Cells {
             attempts: self.number(),
             original: self.text()?,
         };
-        let (topic, partition, offset) = (self.text()?, self.number()?, self.number()?);
+        let topic = self.text()?;
+        let partition = self.number()?;
+        let offset = self.number()?;
         Some(Row { event, topic, partition, offset, record: self.text()? })
     }
 

@@ -108,7 +108,9 @@ impl Log<'_> {
         end: i64,
         schedule: Schedule,
     ) -> Result<Vec<ConsumerRecord>, ArchiveError> {
-        let (mut records, mut bytes, mut next) = (Vec::new(), 0, from);
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        let mut next = from;
         let options = ReadOptions { max_records: MAX_RECORDS, ..ReadOptions::default() };
         while next < end {
             let page = self.client.read(&self.partition, OffsetSpec::Offset(next), options).await?;
@@ -147,7 +149,8 @@ pub(super) async fn next_chunk(
     (start, processed): (i64, i64),
     schedule: Schedule,
 ) -> Result<bool, ArchiveError> {
-    let (archive, source) = (&ingest.archive, log.source);
+    let archive = &ingest.archive;
+    let source = log.source;
     archive.ledger.sync().await?;
     let (last, from, files) =
         archive.ledger.with(|catalog| (catalog.last(source), catalog.archived(source), catalog.files));
@@ -176,7 +179,8 @@ pub(super) async fn next_chunk(
     // The records were read by the name of the topic.
     log.check(last.as_deref()).await?;
     let files = archive.established().await?;
-    let (format, nonce) = (files.format, archive.nonce());
+    let format = files.format;
+    let nonce = archive.nonce();
     let attempt = aside(move || Attempt::new(span, rows, format, schedule.now_ms, nonce)).await?;
     let chunk = files.commit(&attempt).await?;
     tracing::info!(partition = %log.partition, from, next = chunk.span.next, "archived a chunk of events");
@@ -202,7 +206,9 @@ async fn rows_of(
     source: Source,
     records: &[ConsumerRecord],
 ) -> Result<Vec<Row>, ArchiveError> {
-    let (mut rows, mut counted, mut tenants) = (Vec::new(), BTreeSet::new(), BTreeMap::new());
+    let mut rows = Vec::new();
+    let mut counted = BTreeSet::new();
+    let mut tenants = BTreeMap::new();
     if records.is_empty() {
         return Ok(rows);
     }

@@ -35,7 +35,8 @@ impl Eraser {
             for chunk in chunks.iter().skip(*seen).take(STEP) {
                 let entry =
                     files.entries(chunk).await?.into_iter().find(|file| file.tenant == erasure.tenant);
-                let (erasure, source) = (erasure.clone(), chunk.span.source());
+                let erasure = erasure.clone();
+                let source = chunk.span.source();
                 let count = move |rows: Vec<Row>| {
                     Ok(rows.iter().filter(|row| erasure.cut.covers(row.place(source))).count())
                 };

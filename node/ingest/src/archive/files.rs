@@ -68,7 +68,8 @@ impl Attempt {
         for row in rows {
             by_tenant.entry(row.event.tenant.clone()).or_default().push(row);
         }
-        let (mut files, mut contents) = (Vec::new(), Vec::new());
+        let mut files = Vec::new();
+        let mut contents = Vec::new();
         // The number keeps apart the files of tenants whose names a file system takes for the same.
         for (number, (tenant, rows)) in by_tenant.into_iter().enumerate() {
             let failed = |why: String| Unavailable(format!("cannot encode the chunk {name}: {why}"));
@@ -223,7 +224,8 @@ impl Files {
 
     /// The files of a chunk.
     pub(super) async fn entries(&self, chunk: &Chunk) -> Result<Vec<FileEntry>, ArchiveError> {
-        let (source, from) = (chunk.span.source(), chunk.span.from);
+        let source = chunk.span.source();
+        let from = chunk.span.from;
         let damaged = |why: &str| Err(Damaged(format!("{} {why}", Manifest::path(source, from))));
         match self.find(source, from).await? {
             Some((manifest, sha256)) if manifest.summary(sha256.clone()) == *chunk => Ok(manifest.files),
@@ -251,7 +253,8 @@ impl Files {
 
     /// The content of a file; `None` if it was erased.
     async fn content(&self, file: &FileEntry) -> Result<Option<Bytes>, ArchiveError> {
-        let (path, sha256) = (file.path.clone(), file.sha256.clone());
+        let path = file.path.clone();
+        let sha256 = file.sha256.clone();
         let content = self.objects.read(&path, file.bytes.min(MAX_FILE_BYTES)).await?;
         if content.is_none() && self.is_erased(file).await? {
             return Ok(None);

@@ -123,7 +123,8 @@ async fn log_starts(ingest: &Ingest, sources: BTreeMap<TopicPartition, Source>) 
 /// Whether a batch may lack records because they were archived and deleted from the log. If so, they are noted for
 /// [`replay`], and the batch must not be written.
 pub(crate) async fn is_archived(ingest: &Ingest, batch: &Batch) -> Result<bool, ArchiveError> {
-    let (archive, source) = (&ingest.archive, batch.source);
+    let archive = &ingest.archive;
+    let source = batch.source;
     if batch.next - batch.from == batch.writes.len() as i64 {
         return Ok(false);
     }
@@ -190,7 +191,9 @@ async fn replay_all(
         records.retain(|record| record.offset >= from);
         for slice in records.chunks(4 * SLICE) {
             let last = &slice[slice.len() - 1];
-            let (topic, next, epoch) = (last.topic.clone(), last.offset + 1, last.leader_epoch);
+            let topic = last.topic.clone();
+            let next = last.offset + 1;
+            let epoch = last.leader_epoch;
             let writes = writes_of(ingest, source, slice).await?;
             let extras = slice.iter().map(|record| ((source, record.offset), Extra::of(record))).collect();
             let batches = vec![Batch { source, topic, from, next, epoch, writes }];
@@ -203,7 +206,9 @@ async fn replay_all(
         let span = &chunk.span;
         if from < span.next && records.last().is_none_or(|last| last.offset < from) {
             // The chunk ends with erased records.
-            let (topic, next, epoch) = (span.topic.as_str().into(), span.next, span.epoch);
+            let topic = span.topic.as_str().into();
+            let next = span.next;
+            let epoch = span.epoch;
             let batches = vec![Batch { source, topic, from, next, epoch, writes: Vec::new() }];
             let _ = processor.write(Work { batches, ..Work::default() }).await;
         }

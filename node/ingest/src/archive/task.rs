@@ -54,8 +54,11 @@ pub(crate) async fn run(ingest: Arc<Ingest>, stop: CancellationToken) {
 
 async fn rounds(ingest: &Ingest) {
     let archive = &ingest.archive;
-    let (mut next_round, mut next_expiry, mut seen) = (Instant::now(), None, None);
-    let (mut eraser, mut is_writable) = (Eraser::default(), false);
+    let mut next_round = Instant::now();
+    let mut next_expiry = None;
+    let mut seen = None;
+    let mut eraser = Eraser::default();
+    let mut is_writable = false;
     loop {
         tokio::time::sleep_until(next_round.min(Instant::now() + POLL_INTERVAL)).await;
         let (stage @ (Stage::Open(_) | Stage::Idle), Ok(rules)) = (ingest.stage(), ingest.in_force().await)
@@ -225,7 +228,8 @@ impl Round<'_> {
         files: &Files,
         schedule: Schedule,
     ) -> Result<BTreeMap<Source, i64>, ArchiveError> {
-        let (ingest, archive) = (self.ingest, &self.ingest.archive);
+        let ingest = self.ingest;
+        let archive = &self.ingest.archive;
         let Some(topics) = ingest.topics.get().await? else { return Ok(BTreeMap::new()) };
         let processed = self.store.offsets().await?;
         let mut partitions: Vec<_> = topics.partitions().collect();
@@ -256,7 +260,8 @@ impl Round<'_> {
         schedule: Schedule,
         trimmer: &mut Trimmer<'_>,
     ) -> Result<(), ArchiveError> {
-        let (ledger, source) = (&self.ingest.archive.ledger, log.source);
+        let ledger = &self.ingest.archive.ledger;
+        let source = log.source;
         let start = log.check(ledger.with(|catalog| catalog.last(source)).as_deref()).await?;
         self.more |= copy::next_chunk(self.ingest, &*self.store, log, (start, processed), schedule).await?;
         match trimmer.step(log, start).await? {
@@ -306,7 +311,8 @@ impl Round<'_> {
 
     /// Brings the events of a restore back into the store, and returns their number. It is harmless to repeat.
     async fn restore(&self, files: &Files, restore: &Restore) -> Result<u64, ArchiveError> {
-        let (range, mut events) = (restore.range(), 0);
+        let range = restore.range();
+        let mut events = 0;
         for chunk in self.ingest.archive.ledger.with(|catalog| catalog.chunks_of(&restore.tenant, &range)) {
             let entry = files.entries(&chunk).await?.into_iter().find(|file| file.tenant == restore.tenant);
             let Some(entry) = entry.filter(|file| file.times.overlaps(&range)) else { continue };
@@ -320,7 +326,8 @@ impl Round<'_> {
                 let records: Result<Vec<_>, _> = slice.iter().map(Row::to_record).collect();
                 let records = records.map_err(ArchiveError::Damaged)?;
                 let writes = copy::writes_of(self.ingest, span.source(), &records).await?;
-                let (source, topic) = (span.source(), span.topic.as_str().into());
+                let source = span.source();
+                let topic = span.topic.as_str().into();
                 let batch =
                     Batch { source, topic, from: span.from, next: span.next, epoch: span.epoch, writes };
                 self.store.restore(Arc::new([batch])).await?;

@@ -141,7 +141,8 @@ async fn a_missing_or_changed_file_is_found() {
 #[tokio::test]
 async fn of_two_attempts_at_a_chunk_one_remains() {
     let (directory, files, _) = archive();
-    let (one, other) = (attempt(0..30, Format::Jsonl, 1), attempt(0..40, Format::Parquet, 2));
+    let one = attempt(0..30, Format::Jsonl, 1);
+    let other = attempt(0..40, Format::Parquet, 2);
     let (one, other) = tokio::join!(files.commit(&one), files.commit(&other));
     let chunk = one.unwrap();
     assert_eq!(chunk, other.unwrap());

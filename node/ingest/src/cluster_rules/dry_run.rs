@@ -165,7 +165,8 @@ impl Report {
         });
         let new_mismatches = new.schema_checks.mismatches(&texts, &after).await;
         let new_mismatches = new_mismatches.map_err(|error| RulesError::Unavailable(error.to_string()))?;
-        let (before, after) = (judgements(before, old_mismatches), judgements(after, new_mismatches));
+        let before = judgements(before, old_mismatches);
+        let after = judgements(after, new_mismatches);
         for ((event, before), after) in events.iter().zip(&before).zip(&after) {
             self.add(text_of(event), before, after);
         }
@@ -174,7 +175,8 @@ impl Report {
 
     fn add(&mut self, text: &str, before: &Judgement, after: &Judgement) {
         self.events += 1;
-        let (old, new) = (fields_of(before), fields_of(after));
+        let old = fields_of(before);
+        let new = fields_of(after);
         let (effect, count) = match (before, after) {
             (Ok(_), Err(_)) => (Effect::NewlyRejected, &mut self.newly_rejected),
             (Err(_), Ok(_)) => (Effect::NewlyAccepted, &mut self.newly_accepted),

@@ -141,7 +141,8 @@ impl Follower {
             let options = ReadOptions { max_wait: POLL, ..ReadOptions::default() };
             let has_waited = match next {
                 Some(next) => {
-                    let (partition, from) = (partition(), OffsetSpec::Offset(next));
+                    let partition = partition();
+                    let from = OffsetSpec::Offset(next);
                     matches!(timeout(2 * POLL, self.client.read(&partition, from, options)).await, Ok(Ok(_)))
                 }
                 None if synced.is_ok() => {
@@ -423,7 +424,8 @@ impl Follower {
                 "the rules of this gateway's file (ingest.config) could not be imported: {error}"
             ));
         }
-        let (file, used) = (self.file.as_ref()?, &in_force.document);
+        let file = self.file.as_ref()?;
+        let used = &in_force.document;
         (file.rules != used.rules || file.schemas.iter().any(|schema| !used.schemas.contains(schema))).then(|| {
             "the rules of this gateway's file (ingest.config) differ from those of the cluster, which apply; remove them \
              from the file, or run `strandline ingest rules set FILE` to use them"

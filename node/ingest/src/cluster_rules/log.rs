@@ -327,7 +327,8 @@ mod tests {
     }
 
     fn announce(number: u64, document: ClusterRules, file: Option<FileRules>) -> Bytes {
-        let (author, comment) = ("ann".into(), String::new());
+        let author = "ann".into();
+        let comment = String::new();
         Announcement { number, author, comment, time_ms: 5, document, file }.encode().unwrap()
     }
 

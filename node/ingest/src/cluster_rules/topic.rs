@@ -151,7 +151,8 @@ impl RulesTopic {
             })
             .await;
         }
-        let (log_start_offset, next_offset) = (page.log_start_offset, page.next_offset);
+        let log_start_offset = page.log_start_offset;
+        let next_offset = page.next_offset;
         self.position = Some(Position { topic_id, log_start_offset, next_offset });
         Ok(next_offset >= page.high_watermark)
     }
@@ -184,7 +185,8 @@ impl RulesTopic {
                 if let Some(revision) = self.history.get(newest).filter(|_| document == current) {
                     return Ok((revision.clone(), false));
                 }
-                let (author, comment) = (proposal.author.clone(), proposal.comment.clone());
+                let author = proposal.author.clone();
+                let comment = proposal.comment.clone();
                 let time_ms = self.client.now_ms();
                 attempts += 1;
                 match self
@@ -232,7 +234,8 @@ impl RulesTopic {
 
     /// Writes a revision and its start, and reads back whether it counts.
     async fn announce(&mut self, announcement: Announcement) -> Result<Revision, RulesError> {
-        let (number, is_import) = (announcement.number, announcement.file.is_some());
+        let number = announcement.number;
+        let is_import = announcement.file.is_some();
         let record = run_schema_work(async { announcement.encode() }).await.map_err(RulesError::Invalid)?;
         if !self.history.has_room(&record) {
             let limit = MAX_HISTORY_BYTES >> 20;

@@ -200,7 +200,8 @@ struct FileDocument {
 pub(super) async fn files(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<FilesAnswer>, Problem> {
     let known = ["tenant", "startDate", "endDate", "after", "limit"];
     let (ingest, parameters, scope) = begin(&mounted, &uri, Read, &known).await?;
-    let (range, after) = (range(ingest, &parameters).await?, parameters.text("after")?);
+    let range = range(ingest, &parameters).await?;
+    let after = parameters.text("after")?;
     let limit = match parameters.number("limit", 50, MAX_LIMIT)? {
         0 => return Err(Problem::invalid("limit must be at least 1")),
         limit => limit as usize,
@@ -317,7 +318,8 @@ async fn begin<'a>(
     operation: AclOperation,
     known: &[&str],
 ) -> Result<(&'a Ingest, Parameters, Scope), Problem> {
-    let (ingest, parameters) = (pipeline(mounted)?, Parameters::parse(uri, known)?);
+    let ingest = pipeline(mounted)?;
+    let parameters = Parameters::parse(uri, known)?;
     let scope = scope(ingest, operation, parameters.text("tenant")?.as_deref()).await?;
     Ok((ingest, parameters, scope))
 }

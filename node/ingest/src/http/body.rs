@@ -38,8 +38,10 @@ pub(super) fn parse<'a>(
         Problem::invalid(format!("the body is not well-formed JSON: {error}")).hint("nothing was ingested")
     };
     // White space at the beginning of a table may be an empty name of its first column.
-    let (table, text) = (text, text.trim());
-    let (mut columns, mut warnings) = (None, Vec::new());
+    let table = text;
+    let text = text.trim();
+    let mut columns = None;
+    let mut warnings = Vec::new();
     let events: Vec<Cow<'a, RawValue>> = match text.as_bytes().first() {
         None => return Err(no_events()),
         Some(b'[') => {
@@ -89,7 +91,8 @@ pub(super) fn parse<'a>(
 
 /// Replaces exports of OpenTelemetry by the events in them, up to one more than allowed.
 fn without_exports(events: Vec<Cow<'_, RawValue>>, most: usize) -> Result<Vec<Cow<'_, RawValue>>, Problem> {
-    let (mut all, mut room) = (Vec::with_capacity(events.len()), otlp::MAX_SPLIT_BYTES);
+    let mut all = Vec::with_capacity(events.len());
+    let mut room = otlp::MAX_SPLIT_BYTES;
     for event in events {
         if all.len() > most {
             break;
@@ -138,7 +141,8 @@ fn rows<'a>(text: &str, most: usize, rules: &Rules, choice: &ColumnChoice) -> Re
     let decimals =
         |sign| if rules.has_decimal_comma() { Decimals::Configured } else { Decimals::Known(sign) };
     // Later rows may show how the amounts and dates of the first ones are written.
-    let (mut first_pass, mut count) = (open(decimals(None))?, 0);
+    let mut first_pass = open(decimals(None))?;
+    let mut count = 0;
     while count <= most && first_pass.next_event()?.is_some() {
         count += 1;
     }

@@ -183,7 +183,8 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
     match outcome {
         Outcome::Settled { event, duplicate } => {
             let settled = of(event.status.name());
-            let (is_duplicate, reason) = (Some(duplicate), event.reason.clone());
+            let is_duplicate = Some(duplicate);
+            let reason = event.reason.clone();
             ResultDocument { is_duplicate, reason, event: Some(EventDocument::new(*event, scope)), ..settled }
         }
         // A rejection is final even before the store has the event, and so is a duplicate that the broker
@@ -325,7 +326,8 @@ async fn carry_out(
         return Err(partly_written(error, any_written, &results));
     }
     let count = |wanted: &[&str]| results.iter().filter(|result| wanted.contains(&result.status)).count();
-    let (processed, pending) = (count(&["processed"]), count(&["accepted"]));
+    let processed = count(&["processed"]);
+    let pending = count(&["accepted"]);
     let duplicates = results.iter().filter(|result| result.is_duplicate == Some(true)).count();
     let failed = results.len() - processed - pending;
     let status = if pending == 0 { StatusCode::OK } else { StatusCode::ACCEPTED };

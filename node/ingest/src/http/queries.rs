@@ -92,7 +92,8 @@ pub(super) async fn events(
         skip: parameters.number("skip", 0, MAX_SKIP)?,
         ..EventFilter::default()
     };
-    let (limit, skip) = (filter.limit, filter.skip);
+    let limit = filter.limit;
+    let skip = filter.skip;
     let (events, next) = page(ingest, &scope, filter, parameters.text("before")?).await?;
     Ok(Json(EventsAnswer { count: events.len(), events, limit, skip, next }))
 }

@@ -92,7 +92,8 @@ pub(super) async fn uploads(
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<UploadsAnswer>, Problem> {
-    let (ingest, parameters) = (pipeline(&mounted)?, Parameters::parse(&uri, &["tenant", "limit"])?);
+    let ingest = pipeline(&mounted)?;
+    let parameters = Parameters::parse(&uri, &["tenant", "limit"])?;
     let tenant = scope(ingest, Read, parameters.text("tenant")?.as_deref()).await?.tenant;
     let limit = parameters.number("limit", 100, 10_000)?;
     let found = match complete_store(ingest, Some(&tenant)).await? {
@@ -139,9 +140,12 @@ pub(super) async fn take_back(
     let parameters =
         Parameters::filled(&uri, &[&FILTERS[..], &["tenant", "upload", "timeZone", "dryRun"]].concat())?;
     let scope = scope(ingest, Delete, parameters.text("tenant")?.as_deref()).await?;
-    let (upload, dry_run) = (parameters.text("upload")?, parameters.flag("dryRun")?);
-    let ((from_ms, to_ms), tenant) = (parameters.range(ingest).await?, &scope.tenant);
-    let (client, metric) = (parameters.text("clientId")?, parameters.text("metric")?);
+    let upload = parameters.text("upload")?;
+    let dry_run = parameters.flag("dryRun")?;
+    let (from_ms, to_ms) = parameters.range(ingest).await?;
+    let tenant = &scope.tenant;
+    let client = parameters.text("clientId")?;
+    let metric = parameters.text("metric")?;
     let is_filtered = client.is_some() || metric.is_some() || from_ms.or(to_ms).is_some();
     if upload.is_some() == is_filtered || !request.body.is_empty() {
         return Err(Problem::invalid(format!(
@@ -212,7 +216,8 @@ pub(super) async fn erase(
     uri: Uri,
     request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
-    let (ingest, dry_run) = (pipeline(&mounted)?, Parameters::filled(&uri, &["dryRun"])?.flag("dryRun")?);
+    let ingest = pipeline(&mounted)?;
+    let dry_run = Parameters::filled(&uri, &["dryRun"])?.flag("dryRun")?;
     let Erasure { tenant } = request.json()?;
     let store = current_store(ingest, &tenant).await?;
     let totals = store.tenant_totals(None).await.map_err(of_store)?.remove(&tenant);

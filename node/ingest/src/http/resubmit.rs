@@ -199,7 +199,8 @@ async fn fetch(ingest: &Ingest, mut rows: Vec<StoredEvent>) -> Result<Rejects, P
     rows.sort_by(|one, other| {
         (&one.topic, one.partition, one.offset).cmp(&(&other.topic, other.partition, other.offset))
     });
-    let (mut rejects, mut page) = (Rejects::new(), Vec::new());
+    let mut rejects = Rejects::new();
+    let mut page = Vec::new();
     for row in rows {
         let is_it = |record: &&strandline_client::ConsumerRecord| {
             (&*record.topic, record.partition, record.offset)

@@ -169,7 +169,8 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
     nodes.sort_by_key(|node| node.id);
 
     let mut store = StoreDocument { state: "open", shared: false, error: ingest.health.error.lock().clone() };
-    let (mut counts, mut offsets) = (Some(Totals::default()), Some(BTreeMap::new()));
+    let mut counts = Some(Totals::default());
+    let mut offsets = Some(BTreeMap::new());
     match ingest.stage() {
         Stage::Starting => store.state = "starting",
         Stage::Idle => store.state = "idle",

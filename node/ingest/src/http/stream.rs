@@ -62,7 +62,8 @@ pub(super) async fn follow(
     let ingest = pipeline(&mounted)?;
     let tenant = parameters.text("tenant")?;
     let scope = scope(ingest, AclOperation::Read, tenant.as_deref()).await?;
-    let (client, metric) = (parameters.text("clientId")?, parameters.text("metric")?);
+    let client = parameters.text("clientId")?;
+    let metric = parameters.text("metric")?;
     let filter = Filter { tenant: scope.tenant.clone(), client, metric };
     let left = parameters.text("limit")?.map(|_| parameters.number("limit", 0, u32::MAX)).transpose()?;
     // A browser that reconnects sends the first URL again, and its newer position in the header.

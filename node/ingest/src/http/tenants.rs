@@ -80,7 +80,8 @@ pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<J
     // The policy of the route admits operators only.
     let own = scope(ingest, AclOperation::Read, None).await?.tenant;
     let in_force = ingest.in_force().await?;
-    let (rules, now_ms) = (&in_force.document.tenants, ingest.client.now_ms());
+    let rules = &in_force.document.tenants;
+    let now_ms = ingest.client.now_ms();
     let (totals, minute, day) = match complete_store(ingest, None).await? {
         Some(store) => tokio::try_join!(
             store.tenant_totals(None),

@@ -271,7 +271,8 @@ pub(super) async fn retry(
     _request: WriteRequest,
 ) -> Result<Json<CountAnswer>, Problem> {
     let view = View::open(&mounted, Write, &uri, &["id", "all"]).await?;
-    let (rule, id) = (view.rule(&name)?, view.choice()?);
+    let rule = view.rule(&name)?;
+    let id = view.choice()?;
     let count = view.outbox().retry(view.select(rule, id.as_deref())).await.map_err(partly_written)?;
     counted(count, id.as_deref(), false)
 }
@@ -299,8 +300,10 @@ pub(super) async fn discard(
 ) -> Result<Json<CountAnswer>, Problem> {
     strandline_gateway::http::no_body(&request)?;
     let view = View::open(&mounted, Delete, &uri, &["id", "all", "dryRun"]).await?;
-    let (rule, id) = (view.own_rule(&name)?, view.choice()?);
-    let (selection, dry_run) = (view.select(rule, id.as_deref()), view.parameters.flag("dryRun")?);
+    let rule = view.own_rule(&name)?;
+    let id = view.choice()?;
+    let selection = view.select(rule, id.as_deref());
+    let dry_run = view.parameters.flag("dryRun")?;
     let count = match dry_run {
         true => view.outbox().list(selection, MessageState::Dead, 0, 0).0,
         false => view.outbox().discard(selection).await.map_err(partly_written)?,

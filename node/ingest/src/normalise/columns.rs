@@ -156,7 +156,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
     /// Rewrites the date in the event of the current row, so that the event can be read without its table.
     fn with_year_first(&mut self, event: String) -> String {
         let Some(&at) = self.parts[TIME].columns.first() else { return event };
-        let (name, cell) = (self.rows.names()[at].as_str(), self.rows.cell(at));
+        let name = self.rows.names()[at].as_str();
+        let cell = self.rows.cell(at);
         let Some(date) = self.dates.rewrite(trimmed(cell), &self.rules.times.formats) else {
             return event;
         };
@@ -259,7 +260,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
             "the amount of the last row is the sum of all others, and counts too; remove it if it is a total";
         let undated = "no column is read as the time, so rows without an id count again with each upload";
         let other = self.other_amount.map(|at| {
-            let (chosen, other) = (&self.names[self.parts[AMOUNT].columns[0]], &self.names[at]);
+            let chosen = &self.names[self.parts[AMOUNT].columns[0]];
+            let other = &self.names[at];
             format!(
                 "the amount is read from {chosen:?}, not from {other:?}; if that is wrong, {}",
                 advice(AMOUNT)
@@ -297,7 +299,8 @@ fn candidates(names: &[String], rules: &Rules, part: usize) -> Vec<usize> {
 
 /// The names that the columns have in the events: the rules find a chosen column, and none of its rivals.
 fn members(names: &[String], rules: &Rules, choice: &ColumnChoice) -> Result<Vec<String>, String> {
-    let (mut members, mut taken) = (names.to_vec(), Vec::new());
+    let mut members = names.to_vec();
+    let mut taken = Vec::new();
     for (part, wanted) in choice.names.iter().enumerate() {
         let Some(wanted) = wanted else { continue };
         let chosen = names.iter().position(|name| name == wanted);

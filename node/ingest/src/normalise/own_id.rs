@@ -68,7 +68,8 @@ pub(super) fn of_text(fields: &Fields<'_>) -> String {
 
 /// JSON without the white space between its tokens.
 fn compact(json: &str) -> Vec<u8> {
-    let (mut quoted, mut escaped) = (false, false);
+    let mut quoted = false;
+    let mut escaped = false;
     let kept = json.bytes().filter(|byte| {
         match byte {
             _ if escaped => escaped = false,

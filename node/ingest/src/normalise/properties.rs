@@ -72,7 +72,8 @@ fn two_spellings() -> impl Strategy<Value = (String, String)> {
                 subsequence(vec![0usize, 1, 2, 3], 0..=4),
             )
                 .prop_map({
-                    let (client, metric) = (client.clone(), metric.clone());
+                    let client = client.clone();
+                    let metric = metric.clone();
                     move |(
                         client_field,
                         metric_field,

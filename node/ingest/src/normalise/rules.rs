@@ -227,7 +227,8 @@ impl Rules {
         let metric = event.metric().map_err(of_client)?;
         let amount = event.amount().map_err(of_client)?;
         let time_ms = event.time().map_err(of_client)?;
-        let (has_time, has_amount) = (time_ms.is_some(), amount.is_some());
+        let has_time = time_ms.is_some();
+        let has_amount = amount.is_some();
         let is_log_line = !is_first
             && cloud_event.is_none()
             && event.is_message()

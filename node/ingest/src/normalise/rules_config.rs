@@ -147,7 +147,9 @@ mod tests {
         let shown = crate::IngestConfig::from_toml(toml).unwrap().rules;
         let all = |config: &RulesConfig| format!("{:?}", VersionedNames::new(config, RulesVersion::LATEST));
         assert_eq!(all(&shown), all(&RulesConfig::default()));
-        let (time_fields, id_fields, id_headers) = (None, None, None);
+        let time_fields = None;
+        let id_fields = None;
+        let id_headers = None;
         let rest = RulesConfig { time_fields, id_fields, id_headers, ..shown };
         assert_eq!(rest, RulesConfig::default());
     }

@@ -117,7 +117,8 @@ fn calendar(whole: &str, fraction: &str) -> Option<Result<Moment, String>> {
     };
     let part = |from: usize, to: usize| whole[from..to].parse::<i16>().unwrap_or(0);
     let is_date = |year: i16, month: i16, day: i16| {
-        let (month, day) = (i8::try_from(month).unwrap_or(0), i8::try_from(day).unwrap_or(0));
+        let month = i8::try_from(month).unwrap_or(0);
+        let day = i8::try_from(day).unwrap_or(0);
         Date::new(year, month, day).is_ok()
     };
     // 2000 stands for any two-digit year, because it is a leap year.

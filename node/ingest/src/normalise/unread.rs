@@ -16,7 +16,8 @@ const CURRENCIES: &[&str] = &[
 
 /// Whether a name such as `Amount (EUR)`, `net_amount` or `netAmount` has one of these words.
 pub(super) fn has_word(name: &str, words: &[impl AsRef<str>]) -> bool {
-    let (mut spaced, mut after_lower) = (String::with_capacity(name.len()), false);
+    let mut spaced = String::with_capacity(name.len());
+    let mut after_lower = false;
     for c in name.chars() {
         if after_lower && c.is_uppercase() {
             spaced.push(' ');

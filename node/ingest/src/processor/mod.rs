@@ -329,7 +329,8 @@ fn halves(batches: &[Batch]) -> Option<(Vec<Batch>, Vec<Batch>)> {
         return Some((first.to_vec(), second.to_vec()));
     }
     let batch = batches.first().filter(|batch| batch.writes.len() > 1)?;
-    let (mut first, mut second) = (batch.clone(), batch.clone());
+    let mut first = batch.clone();
+    let mut second = batch.clone();
     second.writes = first.writes.split_off(batch.writes.len() / 2);
     (first.next, second.from) = (second.writes[0].offset, second.writes[0].offset);
     Some((vec![first], vec![second]))

@@ -198,7 +198,8 @@ async fn run(
     letters: Letters,
     work: Work,
 ) -> (Result<BTreeSet<i64>, Behind>, Arc<Fake>, Arc<Letters>) {
-    let (store, letters) = (Arc::new(Fake { started: Some(Instant::now()), ..store }), Arc::new(letters));
+    let store = Arc::new(Fake { started: Some(Instant::now()), ..store });
+    let letters = Arc::new(letters);
     let retry =
         RetryPolicy { attempts: 5, first: Duration::from_millis(100), longest: Duration::from_millis(1000) };
     let mut processor = Processor::new(store.clone(), letters.clone(), retry, Arc::default(), 7);
@@ -287,7 +288,8 @@ async fn a_simulated_failure_affects_only_its_event() {
     work.extras.get_mut(&(SOURCE, 2)).unwrap().fails = true;
     let (result, store, letters) = run(Fake::default(), Letters::default(), work).await;
     assert_eq!(result, Ok(BTreeSet::from([2])));
-    let (p, f) = (Status::Processed, Status::Failed);
+    let p = Status::Processed;
+    let f = Status::Failed;
     assert_eq!(*store.taken.lock(), [(0, p), (1, p), (2, f), (3, p)]);
     assert!(letters.sent.lock()[0].error.contains("simulateFailure"));
 }

@@ -122,7 +122,8 @@ impl Ingest {
 
 fn check_room<'a>(removals: impl Iterator<Item = &'a Removal>, share: usize) -> Result<(), NotRemoved> {
     let sizes: Vec<usize> = removals.filter_map(|removal| Some(removal.events.as_ref()?.len())).collect();
-    let (events, records) = (MAX_EVENTS / share, MAX_RECORDS / share);
+    let events = MAX_EVENTS / share;
+    let records = MAX_RECORDS / share;
     match sizes.len() <= records && sizes.iter().sum::<usize>() <= events {
         true => Ok(()),
         false => Err(NotRemoved::Limit { events, records }),

@@ -127,7 +127,9 @@ impl Ingest {
         }
         let rules = self.rules().await?;
         let ids: Vec<EventId> = rejects.keys().copied().collect();
-        let (mut events, mut records, mut marked) = (Vec::new(), Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut records = Vec::new();
+        let mut marked = Vec::new();
         for ((id, record), mark) in rejects.iter().zip(self.marks.of(&self.client, &ids).await?) {
             let is_record = &*record.topic == REJECTED
                 && header(&record.headers, REASON).is_some_and(|reason| reason.starts_with(RECORD_MISMATCH));
@@ -172,7 +174,9 @@ impl Ingest {
     ) -> Result<(), NotSubmitted> {
         // Resubmitting never moves an event to another tenant.
         let sender = Sender { tenant: tenant.clone(), may_name_tenant: false };
-        let (mut ids, mut texts, mut found) = (Vec::new(), Vec::<&RawValue>::new(), Vec::<Found>::new());
+        let mut ids = Vec::new();
+        let mut texts = Vec::<&RawValue>::new();
+        let mut found = Vec::<Found>::new();
         for (id, record) in events {
             let Ok(text) = serde_json::from_slice::<&RawValue>(record.value.as_deref().unwrap_or_default())
             else {
@@ -195,7 +199,8 @@ impl Ingest {
         for (at, detail) in rules.in_force.schema_checks.mismatches(&texts, &found).await? {
             found[at].1 = Err(Rejected::BySchema { detail, client: None });
         }
-        let (mut accepted, mut records) = (Vec::new(), Vec::new());
+        let mut accepted = Vec::new();
+        let mut records = Vec::new();
         for (((id, upload), text), (event_id, found)) in ids.into_iter().zip(texts).zip(found) {
             match found {
                 Ok(found) => {

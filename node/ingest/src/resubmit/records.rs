@@ -83,7 +83,8 @@ impl Ingest {
         if open.is_empty() {
             return Ok(());
         }
-        let (producer, began) = (self.producer()?, Instant::now());
+        let producer = self.producer()?;
+        let began = Instant::now();
         let replaced =
             |record: &Waiting| (record.id.to_string(), record.claim.as_ref().map(|claim| claim.offset));
         let claim = Entry::Claim {

@@ -101,8 +101,8 @@ impl Scan {
             };
             let first =
                 selection.from_ms.filter(|ms| *ms >= 0).map_or(OffsetSpec::Earliest, OffsetSpec::Timestamp);
-            let (starts, ends) =
-                (admin.list_offsets(at(first)).await?, admin.list_offsets(at(OffsetSpec::Latest)).await?);
+            let starts = admin.list_offsets(at(first)).await?;
+            let ends = admin.list_offsets(at(OffsetSpec::Latest)).await?;
             // The topic of rejected events is the last and the small one. Ids are mostly found there.
             let left = partitions.iter().rev().filter_map(|(partition, source)| {
                 Some((

@@ -133,7 +133,8 @@ impl Ingest {
             Stage::Open(store) => Some(store),
             _ => self.topics.ensure().await.map(|_| None)?,
         };
-        let (version, now_ms) = (self.topics.version().await?, self.client.now_ms());
+        let version = self.topics.version().await?;
+        let now_ms = self.client.now_ms();
         let owners = vec![tenant.clone(); mismatches.len()];
         let admitted = self
             .quotas
@@ -141,11 +142,13 @@ impl Ingest {
             .await;
         admitted.map_err(NotSubmitted::from)?;
         let request = format!("{:016x}", self.client.fork_seed());
-        let (mut kept, mut rejected) = (Vec::new(), Vec::new());
+        let mut kept = Vec::new();
+        let mut rejected = Vec::new();
         for (at, detail) in mismatches {
             let record = KeptRecord::new(&records[at], now_ms, (request.clone(), at));
             let text = serde_json::to_string(&record).expect("strings are JSON");
-            let (id, why) = (EventId::of(text.as_bytes()).within(&tenant), Rejected::Record(detail));
+            let id = EventId::of(text.as_bytes()).within(&tenant);
+            let why = Rejected::Record(detail);
             kept.push(record::rejected(&tenant, &text, id, &why, version, "").timestamp_ms(now_ms));
             rejected.push((at, id, why));
         }

@@ -87,7 +87,8 @@ async fn merge_due(database: &impl Database) -> Result<(), StoreError> {
         // Other gateways may keep adding events; this one must get back to its own.
         let mut left = 2 * rollup::MERGE_STEP;
         while left > 0 {
-            let (step, owner) = (*chores.merge_step.lock(), tenant.clone());
+            let step = *chores.merge_step.lock();
+            let owner = tenant.clone();
             match database.run(Work::Write, move |sql| rollup::merge_if_due(sql, &owner, step)).await {
                 Ok(is_due) => {
                     *chores.merge_step.lock() = (step + step / 8).min(rollup::MERGE_STEP);
@@ -182,7 +183,8 @@ impl<D: Database> Store for D {
     }
 
     async fn expire(&self, expiry: Expiry) -> Result<bool, StoreError> {
-        let (cursors, tenant) = (&self.chores().expiry_cursors, expiry.tenant.clone());
+        let cursors = &self.chores().expiry_cursors;
+        let tenant = expiry.tenant.clone();
         let cursor = cursors.lock().get(&tenant).copied();
         // Writers wait only if there is something to move.
         let (keys, next) = self.run(Work::Query, move |sql| expiry::select(sql, &expiry, cursor)).await?;

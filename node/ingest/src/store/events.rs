@@ -25,7 +25,8 @@ pub(super) struct Stub {
 impl Stub {
     /// The stub of a new event.
     pub(super) fn of(write: &Write, source: i64) -> Self {
-        let (time_ms, status) = (write.time_ms(), write.verdict.status());
+        let time_ms = write.time_ms();
+        let status = write.verdict.status();
         Stub { time_ms, status, received_ms: write.received_ms, source, offset: write.offset }
     }
 
@@ -183,7 +184,9 @@ pub(super) fn list(sql: &dyn Sql, filter: &EventFilter) -> Result<Vec<StoredEven
     // One upper bound for the index: no key of a time is below that time with an empty id.
     let end = (filter.to_ms.unwrap_or(i64::MAX), &[][..]);
     let end = filter.before.as_ref().map_or(end, |(time_ms, id)| end.min((*time_ms, &id.bytes()[..])));
-    let (from_ms, limit, skip) = (filter.from_ms.unwrap_or(i64::MIN), filter.limit, filter.skip);
+    let from_ms = filter.from_ms.unwrap_or(i64::MIN);
+    let limit = filter.limit;
+    let skip = filter.skip;
     let mut values =
         values![&filter.tenant, from_ms, end.0, Value::Bytes(end.1), i64::from(limit), i64::from(skip)];
     let mut conditions = "tenant = $1 AND time_ms >= $2 AND (time_ms, id) < ($3, $4)".to_owned();

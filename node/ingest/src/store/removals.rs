@@ -107,7 +107,8 @@ pub(super) fn finished(sql: &dyn Sql) -> Result<BTreeSet<String>, StoreError> {
 
 /// See [`Store::remove`].
 pub(super) fn step(sql: &dyn Sql, removal: &Removal) -> Result<bool, StoreError> {
-    let (id, tenant) = (removal.id.as_str(), &removal.tenant);
+    let id = removal.id.as_str();
+    let tenant = &removal.tenant;
     let phase =
         collect(sql, "SELECT phase FROM removals WHERE id = $1", &values![id], |row| row.int(0))?.pop();
     if phase.is_none() {
@@ -158,7 +159,8 @@ fn erase(sql: &dyn Sql, tenant: &Tenant) -> Result<i64, StoreError> {
 
 /// Takes the events of some minutes out, and returns the next phase.
 fn take_back(sql: &dyn Sql, removal: &Removal, events: &BTreeMap<EventId, i64>) -> Result<i64, StoreError> {
-    let (tenant, sources) = (&removal.tenant, sources::all(sql)?);
+    let tenant = &removal.tenant;
+    let sources = sources::all(sql)?;
     // Another store may have an undated event under another time.
     let sought = events.iter().flat_map(|(id, time_ms)| [(tenant, Some(*time_ms), id), (tenant, None, id)]);
     let mut found: Vec<_> = events::find(sql, sought.collect(), |_, _| true)?.into_values().collect();
@@ -231,7 +233,8 @@ pub(super) fn expired_minutes(
 /// See [`Store::select`].
 pub(super) fn select(sql: &dyn Sql, selection: Selection) -> Result<Vec<SelectedEvent>, StoreError> {
     let Selection { upload, filter } = selection;
-    let (tenant, mut selected) = (&filter.tenant, Vec::new());
+    let tenant = &filter.tenant;
+    let mut selected = Vec::new();
     let mut counted_ms = Vec::new();
     let mut add = |id, time_ms, status, amount: Option<Amount>| {
         let counts = status == Status::Processed;
@@ -257,7 +260,8 @@ pub(super) fn select(sql: &dyn Sql, selection: Selection) -> Result<Vec<Selected
         if let Some(time_ms) = collect(sql, select, &period, |row| row.int(0))?.pop() {
             return Err(StoreError::Expired { minute_ms: Level::Minute.start_of(time_ms) });
         }
-        let (mut left, mut before) = (filter.limit, None);
+        let mut left = filter.limit;
+        let mut before = None;
         while left > 0 {
             let page = events::list(sql, &EventFilter { limit: left.min(STEP), before, ..filter.clone() })?;
             let Some(last) = page.last() else { break };

@@ -48,7 +48,8 @@ pub(super) async fn drop_events(
             let page = database.run(Work::Query, move |sql| tail.page(sql, table, cursor)).await?;
             for (tenant, keys) in page.keys {
                 remaining += loop {
-                    let (tenant, keys) = (tenant.clone(), keys.clone());
+                    let tenant = tenant.clone();
+                    let keys = keys.clone();
                     let step = database.run(Work::Exclusive, move |sql| tail.step(sql, &tenant, &keys));
                     if let Some(kept) = step.await? {
                         break kept;

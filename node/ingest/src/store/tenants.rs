@@ -44,7 +44,8 @@ pub(super) fn states<'a>(
     let select = "SELECT tenant, fresh_rows, fresh_events, clients, metrics, newest_expired_ms FROM tenants WHERE tenant = $1";
     let found = collect_each(sql, select, &keys, |row| {
         let backlog = Backlog { rows: row.int(1)?, events: row.int(2)? };
-        let (clients, metrics) = (row.int(3)?, row.int(4)?);
+        let clients = row.int(3)?;
+        let metrics = row.int(4)?;
         Ok((row.tenant(0)?, State { backlog, clients, metrics, newest_expired_ms: row.optional_int(5)? }))
     })?;
     Ok(found.into_iter().collect())

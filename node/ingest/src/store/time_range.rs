@@ -91,7 +91,8 @@ impl Intervals {
             let time = clamp(from)..clamp(to);
             let whole = Level::Minute.within(&time);
             // If the interval is within one minute, `whole` ends before it starts.
-            let (head_end, tail_start) = (whole.start.min(time.end), whole.end.max(whole.start));
+            let head_end = whole.start.min(time.end);
+            let tail_start = whole.end.max(whole.start);
             intervals.cut.extend(
                 [time.start..head_end, tail_start..time.end].into_iter().filter(|cut| !cut.is_empty()),
             );

@@ -96,7 +96,9 @@ mod tests {
         let mut rng = StdRng::seed_from_u64(1);
         let far = [Position { next: 1 << 50, epoch: 7 }, Position::default()];
         let mut close = |positions: &[Position]| Seal::new([1; 16]).close(positions, &mut rng);
-        let (id, again, near) = (close(&far), close(&far), close(&[Position::default(); 2]));
+        let id = close(&far);
+        let again = close(&far);
+        let near = close(&[Position::default(); 2]);
         assert_eq!(Seal::new([1; 16]).open(&id), Ok(far.to_vec()));
         assert_ne!(id, again);
         assert_eq!(id.len(), near.len());

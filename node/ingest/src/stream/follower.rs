@@ -221,7 +221,8 @@ impl Follower {
     }
 
     async fn try_steps_in(&self, sample: &Sample, partition: usize) -> Result<Vec<(i64, Step)>, Unread> {
-        let (ingest, at) = (&*self.ingest, self.positions[partition]);
+        let ingest = &*self.ingest;
+        let at = self.positions[partition];
         let page = ingest
             .streams
             .feed
@@ -237,7 +238,8 @@ impl Follower {
         }
         let wanted: Vec<&Entry> = entries.iter().filter(|entry| self.filter.matches(&entry.write)).collect();
         page.decide(ingest, &wanted).await?;
-        let (mut steps, mut received_ms) = (Vec::with_capacity(wanted.len() + 1), i64::MIN);
+        let mut steps = Vec::with_capacity(wanted.len() + 1);
+        let mut received_ms = i64::MIN;
         for (index, entry) in (first..).zip(entries) {
             if entry.is_counted.get() == Some(&true) && self.filter.matches(&entry.write) {
                 received_ms = received_ms.max(entry.write.received_ms);
@@ -311,7 +313,8 @@ async fn newest(store: Option<&dyn Store>, sample: &Sample) -> Result<Vec<Positi
 async fn oldest(ingest: &Ingest, sample: &Sample) -> Result<Vec<Position>, Unstarted> {
     let partitions =
         (0..sample.ends.len()).map(|at| (TopicPartition::new(EVENTS, at as i32), OffsetSpec::Earliest));
-    let (admin, partitions) = (ingest.client.admin(), partitions.collect::<Vec<_>>());
+    let admin = ingest.client.admin();
+    let partitions = partitions.collect::<Vec<_>>();
     let listed = tokio::time::timeout(CLUSTER_TIMEOUT, admin.list_offsets(partitions)).await;
     let listed = listed.map_err(|_| unavailable("a partition has no leader"))?.map_err(unavailable)?;
     // The map is in the order of the partitions.

@@ -80,7 +80,8 @@ impl Account {
 
     /// The count of the period around `time_ms`; `None` if that period is over.
     fn used(&mut self, period: Period, time_ms: i64) -> Option<&mut u64> {
-        let (window, start_ms) = (&mut self.windows[period as usize], period.around(time_ms).start);
+        let window = &mut self.windows[period as usize];
+        let start_ms = period.around(time_ms).start;
         if window.start_ms < start_ms {
             *window = Window { start_ms, used: 0 };
         }
@@ -124,7 +125,8 @@ impl Ledger {
             for (period, limit) in [(Period::Day, quota.per_day), (Period::Minute, quota.per_minute)] {
                 let Some(limit) = limit else { continue };
                 let used = self.0.get_mut(tenant).and_then(|account| account.used(period, now_ms).copied());
-                let (tenant, used) = (tenant.clone(), used.unwrap_or(0));
+                let tenant = tenant.clone();
+                let used = used.unwrap_or(0);
                 if events > limit && limit > 0 {
                     return Err(Refusal::NeverFits { tenant, events, limit, period });
                 }
@@ -213,7 +215,8 @@ mod tests {
     #[test]
     fn the_events_of_other_gateways_count_and_duplicates_do_not() {
         let rules = toml::from_str("from_login = true\nquota.per_minute = 10").unwrap();
-        let (mut ledger, a) = (Ledger::default(), "a".parse().unwrap());
+        let mut ledger = Ledger::default();
+        let a = "a".parse().unwrap();
         ledger.admit(&rules, &counts(&[("a", 4)]), 0).unwrap();
         // The store lags behind this gateway.
         ledger.observe(Period::Minute, 0, &counts(&[("a", 1)]));

@@ -69,7 +69,8 @@ impl Webhook {
     }
 
     async fn attempt(self: Arc<Self>, job: Job) -> Result<Finished, Error> {
-        let (name, client) = (&self.rule.name, &self.ingest.client);
+        let name = &self.rule.name;
+        let client = &self.ingest.client;
         let mut records = Vec::new();
         let finished = match job {
             Job::New(message, place) => {
@@ -106,7 +107,8 @@ impl Webhook {
     /// Returns the next state of a message whose attempt has failed. Adds the record that stops the webhook, if the
     /// receiver asks for that.
     fn fail(&self, state: Undelivered, failure: &Failure, records: &mut Vec<Record>) -> Undelivered {
-        let (name, client) = (&self.rule.name, &self.ingest.client);
+        let name = &self.rule.name;
+        let client = &self.ingest.client;
         if failure.cause == Cause::Gone {
             records.push(Key::Gone.set(name, &Gone { url_digest: self.rule.url_digest() }));
         }
@@ -132,7 +134,8 @@ pub(super) struct Delivery<'a> {
 impl<'a> Delivery<'a> {
     /// Continues where the last gateway has saved its progress.
     pub(super) async fn open(webhook: &'a Arc<Webhook>) -> Result<Delivery<'a>, String> {
-        let (ingest, rule) = (&webhook.ingest, &webhook.rule);
+        let ingest = &webhook.ingest;
+        let rule = &webhook.rule;
         ingest.topics.ensure().await.map_err(|error| error.to_string())?;
         webhook.outbox().refresh().await.map_err(|error| error.to_string())?;
         let (registration, saved) =

@@ -79,7 +79,9 @@ impl<'a> Feed<'a> {
         saved: &BTreeMap<String, Cursor>,
         since_ms: i64,
     ) -> Result<Feed<'a>, Error> {
-        let (mut topics, mut cursors, mut places) = (Vec::new(), BTreeMap::new(), Vec::new());
+        let mut topics = Vec::new();
+        let mut cursors = BTreeMap::new();
+        let mut places = Vec::new();
         for name in topics_of(rule) {
             let topic = ingest.client.admin().describe_topic(name).await?;
             let saved = saved.get(name).cloned().unwrap_or(Cursor { since_ms, ..Cursor::default() });
@@ -138,7 +140,9 @@ impl<'a> Feed<'a> {
 
     /// Turns records into messages. After an error the cursors are invalid.
     pub(super) async fn add(&mut self, records: Vec<ConsumerRecord>) -> Result<(), String> {
-        let (name, mut found, mut events) = (&self.rule.name, Vec::new(), Vec::new());
+        let name = &self.rule.name;
+        let mut found = Vec::new();
+        let mut events = Vec::new();
         for record in &records {
             let Some(topic) = self.topics.iter().find(|topic| *topic.name == *record.topic) else { continue };
             if &*record.topic == DEAD_LETTERS {

@@ -193,7 +193,8 @@ mod tests {
 
     #[test]
     fn every_spelling_of_an_address_needs_its_network() {
-        let (others, own) = (list(&["hooks.example", "10.0.0.0/8", "::/0"]), list(&["127.0.0.1:9000"]));
+        let others = list(&["hooks.example", "10.0.0.0/8", "::/0"]);
+        let own = list(&["127.0.0.1:9000"]);
         let spellings = ["127.0.0.1", "127.1", "2130706433", "0x7f.0.0.1", "0177.0.0.1", "127.0.0.1."];
         for host in spellings.into_iter().chain(["[::ffff:127.0.0.1]", "[::ffff:7f00:1]", "１２７.0.0.1"])
         {

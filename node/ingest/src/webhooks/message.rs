@@ -53,7 +53,8 @@ impl Message {
         data["tenant"] = tenant.as_str().into();
         let body =
             json!({ "type": kind, "timestamp": format_time(time_ms), "webhook": webhook, "data": data });
-        let (id, body) = (format!("msg_{}", &digest[..32]), body.to_string().into());
+        let id = format!("msg_{}", &digest[..32]);
+        let body = body.to_string().into();
         Message { id, kind, tenant: tenant.clone(), time_ms, body }
     }
 

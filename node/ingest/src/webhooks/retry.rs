@@ -94,7 +94,8 @@ mod tests {
 
     #[test]
     fn a_message_is_retried_for_about_a_day_and_then_goes_to_the_dead_end_if_that_has_room() {
-        let (config, mut rng) = (WebhooksConfig::default(), StdRng::seed_from_u64(1));
+        let config = WebhooksConfig::default();
+        let mut rng = StdRng::seed_from_u64(1);
         let mut state = Undelivered::new(&Message::test("a", &Tenant::default(), 0, 0));
         let refused = failure(Cause::Refused, None);
         let first = after_failure(state.clone(), &refused, &config, true, 0, &mut rng);
@@ -111,7 +112,8 @@ mod tests {
 
     #[test]
     fn only_an_unavailable_receiver_pauses_the_other_messages() {
-        let (now, mut rng) = (Instant::now(), StdRng::seed_from_u64(1));
+        let now = Instant::now();
+        let mut rng = StdRng::seed_from_u64(1);
         let mut throttle = Throttle::new(&WebhooksConfig::default(), now);
         (0..100).for_each(|_| throttle.observe(&Ok(()), now, &mut rng));
         throttle.observe(&Err(failure(Cause::Refused, None)), now, &mut rng);

@@ -41,7 +41,9 @@ pub(crate) async fn run(ingest: Arc<Ingest>, stop: CancellationToken) {
 }
 
 async fn supervise(ingest: &Arc<Ingest>, tasks: &mut BTreeMap<String, Task>) {
-    let (mut revisions, mut roster, mut last_error) = (ingest.watch_rules(), Roster::default(), None);
+    let mut revisions = ingest.watch_rules();
+    let mut roster = Roster::default();
+    let mut last_error = None;
     loop {
         revisions.mark_unchanged();
         let error = reconcile(ingest, &mut roster, tasks).await.err();
@@ -95,7 +97,9 @@ async fn reconcile(
         let mut own = Local { entry: entry.clone(), obstacle: None, attempts: Arc::default() };
         match Sender::new(rule, &ingest.config.webhooks, system_lookup()) {
             Ok(sender) => {
-                let (ingest, attempts, changed_ms) = (ingest.clone(), own.attempts.clone(), entry.changed_ms);
+                let ingest = ingest.clone();
+                let attempts = own.attempts.clone();
+                let changed_ms = entry.changed_ms;
                 let webhook = Arc::new(Webhook { ingest, rule: rule.clone(), changed_ms, sender, attempts });
                 let stop = CancellationToken::new();
                 let handle = AbortOnDropHandle::new(tokio::spawn(serve(webhook, stop.clone())));

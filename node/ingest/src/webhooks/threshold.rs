@@ -82,7 +82,8 @@ where
 }
 
 async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String> {
-    let (ingest, rule) = (&webhook.ingest, &webhook.rule);
+    let ingest = &webhook.ingest;
+    let rule = &webhook.rule;
     let Stage::Open(store) = ingest.stage() else { return Ok(()) };
     // An empty window in a store that lacks events is no recovery. And a store that lags gets the few rejected events
     // sooner than the many others, which is no alarm.
@@ -109,7 +110,8 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
     let records = webhook.outbox().inspect(&rule.name, |state| {
         let mut records = Vec::new();
         let Some(registration) = state.registration else { return records };
-        let (mut pending, mut alarms) = (state.pending.len(), state.alarms.len());
+        let mut pending = state.pending.len();
+        let mut alarms = state.alarms.len();
         let tenants: BTreeSet<&Tenant> = totals.keys().chain(state.alarms.keys()).collect();
         for tenant in tenants {
             let known = state.alarms.get(tenant).copied();
@@ -126,7 +128,8 @@ async fn evaluate(webhook: &Webhook, threshold: &Threshold) -> Result<(), String
                 continue;
             }
             (pending, alarms) = (pending + 1, alarms + usize::from(known.is_none()));
-            let (since_ms, sequence) = (registration.since_ms, alarm.sequence);
+            let since_ms = registration.since_ms;
+            let sequence = alarm.sequence;
             let crossing = Crossing { threshold, tenant, since_ms, sequence, count, total };
             let message = Message::crossing(&rule.name, &crossing, now_ms);
             records.extend(add_message(&rule.name, &message, &Undelivered::new(&message)));
@@ -143,7 +146,8 @@ mod tests {
 
     #[test]
     fn a_limit_is_reported_once_when_exceeded_and_once_at_recovery() {
-        let (threshold, mut alarm) = (Threshold::default(), Alarm::default());
+        let threshold = Threshold::default();
+        let mut alarm = Alarm::default();
         for (second, count, total, sequence, why) in [
             (100, 50, 99, 0, "too few events"),
             (101, 1, 100, 0, "1 % is not more than 1 %"),

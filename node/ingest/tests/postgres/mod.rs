@@ -120,7 +120,8 @@ impl Postgres {
     fn wait(&mut self) {
         let until = Instant::now() + Duration::from_secs(120);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let (url, log) = (self.url("postgres"), self._directory.path().join("log"));
+        let url = self.url("postgres");
+        let log = self._directory.path().join("log");
         while runtime.block_on(tokio_postgres::connect(&url, tokio_postgres::NoTls)).is_err() {
             let log = || std::fs::read_to_string::<&Path>(log.as_ref()).unwrap_or_default();
             if let Ok(Some(status)) = self.server.try_wait() {

@@ -106,8 +106,10 @@ impl<R: BufRead> Rows<R> {
     pub fn open(mut input: R, is_field: impl Fn(&str) -> bool) -> Result<Self, String> {
         let mut separators = SEPARATORS.to_vec();
         // The lines that may be the header, and those above it.
-        let (mut head, mut titles) = (Vec::new(), Vec::new());
-        let (mut in_quotes, mut title_lines) = (false, 0);
+        let mut head = Vec::new();
+        let mut titles = Vec::new();
+        let mut in_quotes = false;
+        let mut title_lines = 0;
         let (separator, above) = loop {
             let before = head.len();
             let room = (MAX_HEAD_BYTES - titles.len() - before) as u64;
@@ -263,7 +265,8 @@ impl<R: BufRead> Rows<R> {
                 continue;
             }
             self.take_marks();
-            let (found, expected) = (self.row.len(), self.names.len());
+            let found = self.row.len();
+            let expected = self.names.len();
             // Spreadsheets may append separators after the last column.
             let is_too_long = self.row.iter().skip(expected).any(|cell| !cell.is_empty());
             if found < expected || is_too_long {

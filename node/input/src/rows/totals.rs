@@ -75,8 +75,13 @@ impl<R: BufRead> Rows<R> {
     /// Whether the current row is a total. It must be called once for each row.
     pub(super) fn is_total(&mut self) -> bool {
         let has_commas = self.has_commas() || self.decimals == Decimals::Configured;
-        let (mut has_gap, mut lacks, mut has_new_label) = (false, false, false);
-        let (mut texts, mut numbers, mut sums, mut amount_adds_up) = (0, 0, 0, false);
+        let mut has_gap = false;
+        let mut lacks = false;
+        let mut has_new_label = false;
+        let mut texts = 0;
+        let mut numbers = 0;
+        let mut sums = 0;
+        let mut amount_adds_up = false;
         for (cell, column) in self.row.iter().map(trimmed).zip(&mut self.columns) {
             if cell.is_empty() {
                 (has_gap, lacks) = (true, lacks || !column.has_gap);

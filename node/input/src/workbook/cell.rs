@@ -35,7 +35,8 @@ pub(super) struct Format {
 impl Format {
     /// Reads a format code such as `#,##0.00 "€";[Red]-#,##0.00 "€"`. Its first section counts.
     pub(super) fn of(code: &str) -> Format {
-        let (mut plain, mut chars) = (String::new(), code.chars());
+        let mut plain = String::new();
+        let mut chars = code.chars();
         while let Some(c) = chars.next() {
             match c {
                 ';' => break,
@@ -101,7 +102,8 @@ fn number(value: f64, format: Format) -> Result<String, String> {
     let digits = size.to_string();
     let (whole, fraction) = digits.split_once('.').unwrap_or((&digits, ""));
     let sign = if value < 0.0 && size != 0.0 { "-" } else { "" };
-    let (width, decimals) = (format.width, format.decimals.unwrap_or(0));
+    let width = format.width;
+    let decimals = format.decimals.unwrap_or(0);
     Ok(match fraction.len().max(decimals) {
         0 => format!("{sign}{whole:0>width$}"),
         _ => format!("{NUMBER_MARK}{sign}{whole}.{fraction:0<decimals$}"),
@@ -116,7 +118,8 @@ fn time(moment: &ExcelDateTime, format: Format) -> Result<String, String> {
         _ => format!("{hours:02}:{minutes:02}:{seconds:02}.{ms:03}"),
     };
     if moment.is_duration() && days.abs() < LAST_DAY || (0.0..1.0).contains(&days) {
-        let (sign, ms) = (if days < 0.0 { "-" } else { "" }, (days.abs() * 86_400_000.0).round() as u64);
+        let sign = if days < 0.0 { "-" } else { "" };
+        let ms = (days.abs() * 86_400_000.0).round() as u64;
         return Ok(format!("{sign}{}", clock(ms / 3_600_000, ms / 60_000 % 60, ms / 1_000 % 60, ms % 1_000)));
     }
     // The system of 1900 has 1462 days more, and its last day often stands for "never".

@@ -118,7 +118,8 @@ fn is_zero(value: &DataRef<'_>) -> bool {
 
 /// Names a cell as a spreadsheet does.
 fn place(sheet: &str, (row, column): (u32, u32)) -> String {
-    let (mut letters, mut rest) = (String::new(), u64::from(column) + 1);
+    let mut letters = String::new();
+    let mut rest = u64::from(column) + 1;
     while rest > 0 {
         letters.insert(0, char::from(b'A' + ((rest - 1) % 26) as u8));
         rest = (rest - 1) / 26;
@@ -130,7 +131,8 @@ fn place(sheet: &str, (row, column): (u32, u32)) -> String {
 fn measure(workbook: &mut Workbook, sheet: &str, is_uncalculated: bool) -> Result<u32, Unreadable> {
     let mut cells = workbook.worksheet_cells_reader(sheet)?;
     // With a separator in each line, no table looks like JSON.
-    let (mut width, mut last) = (2, None);
+    let mut width = 2;
+    let mut last = None;
     while let Some(cell) = cells.next_cell_with_formula_metadata()? {
         let place = || place(sheet, cell.pos);
         // XlsxWriter and other libraries save 0 in place of a value that they cannot calculate.

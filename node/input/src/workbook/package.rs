@@ -46,7 +46,8 @@ impl Package {
         check_kind(&names)?;
         let mut copy = ZipWriter::new(Cursor::new(Vec::new()));
         let stored = SimpleFileOptions::default().compression_method(CompressionMethod::Stored);
-        let (mut weight, mut is_uncalculated) = (Weight::default(), false);
+        let mut weight = Weight::default();
+        let mut is_uncalculated = false;
         for (index, name) in names.iter().enumerate() {
             let lower = name.to_ascii_lowercase();
             if !lower.ends_with(".xml") && !lower.ends_with(".rels") {

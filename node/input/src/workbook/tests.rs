@@ -25,7 +25,9 @@ fn parts(properties: &str, sheets: &[(&str, &str)]) -> Vec<(String, String)> {
     let link = |id: &str, kind: &str, to: &str| {
         format!(r#"<Relationship Id="{id}" Type="{RELATIONSHIP}/{kind}" Target="{to}"/>"#)
     };
-    let (mut listed, mut links, mut parts) = (String::new(), String::new(), Vec::new());
+    let mut listed = String::new();
+    let mut links = String::new();
+    let mut parts = Vec::new();
     for (at, (attributes, rows)) in sheets.iter().enumerate() {
         listed += &format!(r#"<sheet {attributes} r:id="s{at}"/>"#);
         links += &link(&format!("s{at}"), "worksheet", &format!("{at}.xml"));
@@ -171,7 +173,8 @@ fn a_small_file_cannot_ask_for_much_memory_or_time() {
         assert!(file.len() < 10_000);
         assert!(matches!(table(&file, None, MOST, MOST), Err(TooLarge(_))));
     }
-    let (mut lying, size) = (spaces, (2 * MOST as u32).to_le_bytes());
+    let mut lying = spaces;
+    let size = (2 * MOST as u32).to_le_bytes();
     while let Some(at) = lying.windows(4).position(|bytes| bytes == size) {
         lying[at..at + 4].copy_from_slice(&9_u32.to_le_bytes());
     }

@@ -129,7 +129,8 @@ impl Budget {
     /// Returns whether a read waits.
     fn disconnect_stalled(&self, idle: Duration, is_wanted: bool) -> bool {
         let state = self.0.state.lock();
-        let (now, is_wanted) = (Instant::now(), is_wanted || state.pools.waiting() > 0);
+        let now = Instant::now();
+        let is_wanted = is_wanted || state.pools.waiting() > 0;
         for (recipient, sent) in state.in_flight.values() {
             let stalled = now.saturating_duration_since(recipient.last_progress().max(*sent));
             if stalled >= idle {

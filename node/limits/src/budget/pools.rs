@@ -77,7 +77,8 @@ impl Pools {
 
     /// Queues a read for which [`Pools::try_take`] has failed. Returns its ticket, and the channel for its grant.
     pub fn enqueue(&mut self, bytes: usize, fallback: Pool) -> (u64, oneshot::Receiver<Pool>) {
-        let (ticket, (grant, granted)) = (self.next_ticket, oneshot::channel());
+        let ticket = self.next_ticket;
+        let (grant, granted) = oneshot::channel();
         self.next_ticket += 1;
         self.waiting.insert(ticket, (bytes, grant));
         for pool in [Pool::Common, fallback] {

@@ -54,7 +54,8 @@ impl NodeConfig {
 
     fn check_names(&self, listeners: &[Listener], refuse: Refuse<'_>) {
         for (protocol, bound, advertised) in self.listen_keys() {
-            let ((listen, advertise), name) = (keys_of(protocol), protocol.default_listener());
+            let (listen, advertise) = keys_of(protocol);
+            let name = protocol.default_listener();
             if bound.is_none() && advertised.is_some() {
                 refuse(advertise, format!("has no effect without {listen}"));
             }
@@ -182,7 +183,8 @@ impl NodeConfig {
 
     /// Refuses a security protocol that contradicts other keys, so that the weaker one never wins unnoticed.
     fn check_security(&self, listener: &Listener, refuse: Refuse<'_>) {
-        let (name, kind) = (&*listener.name, TlsListener::from(listener.protocol));
+        let name = &*listener.name;
+        let kind = TlsListener::from(listener.protocol);
         let Some(security) = self.security_of(name) else { return };
         let prefix = format!("listener.name.{}", name.to_ascii_lowercase());
         let mut contradicts =

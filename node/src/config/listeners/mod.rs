@@ -201,7 +201,8 @@ impl NodeConfig {
         advertised: &HostPort,
     ) -> Listener {
         let mut own = self.clone();
-        let (security, kind) = (self.security_of(name), TlsListener::from(protocol));
+        let security = self.security_of(name);
+        let kind = TlsListener::from(protocol);
         if security.is_some_and(SecurityProtocol::logs_in) {
             own.client_authentication = ClientAuthentication::Required;
         }

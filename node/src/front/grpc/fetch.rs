@@ -66,7 +66,9 @@ pub fn serve(
             let is_long = request.partitions.len() > LONG_LIST;
             let denied = aside::run_if(is_long, async { take_denied(&mut rights, &mut request) }).await;
             let Ok(slot) = in_flight.clone().acquire_owned().await else { break };
-            let (tx, caller, recipient) = (tx.clone(), rights.login.caller.clone(), recipient.clone());
+            let tx = tx.clone();
+            let caller = rights.login.caller.clone();
+            let recipient = recipient.clone();
             let began = Instant::now();
             let span = spans::Request::fetch("grpc", request.partitions.len());
             span.record_topic(&caller.service.broker, || {
@@ -76,7 +78,8 @@ pub fn serve(
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
             let serving = Box::pin(async move {
-                let (closed, broker) = (tx.clone(), &*caller.service.broker);
+                let closed = tx.clone();
+                let broker = &*caller.service.broker;
                 tokio::select! {
                     biased;
                     () = closed.closed() => {}
@@ -256,7 +259,9 @@ async fn read_all(broker: &Broker, request: &v1::FetchRequest, memory: &Reservat
         0 => DEFAULT_MAX_BYTES,
         bytes => (bytes as usize).min(broker.context().config.fetch_max_bytes as usize).min(MAX_BYTES),
     };
-    let (mut total, mut is_enough, mut loads) = (0, request.partitions.is_empty(), Vec::new());
+    let mut total = 0;
+    let mut is_enough = request.partitions.is_empty();
+    let mut loads = Vec::new();
     let mut partitions = Vec::with_capacity(request.partitions.len());
     // The SDK names its partitions in the same order each time. While memory is short, they take turns at being first.
     let is_short = memory.room() < limit && request.partitions.len() > 1;

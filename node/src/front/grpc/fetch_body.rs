@@ -101,7 +101,8 @@ pub fn put_in_place(mut response: http::Response<Body>) -> http::Response<Body> 
 fn encode(mut response: v1::FetchResponse) -> Vec<Bytes> {
     let length = u32::try_from(response.encoded_len()).expect("responses are bounded");
     let partitions = std::mem::take(&mut response.partitions);
-    let (mut pieces, mut open) = (Vec::new(), BytesMut::with_capacity(16 + 64 * partitions.len()));
+    let mut pieces = Vec::new();
+    let mut open = BytesMut::with_capacity(16 + 64 * partitions.len());
     open.put_u8(0);
     open.put_u32(length);
     response.encode_raw(&mut open);

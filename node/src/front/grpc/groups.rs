@@ -44,7 +44,8 @@ pub fn find_coordinator(caller: &Caller, group: &str) -> Result<FindCoordinatorR
     let none = || ServeError::ClusterNotReady("no broker is ready to coordinate groups".to_owned());
     let broker = caller.find_coordinator(group)?.ok_or_else(none)?;
     let endpoint = caller.service.address_of(&caller.context().image(), &broker).ok_or_else(|| {
-        let (id, listener) = (broker.id, &caller.service.listener.name);
+        let id = broker.id;
+        let listener = &caller.service.listener.name;
         ServeError::ClusterNotReady(format!(
             "node {id} coordinates the group, but has no listener {listener}"
         ))
@@ -128,7 +129,8 @@ pub async fn commit(
     let change = caller.begin_commit(&request.group)?;
     check_listed(request.partitions.len(), "partitions")?;
     let wire = |error: ServeError| convert::redirect(&caller.service, &error);
-    let (mut offsets, mut partitions) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut partitions = Vec::new();
     for wanted in &request.partitions {
         let error = offset_to_commit(&change, wanted).map(|offset| offsets.push(offset)).err();
         partitions.push(PartitionError {
@@ -137,7 +139,8 @@ pub async fn commit(
             error: error.map(wire),
         });
     }
-    let (instance, sequence) = (instance(&request.instance_id), Some(request.sequence).filter(|n| *n > 0));
+    let instance = instance(&request.instance_id);
+    let sequence = Some(request.sequence).filter(|n| *n > 0);
     let committed = change.commit(&request.member_id, instance, request.generation, sequence, offsets).await;
     Ok(OffsetCommitResponse { error: committed.err().map(wire), partitions })
 }

@@ -139,7 +139,8 @@ async fn admit(service: Arc<Service>, request: &Parts) -> Result<Login, Status> 
         }));
     }
     let is_checked = proof.is_some() || !service.is_open();
-    let (rights, client_id) = (Rights::new(identity), client_id(&request.headers).into());
+    let rights = Rights::new(identity);
+    let client_id = client_id(&request.headers).into();
     let mut caller = Caller { service, rights, client_id, request: method, documented: None };
     if let Some(user) = forwarded::user(&caller, &request.headers)? {
         caller.rights = Rights::new(user);

@@ -110,7 +110,8 @@ pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataR
 pub fn cluster_status(service: &Service, image: &Image) -> v1::ClusterStatusResponse {
     let context = service.context();
     let mut leads: BTreeMap<BrokerId, (u32, u32)> = image.brokers.keys().map(|id| (*id, (0, 0))).collect();
-    let (mut under_replicated, mut leaderless) = (0, 0);
+    let mut under_replicated = 0;
+    let mut leaderless = 0;
     for (tp, partition) in image.partitions.iter() {
         under_replicated += u32::from(image.is_under_replicated(*tp));
         leaderless += u32::from(partition.leader.is_none());

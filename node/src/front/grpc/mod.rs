@@ -138,7 +138,8 @@ impl Strandline for GrpcFront {
         let isolation = convert::isolation(request.isolation);
         let with_sizes = request.with_sizes && caller.sees(AclOperation::Describe, Resource::Cluster);
         // A check lists the bucket, so one request must not cause thousands.
-        let (caller, check) = (&caller, request.check_bucket && request.partitions.len() == 1);
+        let caller = &caller;
+        let check = request.check_bucket && request.partitions.len() == 1;
         let mut named = strandline_limits::Repeats::default();
         let counted: Vec<_> = request
             .partitions

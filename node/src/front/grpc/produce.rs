@@ -171,7 +171,8 @@ async fn read(
                     .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
             });
             let budget = service.admit_produce(bytes).await;
-            let (tx, context) = (tx.clone(), service.context().clone());
+            let tx = tx.clone();
+            let context = service.context().clone();
             // Other clients of the user add to the debt, so the next request may wait as long as this one did.
             let throttled = turn.as_ref().map_or(MAX_THROTTLE, |turn| turn.throttle.min(MAX_THROTTLE));
             let throttled = throttled + overdraft.owed().unwrap_or_default();

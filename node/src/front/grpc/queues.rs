@@ -125,7 +125,8 @@ impl Queues for QueuesFront {
                 Action::Reject => JobAction::Reject(request.reason.as_str().into()),
                 Action::Run => JobAction::Run,
             };
-            let (group, offset): (Arc<str>, _) = (request.group.as_str().into(), Offset(request.offset));
+            let group: Arc<str> = request.group.as_str().into();
+            let offset = Offset(request.offset);
             let before = caller.settle_job(&group, tp, offset, action, request.validate_only).await?;
             Ok(SettleJobResponse { error: None, before: Some(before) })
         };
@@ -215,7 +216,8 @@ impl Queues for QueuesFront {
         let (caller, request) = split(request);
         let reset = async {
             check_listed(request.offsets.len(), "partitions")?;
-            let (change, mut offsets) = (caller.begin_share_reset(&request.group).await?, Vec::new());
+            let change = caller.begin_share_reset(&request.group).await?;
+            let mut offsets = Vec::new();
             for wanted in &request.offsets {
                 let tp = change.partition(change.topic(TopicRef::Name(&wanted.topic))?, wanted.partition)?;
                 offsets.push((tp, Offset(wanted.offset)));
@@ -258,7 +260,8 @@ impl Queues for QueuesFront {
         let (caller, request) = split(request);
         let imported = async {
             check_listed(request.partitions.len(), "partitions")?;
-            let (change, mut positions) = (caller.begin_share_reset(&request.group).await?, Vec::new());
+            let change = caller.begin_share_reset(&request.group).await?;
+            let mut positions = Vec::new();
             for wanted in &request.partitions {
                 let tp = change.partition(change.topic(TopicRef::Name(&wanted.topic))?, wanted.partition)?;
                 positions

@@ -36,7 +36,8 @@ struct Failure {
 macro_rules! serve {
     ($front:ident . $method:ident($request:ident), $name:literal, $answer:ident) => {{
         let mut request = $request;
-        let (login, mut request) = (Login::take(&mut request), request.into_inner());
+        let login = Login::take(&mut request);
+        let mut request = request.into_inner();
         let behind = request.caller.take();
         let served = match $front.call(&login, behind.as_ref(), $name).await {
             Ok(call) => $method(&call, request).await.map_err(|error| $front.failure(error)),
@@ -87,7 +88,8 @@ impl RegistryFront {
         behind: Option<&'a RegistryCaller>,
         name: &'a str,
     ) -> Result<Call<'a>, Failure> {
-        let (context, access) = (&*self.context, &self.context.access);
+        let context = &*self.context;
+        let access = &self.context.access;
         let Some(behind) = behind else {
             return Ok(Call { registry: &context.registry, identity: login.identity().cloned(), name });
         };

@@ -47,7 +47,8 @@ impl Protocol {
     /// Reads one of our own files, which the compiler of the generated code has accepted.
     fn read(&mut self, source: &'static str) {
         let lines = source.lines().map(|line| line.split_once("//").map_or(line, |(code, _)| code));
-        let (mut words, mut blocks) = (Vec::<&'static str>::new(), Vec::<&'static str>::new());
+        let mut words = Vec::<&'static str>::new();
+        let mut blocks = Vec::<&'static str>::new();
         for piece in lines.flat_map(|line| line.split_inclusive(['{', '}', ';'])) {
             let is_separator = |c: char| !c.is_ascii_alphanumeric() && c != '_';
             words.extend(piece.split(is_separator).filter(|word| !word.is_empty()));
@@ -227,8 +228,8 @@ mod tests {
 
     /// Returns the refusal, which must not depend on how the request is cut.
     fn refusal(method: &str, request: &impl Message) -> String {
-        let (shape, bytes) =
-            (of_method(&format!("/strandline.v1.{method}")).unwrap(), request.encode_to_vec());
+        let shape = of_method(&format!("/strandline.v1.{method}")).unwrap();
+        let bytes = request.encode_to_vec();
         let [whole, cut] = [bytes.len(), 3].map(|size| {
             let mut walk = Walk::new(shape, bytes.len());
             let refused = bytes.chunks(size).try_for_each(|data| walk.read(data)).err();
@@ -249,7 +250,8 @@ mod tests {
     #[test]
     fn nested_lists_packed_numbers_and_repeated_names_are_counted() {
         let commit = |name: usize, partitions: usize| {
-            let (group, partitions) = ("g".repeat(name), vec![Default::default(); partitions]);
+            let group = "g".repeat(name);
+            let partitions = vec![Default::default(); partitions];
             let commit = Some(v1::OffsetCommitRequest { group, partitions, ..Default::default() });
             let request = v1::AddTransactionOffsetsRequest { commit, ..Default::default() };
             refusal("Transactions/AddTransactionOffsets", &request)

@@ -125,7 +125,8 @@ impl Call {
     /// Decodes the request after its counts were checked. Bytes in it are slices of the frame.
     pub fn decode<Q: Decode>(&self) -> Result<Q, Refusal> {
         let served = self.served.expect("the one request without a row is not decoded");
-        let (key, version) = (served.key, self.version);
+        let key = served.key;
+        let version = self.version;
         served.check(version, &self.body).map_err(|error| Refusal::Shape { key, version, error })?;
         Q::from_body(&mut self.body.clone(), version).map_err(|error| Refusal::Malformed {
             key,
@@ -176,7 +177,9 @@ impl Call {
         if frame.len() < 8 {
             return Err(Refusal::Header);
         }
-        let (key, version, correlation) = (frame.get_i16(), frame.get_i16(), frame.get_i32());
+        let key = frame.get_i16();
+        let version = frame.get_i16();
+        let correlation = frame.get_i32();
         let call = |served: Option<&'static Served>, client_id: &[u8], body| Call {
             front: front.clone(),
             version,

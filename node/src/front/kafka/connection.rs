@@ -112,7 +112,8 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     let login = Login::new(&front, host_of(&remote), subject.as_deref(), stranger);
     let idle = front.context().config.connections_max_idle;
     io.expect_first_bytes(1, idle);
-    let (closed, recipient) = (io.closed(), Recipient::new(io.disconnect()));
+    let closed = io.closed();
+    let recipient = Recipient::new(io.disconnect());
     let (reading, writing) = tokio::io::split(io);
     let mut responses = Responses::new(writing, idle);
     // Kafka writes a client's address with a slash in front.
@@ -170,7 +171,8 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     mut login: Login,
 ) -> Result<Infallible, End> {
     let config = &front.context().config;
-    let (max_request, idle) = (config.kafka_max_request_bytes as usize, config.connections_max_idle);
+    let max_request = config.kafka_max_request_bytes as usize;
+    let idle = config.connections_max_idle;
     // Many clients send ApiVersions on one connection only, so the first request of another may be large.
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
@@ -300,7 +302,8 @@ async fn arrive<R: AsyncRead + Unpin, S: Future<Output = ()>>(
     while !frames.is_ready() {
         frames.make_room().await;
         if frames.is_inside() {
-            let (began, overdue) = (Instant::now(), frames.overdue(waited, whole));
+            let began = Instant::now();
+            let overdue = frames.overdue(waited, whole);
             tokio::select! {
                 biased;
                 read = frames.read_some() => read?,

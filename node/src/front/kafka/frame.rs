@@ -280,7 +280,8 @@ mod tests {
                 client.write_all(&vec![1; 200 << 10]).await.unwrap();
                 (client, Frames::new(server, 1 << 20, budget.clone()))
             };
-            let ((_a, mut first), (_b, mut second)) = (large(&budget).await, large(&budget).await);
+            let (_a, mut first) = large(&budget).await;
+            let (_b, mut second) = large(&budget).await;
             first.fill().await.unwrap();
             let held = first.take().unwrap();
             let waits = tokio::time::timeout(Duration::from_millis(20), second.fill()).await;

@@ -77,7 +77,8 @@ impl Connection {
         if !matches!(key, Some(Produce | Metadata | FindCoordinator | TxnOffsetCommit)) {
             return;
         }
-        let (mut used_in, period) = (self.used_in.lock(), takeovers.present());
+        let mut used_in = self.used_in.lock();
+        let period = takeovers.present();
         if used_in.back() != Some(&period) {
             if used_in.len() == MAX_PERIODS {
                 used_in.pop_front();
@@ -88,7 +89,8 @@ impl Connection {
 
     /// Like [`Connection::seen`], for a client that comes here because `node` has taken the id over; otherwise 0.
     pub fn seen_by_takeover(&self, id: &str, node: BrokerId, takeovers: &Takeovers) -> u64 {
-        let (changes, used_in) = (self.changes.lock(), self.used_in.lock());
+        let changes = self.changes.lock();
+        let used_in = self.used_in.lock();
         let own = match changes.get(id) {
             Some(own) => own.index,
             // Its change may have been dropped.
@@ -191,7 +193,8 @@ mod tests {
     #[test]
     fn a_commit_on_an_older_connection_of_the_member_is_late() {
         let late = LateCommits::default();
-        let (first, second) = (late.accept(), late.accept());
+        let first = late.accept();
+        let second = late.accept();
         assert!(!late.is_late("g", Committer::Member("m"), first));
         assert!(!late.is_late("g", Committer::Member("m"), second));
         assert!(late.is_late("g", Committer::Member("m"), first));

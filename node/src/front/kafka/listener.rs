@@ -53,7 +53,8 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
                 },
                 false => None,
             };
-            let (front, stopping) = (front.clone(), stopping.clone());
+            let front = front.clone();
+            let stopping = stopping.clone();
             crate::env::spawn(async move {
                 tokio::select! {
                     biased;
@@ -153,7 +154,8 @@ mod tests {
     fn each_address_has_its_own_limit_and_closing_frees_a_connection() {
         let addresses = Arc::new(Addresses::new(2));
         let enter = |host| addresses.clone().enter(host);
-        let (first, _second) = (enter("a").unwrap(), enter("a").unwrap());
+        let first = enter("a").unwrap();
+        let _second = enter("a").unwrap();
         assert!(enter("a").is_none());
         let other = enter("b").unwrap();
         drop(first);

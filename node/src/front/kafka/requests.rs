@@ -374,7 +374,8 @@ pub fn kafka_tables() -> String {
         let VersionRange { min, max } = served.advertised();
         let range = if min == max { min.to_string() } else { format!("{min}–{max}") };
         let note = if min < served.min { format!(" (served from {})", served.min) } else { String::new() };
-        let (name, key) = (served.name, served.key as i16);
+        let name = served.name;
+        let key = served.key as i16;
         table += &format!("| {name} | {key} | {range}{note} | {needed} | {} |\n", served.note);
     }
     table

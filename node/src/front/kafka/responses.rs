@@ -209,7 +209,8 @@ mod tests {
     async fn responses_are_written_whole_and_in_order_up_to_a_close() {
         let (mut client, server) = duplex(3);
         let mut responses = Responses::new(server, STALL);
-        let (first, silent) = (later(&mut responses), later(&mut responses));
+        let first = later(&mut responses);
+        let silent = later(&mut responses);
         responses.push(Pending::Ready(answer(b"second")));
         let failed = later(&mut responses);
         responses.push(Pending::Ready(answer(b"never")));
@@ -234,11 +235,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_does_not_read_its_response_times_out() {
-        let ((_first, plain), (_second, buffered)) = (duplex(3), duplex(3));
+        let (_first, plain) = duplex(3);
+        let (_second, buffered) = duplex(3);
         // As with TLS, the second accepts the bytes at once and sends them with the flush.
         let both: [Box<dyn AsyncWrite + Unpin>; 2] = [Box::new(plain), Box::new(BufWriter::new(buffered))];
         for io in both {
-            let (mut responses, began) = (Responses::new(io, STALL), Instant::now());
+            let mut responses = Responses::new(io, STALL);
+            let began = Instant::now();
             responses.push(Pending::Ready(answer(b"records")));
             let ended = responses.during(pin!(std::future::pending::<()>())).await;
             assert!(matches!(ended, Err(WriteError::Stalled)));

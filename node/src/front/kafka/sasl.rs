@@ -284,7 +284,8 @@ impl Login {
         let Verified { mechanism, identity, proven } = verified;
         let before = self.rights.identity();
         if self.mechanism.is_some() && before.principal != identity.principal {
-            let (old, new) = (&before.principal, &identity.principal);
+            let old = &before.principal;
+            let new = &identity.principal;
             return Err(Failed::because(format!(
                 "re-authentication cannot change the user from {old} to {new}"
             )));

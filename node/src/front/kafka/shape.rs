@@ -147,7 +147,8 @@ impl<'a> Walk<'a> {
     }
 
     fn fields(&mut self, shape: &Shape) -> Result<(), ShapeError> {
-        let (version, outer) = (self.version, self.tally.enter());
+        let version = self.version;
+        let outer = self.tally.enter();
         for field in shape.fields.iter().filter(|field| (field.from..=field.to).contains(&version)) {
             self.value(&field.kind)?;
         }
@@ -193,7 +194,8 @@ impl<'a> Walk<'a> {
         let count = self.varint()? as usize;
         self.tally.elements(count)?;
         for _ in 0..count {
-            let (number, size) = (self.varint()?, self.varint()? as usize);
+            let number = self.varint()?;
+            let size = self.varint()? as usize;
             match known.iter().find(|tag| tag.number == number) {
                 Some(tag) if tag.from > self.version => return Err(ShapeError::Tag),
                 Some(tag) => self.value(&tag.kind)?,

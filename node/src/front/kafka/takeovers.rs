@@ -70,7 +70,8 @@ impl Takeovers {
     /// The Raft index of the last takeover of `id` by `node` that counts for a connection; 0 if there is none.
     /// `was_used` tells by the start of a period whether the connection had requests in it, and none about the id since.
     pub fn last(&self, node: BrokerId, id: &str, was_used: &dyn Fn(u64) -> bool) -> u64 {
-        let (mut last, mut counts) = (0, false);
+        let mut last = 0;
+        let mut counts = false;
         for period in &*self.periods.lock() {
             if !period.unfenced.contains(&node) {
                 // A node that has stalled reads requests that were given up long ago.

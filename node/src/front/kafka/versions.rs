@@ -101,7 +101,8 @@ mod tests {
         let has_them = |response: &ApiVersionsResponse| {
             response.finalized_features.iter().any(|feature| &*feature.name == "transaction.version")
         };
-        let (before, after) = (api_versions_at(ClusterVersion::V5), api_versions_at(ClusterVersion::V6));
+        let before = api_versions_at(ClusterVersion::V5);
+        let after = api_versions_at(ClusterVersion::V6);
         assert_eq!((has_them(&before), before.finalized_features_epoch), (false, 0));
         assert!(has_them(&after) && after.finalized_features_epoch > 0);
     }

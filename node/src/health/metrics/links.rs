@@ -17,8 +17,8 @@ pub(super) fn gather(links: &Links, page: &mut Page) {
         let name = &link.name;
         partitions(links, &image, link, page);
         page.add(&LINK_PROBLEMS, &[name], links.board.problems(name).len());
-        let (counters, read) =
-            (links.board.counters(name), |count: &AtomicU64| count.load(Ordering::Relaxed));
+        let counters = links.board.counters(name);
+        let read = |count: &AtomicU64| count.load(Ordering::Relaxed);
         page.add(&LINK_BYTES, &[name, &"in"], read(&counters.bytes_in));
         page.add(&LINK_BYTES, &[name, &"out"], read(&counters.bytes_out));
         page.add(&LINK_CUT, &[name], read(&counters.cut_records));
@@ -31,7 +31,9 @@ pub(super) fn gather(links: &Links, page: &mut Page) {
 fn partitions(links: &Links, image: &Image, link: &Link, page: &mut Page) {
     let states = LinkState::ALL.map(LinkState::name).into_iter().chain([STOPPED]);
     let mut by_state: BTreeMap<&str, u64> = states.map(|state| (state, 0)).collect();
-    let (mut records, mut most_ms, mut unmeasured) = (0_u64, 0, 0_u64);
+    let mut records = 0_u64;
+    let mut most_ms = 0;
+    let mut unmeasured = 0_u64;
     for (id, linked) in image.links.topics_of(&link.name) {
         let has_copy = linked.state.pulls() || link.kind == LinkKind::Strandline || image.links.pushes(id);
         for tp in partitions_of(image, id) {

@@ -5,7 +5,8 @@ use crate::context::Context;
 use strandline_metrics::Page;
 
 pub(super) fn gather(context: &Context, page: &mut Page) {
-    let (image, registry) = (context.image(), &context.registry);
+    let image = context.image();
+    let registry = &context.registry;
     page.add(&REGISTRY_SCHEMAS, &[], image.registry.schemas().size());
     page.add(&REGISTRY_SUBJECTS, &[], image.registry.subjects().size());
     page.add(&REGISTRY_BYTES, &[], image.registry.bytes());

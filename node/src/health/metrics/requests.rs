@@ -6,7 +6,8 @@ use strandline_limits::Usage;
 use strandline_metrics::{Labels, Page};
 
 pub(super) fn gather(meters: &Meters, page: &mut Page) {
-    let (grpc, kafka) = (&meters.grpc, &meters.kafka);
+    let grpc = &meters.grpc;
+    let kafka = &meters.kafka;
     for (protocol, produce, fetch) in
         [("grpc", &grpc.produce, &grpc.fetch), ("kafka", &kafka.produce, &kafka.fetch)]
     {

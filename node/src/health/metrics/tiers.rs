@@ -10,7 +10,8 @@ use strandline_metrics::Page;
 use strandline_wire::v1::TierReport;
 
 pub(super) fn gather(broker: &Broker, limit: usize, page: &mut Page) {
-    let (remote, image) = (&broker.context().remote, broker.context().image());
+    let remote = &broker.context().remote;
+    let image = broker.context().image();
     for (at, operation) in OPERATIONS.iter().enumerate() {
         page.add(&BUCKET_REQUESTS, &[operation], remote.meters.requests[at].get());
         page.add(&BUCKET_ERRORS, &[operation], remote.meters.errors[at].get());
@@ -27,7 +28,9 @@ pub(super) fn gather(broker: &Broker, limit: usize, page: &mut Page) {
     page.add(&TIER_BYTES, &[], sum(|report| report.remote_bytes));
     page.add(&TIER_FAILING, &[], sum(|report| report.upload_error.is_some().into()));
     page.add(&TIER_DAMAGED, &[], sum(|report| report.damage.is_some().into()));
-    let (mut by_topic, mut backlog_bytes, mut oldest_ms) = (BTreeMap::<&str, u64>::new(), 0_u64, 0_u64);
+    let mut by_topic = BTreeMap::<&str, u64>::new();
+    let mut backlog_bytes = 0_u64;
+    let mut oldest_ms = 0_u64;
     for (partition, report) in &led {
         *by_topic.entry(partition.topic()).or_default() += report.remote_bytes;
         let topic = image.topics.get(&partition.tp().topic);

@@ -7,9 +7,11 @@ use strandline_metrics::Page;
 use strandline_record::TransactionOutcome;
 
 pub(super) fn gather(context: &Context, page: &mut Page) {
-    let (image, meters) = (context.image(), &context.meters.transactions);
+    let image = context.image();
+    let meters = &context.meters.transactions;
     let agreed = &image.transactions;
-    let (open, idle) = (agreed.open_count(), agreed.idle_count());
+    let open = agreed.open_count();
+    let idle = agreed.idle_count();
     for (state, count) in
         [("open", open), ("closing", agreed.len().saturating_sub(open + idle)), ("idle", idle)]
     {

@@ -155,9 +155,12 @@ fn plan<K: Item>(walk: &Walk<'_>, wanted: &BTreeMap<K, K::Value>) -> (Vec<String
 
     let equal = changes.note.iter().filter(|key| present.contains_key(key));
     let keys: Vec<&K> = equal.chain(changes.put.iter().map(|(key, _)| key)).chain(&changes.remove).collect();
-    let (mut differing, mut entries) = (Vec::new(), Vec::new());
+    let mut differing = Vec::new();
+    let mut entries = Vec::new();
     for keys in keys.chunks(ITEMS_PER_COMMAND) {
-        let (mut add, mut remove, mut items) = (Vec::new(), Vec::new(), Vec::new());
+        let mut add = Vec::new();
+        let mut remove = Vec::new();
+        let mut items = Vec::new();
         for &key in keys {
             let value = wanted.get(key);
             if value.is_some() {
@@ -199,7 +202,8 @@ impl Item for Acl {
     }
 
     fn changes(changes: Vec<(Self, Option<()>)>) -> Vec<LinkChange> {
-        let (mut add, mut remove) = (Vec::new(), Vec::new());
+        let mut add = Vec::new();
+        let mut remove = Vec::new();
         for (rule, value) in changes {
             if value.is_some() { add.push(rule) } else { remove.push(rule) }
         }

@@ -15,7 +15,8 @@ const NOTES_PER_ROUND: usize = 500;
 pub(super) async fn forget(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
     let link = &round.link.name;
     let is_mirror = round.image.links.role(link) == Some(LinkRole::Mirror);
-    let (mut remove, mut missing) = (Vec::new(), Vec::new());
+    let mut remove = Vec::new();
+    let mut missing = Vec::new();
     for note in round.image.links.notes_of(link) {
         let LinkNote::DeletedHere { topic, id_there } = note else { continue };
         let found = there.topics.get(&**topic);
@@ -55,7 +56,8 @@ pub fn revive(image: &Image, link: &Link, names: &[String]) -> Option<Command> {
 /// topic. That takes two rounds, because their transactions must end first.
 pub(super) async fn close(walk: &Walk<'_>, there: &Metadata) -> Result<(), Failure> {
     let Some(side) = walk.there.as_ref().filter(|_| walk.follows()) else { return Ok(()) };
-    let (round, now_ms) = (&walk.round, walk.round.context.env.wall_clock_ms());
+    let round = &walk.round;
+    let now_ms = walk.round.context.env.wall_clock_ms();
     let all: Vec<_> = round.topics().collect();
     for (topic, linked) in all {
         let note = LinkNote::DeletedHere { topic: topic.name.clone(), id_there: Some(topic.id.0) };

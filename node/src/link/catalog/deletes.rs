@@ -68,7 +68,8 @@ pub(super) async fn watch(
     begin_passes(round, &topics, passes).await;
     complete_passes(round, &topics, passes).await;
 
-    let (held, mut outcome) = (held(&round.image, &round.link), Ok(()));
+    let held = held(&round.image, &round.link);
+    let mut outcome = Ok(());
     for (topic, settings) in compacted {
         let Some(Pass::Running { .. }) = passes.get(&topic.id) else { continue };
         let retention_ms = settings.delete_retention_ms().unwrap_or(u64::MAX);

@@ -164,7 +164,9 @@ pub async fn rules(remote: &Remote) -> Result<Option<Rules>, RemoteError> {
                     let for_all = Acl { principal: "User:*".into(), host: "*".into(), ..parsed.clone() };
                     rule.permission_type == DENY && is_usable(&for_all)
                 }));
-                let (principal, name, host) = (&*rule.principal, &*resource.resource_name, &*rule.host);
+                let principal = &*rule.principal;
+                let name = &*resource.resource_name;
+                let host = &*rule.host;
                 rules
                     .unusable
                     .push((format!("{principal:?} on {name:?} from {host:?}"), rule.permission_type == DENY));
@@ -257,8 +259,8 @@ pub async fn users(
             // Kafka's numbers of the mechanisms begin at 1.
             let mechanism =
                 *ScramMechanism::ALL.get(usize::try_from(info.mechanism).ok()?.checked_sub(1)?)?;
-            let (keys, iterations) =
-                (info.unknown_tagged_fields.get(&TAG)?, u32::try_from(info.iterations).ok()?);
+            let keys = info.unknown_tagged_fields.get(&TAG)?;
+            let iterations = u32::try_from(info.iterations).ok()?;
             let credential = tags::decode_keys(keys, mechanism.key_bytes(), iterations);
             let change = CredentialChange { user: user.clone(), mechanism, credential };
             change.check().ok()?;

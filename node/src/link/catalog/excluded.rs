@@ -11,7 +11,8 @@ use strandline_metadata::links::{LinkKind, LinkState, LinkTopicChange};
 const NAMES_PER_QUESTION: usize = 1000;
 
 pub(super) async fn release(round: &Round<'_>) -> Result<(), Failure> {
-    let (link, mut excluded) = (&*round.link, BTreeMap::new());
+    let link = &*round.link;
+    let mut excluded = BTreeMap::new();
     for (topic, linked) in round.topics() {
         if link.kind == LinkKind::Strandline && linked.state == LinkState::Open && !selects(link, &topic.name)
         {

@@ -115,7 +115,8 @@ impl<'a> Round<'a> {
 
     /// Makes changes in one Raft entry, unless a topic has begun to change its direction since the round began.
     async fn follow(&self, changes: Vec<LinkChange>) -> Result<(), ServeError> {
-        let (link, seen) = (&self.link.name, self.image.index);
+        let link = &self.link.name;
+        let seen = self.image.index;
         let command = |change: LinkChange| match self.image.metadata_version >= MetadataVersion::V8 {
             true => Some(Command::FollowLink { link: link.clone(), change, seen }),
             false => change.unconditional(link),
@@ -165,7 +166,8 @@ struct Memory {
 pub async fn run(links: Arc<Links>, name: Arc<str>) {
     let mut memory = None::<Memory>;
     loop {
-        let (context, mut changes) = (&links.context, links.changes());
+        let context = &links.context;
+        let mut changes = links.changes();
         let led = context.image().links.get(&name).cloned().filter(|_| context.raft.is_leader());
         match led {
             Some(link) if !link.paused => {

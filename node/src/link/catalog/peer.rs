@@ -66,7 +66,8 @@ impl QueuesPage {
         after: Option<(Arc<str>, TopicPartition)>,
     ) -> Self {
         let is_asked = |group: &Arc<str>| only.as_ref().is_none_or(|only| only == group);
-        let (mut page, mut ranges) = (QueuesPage::default(), 0);
+        let mut page = QueuesPage::default();
+        let mut ranges = 0;
         if after.is_none() && image.links.role(link) == Some(LinkRole::Primary) {
             let noted = image.links.notes_of(link).filter_map(|note| match note {
                 LinkNote::GroupConfigs(group) => Some(group),
@@ -182,7 +183,8 @@ pub fn answer(image: &Image, node: i32, question: &[u8]) -> Option<Bytes> {
             postcard::to_stdvec(&names)
         }
         Question::Registry => {
-            let (registry, text) = (&image.registry, Arc::<[u8]>::default());
+            let registry = &image.registry;
+            let text = Arc::<[u8]>::default();
             let without_text = |schema: &StoredSchema| StoredSchema { text: text.clone(), ..schema.clone() };
             let schemas: BTreeMap<_, _> =
                 registry.schemas().iter().map(|(key, schema)| (key, without_text(schema))).collect();

@@ -20,7 +20,9 @@ const COMMAND_BYTES: usize = 1 << 20;
 
 pub(super) async fn visit(walk: &Walk<'_>) -> Differing {
     let Some(there) = &walk.there else { return Ok(Vec::new()) };
-    let (round, image, follows) = (&walk.round, &*walk.round.image, walk.follows());
+    let round = &walk.round;
+    let image = &*walk.round.image;
+    let follows = walk.follows();
     let can_copy = image.metadata_version >= MetadataVersion::V8;
     if !follows && walk.task != Task::Compare {
         // With these notes, the registry here is read-only from the moment in which the roles are swapped.

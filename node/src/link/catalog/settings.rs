@@ -11,10 +11,12 @@ use strandline_metadata::links::{LinkKind, LinkedTopic};
 use strandline_metadata::{Command, Rejection, Topic};
 
 pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
-    let (round, compares) = (&walk.round, walk.task == Task::Compare);
-    let (image, defaults) = (&*round.image, &round.context.topic_defaults(&round.image));
-    let (there, named) =
-        (round.remote.metadata(None).await?, walk.topics.iter().map(String::as_str).collect::<BTreeSet<_>>());
+    let round = &walk.round;
+    let compares = walk.task == Task::Compare;
+    let image = &*round.image;
+    let defaults = &round.context.topic_defaults(&round.image);
+    let there = round.remote.metadata(None).await?;
+    let named = walk.topics.iter().map(String::as_str).collect::<BTreeSet<_>>();
     let is_wanted = |topic: &Topic, linked: &LinkedTopic| {
         let has_counterpart =
             there.topics.get(&*topic.name).is_some_and(|there| match linked.state.pulls() {
@@ -33,7 +35,9 @@ pub(super) async fn visit(walk: &mut Walk<'_>) -> Differing {
     // A hold may have begun or ended while the settings were read.
     let mut held = deletes::held(image, &round.link);
     held.extend(deletes::held(&round.context.image(), &round.link));
-    let (mut differing, mut partial, mut outcome) = (Vec::new(), Vec::new(), Ok::<(), Failure>(()));
+    let mut differing = Vec::new();
+    let mut partial = Vec::new();
+    let mut outcome = Ok::<(), Failure>(());
     for (topic, linked) in topics {
         let (mut settings, place) = match described.get(&*topic.name) {
             Some(Ok(described)) => (described.settings.clone(), described.place),

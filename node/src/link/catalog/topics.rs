@@ -48,7 +48,8 @@ impl Round<'_> {
     }
 
     pub(super) async fn set_topic(&self, topic: TopicId, next: LinkedTopic) -> Result<(), ServeError> {
-        let (link, changes) = (self.link.name.clone(), vec![LinkTopicChange::new(topic, Some(next))]);
+        let link = self.link.name.clone();
+        let changes = vec![LinkTopicChange::new(topic, Some(next))];
         self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await
     }
 
@@ -59,7 +60,8 @@ impl Round<'_> {
         there: &remote::Topic,
     ) -> Result<Vec<Vec<BrokerId>>, Failure> {
         // The newest image has the topics that this round has created, so that they spread over the nodes.
-        let (image, count) = (self.context.image(), count.min(PARTITIONS_PER_COMMAND));
+        let image = self.context.image();
+        let count = count.min(PARTITIONS_PER_COMMAND);
         let placed = placement::place(&image, id, count, replicas_of(there), self.context.random_u64());
         placed.map_err(|error| ServeError::ClusterNotReady(error.to_string()).into())
     }
@@ -80,7 +82,8 @@ pub(super) async fn follow(
     let doubtful: Vec<&str> = doubtful.map(|(topic, _)| &*topic.name).collect();
     let witnesses = ask_witnesses(round, there, &doubtful).await;
 
-    let (before, mut outcome) = (std::mem::take(missing), Ok(()));
+    let before = std::mem::take(missing);
+    let mut outcome = Ok(());
     for (topic, linked) in watched {
         let seen = seen(topic);
         let Some(step) = decide::follow(link, topic, linked, seen) else { continue };
@@ -131,7 +134,8 @@ async fn take_step(
     step: Following,
     there: &Metadata,
 ) -> Result<(), Failure> {
-    let (link, name) = (&round.link.name, &topic.name);
+    let link = &round.link.name;
+    let name = &topic.name;
     match step {
         Following::Grow(total) => {
             let Some(there) = there.topics.get(&**name) else { return Ok(()) };
@@ -160,7 +164,8 @@ async fn take_step(
 
 /// Brings the selected topics there into the link.
 pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Failure> {
-    let (image, link) = (&*round.image, &*round.link);
+    let image = &*round.image;
+    let link = &*round.link;
     let is_linked = |name: &str| {
         let linked = image.topic_by_name(name).and_then(|topic| image.links.topic(topic.id));
         linked.is_some_and(|linked| linked.link == link.name)
@@ -174,7 +179,9 @@ pub(super) async fn join(round: &Round<'_>, there: &Metadata) -> Result<(), Fail
         |name: &String| link.kind == LinkKind::Kafka && link.way_back && image.topic_by_name(name).is_some();
     let replaced: Vec<String> =
         deleted.into_iter().map(|(name, _)| name.clone()).filter(needs_way_back).collect();
-    let (mut conflicts, mut denied, mut outcome) = (Vec::new(), Vec::new(), Ok(()));
+    let mut conflicts = Vec::new();
+    let mut denied = Vec::new();
+    let mut outcome = Ok(());
     for (name, described) in describe::topics(round.context, &round.remote, &new).await? {
         let Some(topic) = there.topics.get(&name) else { continue };
         let described = match described {
@@ -241,7 +248,8 @@ async fn create(
     configs.retain(|key, _| !wanted.contains_key(key));
     let inherited: BTreeSet<_> = configs.keys().cloned().collect();
     configs.extend(wanted);
-    let (id, now_ms) = (TopicId(context.fresh_uuid()), context.env.wall_clock_ms());
+    let id = TopicId(context.fresh_uuid());
+    let now_ms = context.env.wall_clock_ms();
     // The last value of a key counts whatever its age.
     let since_ms = round.link.since_ms.filter(|_| !settings.is_compacted());
     let linked = Box::new(LinkedTopic {

@@ -132,7 +132,8 @@ pub fn hand_over<'a>(
 ) -> BoxFuture<'a, Result<(), String>> {
     let copy = async move {
         let begun = Walk::begin(links, &link.name, Task::Copy, topics).await;
-        let (mut walk, mut outcome) = (begun.map_err(|failure| failure.to_string())?, Ok(()));
+        let mut walk = begun.map_err(|failure| failure.to_string())?;
+        let mut outcome = Ok(());
         for kind in StateKind::ALL {
             if let Err(failure) = walk.visit(*kind).await
                 && (link.kind == LinkKind::Strandline || failure.is_passing())

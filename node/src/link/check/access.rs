@@ -50,7 +50,9 @@ impl Survey<'_> {
         let brokers: Vec<i32> = self.there.brokers.keys().copied().collect();
         let answers =
             futures::stream::iter(brokers.clone()).map(|id| remote.call(Target::Broker(id), 0..=5, request));
-        let (mut copied, mut others, mut shares) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut copied = BTreeSet::new();
+        let mut others = BTreeSet::new();
+        let mut shares = Vec::new();
         let mut consumers = Vec::new();
         let answers: Vec<_> = answers.buffered(BROKERS_AT_ONCE).collect().await;
         for (broker, answer) in brokers.into_iter().zip(answers) {

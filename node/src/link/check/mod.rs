@@ -115,12 +115,14 @@ async fn reach(remote: &Remote, topics: Option<&[&str]>) -> Result<Metadata, Str
 
 /// Surveys the other cluster. `link` need not be agreed, and its `cluster_id` may be empty. The result has no nodes.
 pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
-    let (context, remote) = (&*links.context, &links.remotes.unshared(link));
+    let context = &*links.context;
+    let remote = &links.remotes.unshared(link);
     let there = match reach(remote, None).await {
         Ok(there) => there,
         Err(unreachable) => return LinkCheck { unreachable, ..LinkCheck::default() },
     };
-    let (cluster_id, brokers) = (there.cluster_id.clone(), there.brokers.len() as u32);
+    let cluster_id = there.cluster_id.clone();
+    let brokers = there.brokers.len() as u32;
     let result = LinkCheck { cluster_id, brokers, ..LinkCheck::default() };
     let mut survey = Survey { context, image: context.image(), link, remote, there, result };
     if timeout(SURVEY_TIMEOUT, Box::pin(survey.run())).await.is_err() {
@@ -138,7 +140,8 @@ pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
 
 /// Tries every broker there from this node, and reports the node's free space.
 pub async fn node(links: &Links, link: &Link) -> LinkCheckNode {
-    let (context, remote) = (&links.context, &links.remotes.unshared(link));
+    let context = &links.context;
+    let remote = &links.remotes.unshared(link);
     let deadline = tokio::time::Instant::now() + REACH_TIMEOUT;
     let unreachable = match reach(remote, Some(&[])).await {
         Err(why) => vec![why],

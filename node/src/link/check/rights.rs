@@ -108,7 +108,8 @@ impl Survey<'_> {
                 calls.push(self.remote.call_with(Target::Broker(*broker), 0..=5, request));
             }
         }
-        let (mut hidden, mut read_only) = (Vec::new(), Vec::new());
+        let mut hidden = Vec::new();
+        let mut read_only = Vec::new();
         for answer in futures::stream::iter(calls).buffered(BROKERS_AT_ONCE).collect::<Vec<_>>().await {
             for group in answer?.1.groups {
                 let name = format!("group {}", group.group_id.escape_debug());

@@ -61,7 +61,8 @@ impl Survey<'_> {
             let here = self.image.topic_by_name(name);
             let link = here.and_then(|here| self.image.links.of_topic(here.id));
             let is_ours = link.is_some_and(|(link, _)| *link.cluster_id == *self.there.cluster_id);
-            let (is_selected, is_taken) = (selects(self.link, name), here.is_some() && !is_ours);
+            let is_selected = selects(self.link, name);
+            let is_taken = here.is_some() && !is_ours;
             let is_left_out = self.link.topics.matches(name) && (is_taken || !is_selected);
             match here {
                 _ if is_left_out && is_on_every_cluster(name) => own.push(name.clone()),
@@ -96,7 +97,8 @@ impl Survey<'_> {
     /// Counts records and bytes. With `since`, a partition's bytes shrink in proportion to its offsets, unless its topic
     /// is one of `compacted`, which are in order.
     async fn measure(&mut self, names: &[&str], compacted: &[&str]) {
-        let (remote, there) = (self.remote, &self.there);
+        let remote = self.remote;
+        let there = &self.there;
         let topics: Vec<_> =
             names.iter().filter_map(|name| Some((*name, there.topics.get(*name)?))).collect();
         let partitions =
@@ -110,9 +112,11 @@ impl Survey<'_> {
         };
         let sizes = sizes(remote, there.brokers.keys().copied().collect()).await;
 
-        let (mut offsets, mut offline) = (starts.iter().zip(&ends).zip(&firsts), Vec::new());
+        let mut offsets = starts.iter().zip(&ends).zip(&firsts);
+        let mut offline = Vec::new();
         for (name, topic) in topics {
-            let (partitions, replicas) = (topic.partitions.len() as u32, replicas_of(topic) as u32);
+            let partitions = topic.partitions.len() as u32;
+            let replicas = replicas_of(topic) as u32;
             let mut sum =
                 LinkCheckTopic { name: name.to_owned(), partitions, replicas, bytes: 0, records: 0 };
             for (index, listed) in (0..partitions as i32).zip(offsets.by_ref()) {
@@ -144,7 +148,8 @@ impl Survey<'_> {
     fn judge_settings(&mut self, described: &DescribedTopics) {
         let [mut denied, mut tiered, mut stale, mut validated, mut timed] =
             [const { Vec::<&String>::new() }; 5];
-        let (mut dropped, mut is_strandline) = (BTreeSet::new(), true);
+        let mut dropped = BTreeSet::new();
+        let mut is_strandline = true;
         let pass_ms = self.result.bytes.saturating_mul(1000) / super::speed(self.link);
         for (name, described) in described {
             let described = match described {
@@ -155,7 +160,8 @@ impl Survey<'_> {
                 }
             };
             let settings = &described.settings;
-            let (context, image) = (&self.context, self.context.image());
+            let context = &self.context;
+            let image = self.context.image();
             let wanted = settings.for_new_copy(&context.topic_defaults(&image), context.can_tier(&image));
             is_strandline &= described.place.is_some();
             let is_tiered_here = strandline_metadata::configs::is_tiered(&wanted.configs);
@@ -238,7 +244,8 @@ impl Survey<'_> {
 async fn sizes(remote: &Remote, brokers: Vec<i32>) -> Sizes {
     let request = &DescribeLogDirsRequest::default().with_topics(None);
     let answers = futures::stream::iter(brokers).map(|id| remote.call(Target::Broker(id), 1..=4, request));
-    let (mut answers, mut sizes) = (answers.buffered(BROKERS_AT_ONCE), Sizes::new());
+    let mut answers = answers.buffered(BROKERS_AT_ONCE);
+    let mut sizes = Sizes::new();
     while let Some(answer) = answers.next().await {
         for topic in answer.iter().flat_map(|answer| &answer.results).flat_map(|directory| &directory.topics)
         {

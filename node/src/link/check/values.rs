@@ -44,7 +44,9 @@ type Differences = BTreeMap<String, Vec<String>>;
 
 impl Survey<'_> {
     pub(super) fn judge_topic_values(&mut self, described: &DescribedTopics) {
-        let (config, image, mut found) = (self.config_in_force(), &self.image, Differences::new());
+        let config = self.config_in_force();
+        let image = &self.image;
+        let mut found = Differences::new();
         let defaults = self.context.topic_defaults(image);
         for (name, described) in described {
             let (Ok(described), Some(topic)) = (described, self.there.topics.get(name)) else { continue };
@@ -63,7 +65,8 @@ impl Survey<'_> {
 
     /// Brokers before Kafka 4 have no settings of groups, and answer with an error.
     pub(super) async fn judge_group_values(&mut self, groups: &[String]) -> Result<(), RemoteError> {
-        let (mut found, mut denied) = (Differences::new(), Vec::new());
+        let mut found = Differences::new();
+        let mut denied = Vec::new();
         for groups in groups.chunks(GROUPS_PER_REQUEST) {
             let resources = groups.iter().map(|name| describe::resource(describe::GROUP, name)).collect();
             let request = DescribeConfigsRequest::default().with_resources(resources);

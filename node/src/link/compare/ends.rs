@@ -32,7 +32,8 @@ impl<'a> Sides<'a> {
         shared.extend(self.ends_there(open, Isolation::Uncommitted).await);
         let info = status::gather(links, self.image, &self.link.name).await.pop().unwrap_or_default();
         let reports: BTreeMap<_, _> = info.topics.into_iter().map(|it| (it.name, it.partitions)).collect();
-        let (mut found, mut searches) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut searches = Vec::new();
         for one in &shared {
             let report = reports.get(&*one.topic.name).and_then(|all| all.get(one.number as usize));
             match (&one.end_there, report.filter(|report| report.leader.is_some())) {
@@ -65,7 +66,8 @@ impl<'a> Sides<'a> {
         topics: Vec<(&'a Topic, &'a LinkedTopic)>,
         isolation: Isolation,
     ) -> Vec<Shared<'a>> {
-        let (mut partitions, mut keys) = (Vec::new(), Vec::new());
+        let mut partitions = Vec::new();
+        let mut keys = Vec::new();
         for (topic, linked) in topics {
             let there = self.counterpart(topic, linked).map_or(0, |there| there.partitions.len());
             for number in (0..topic.partitions).take(there) {

@@ -160,7 +160,8 @@ impl<'a> Sides<'a> {
 
     /// The topics of the link that are compared.
     fn members(&self) -> Vec<(&'a Topic, &'a LinkedTopic)> {
-        let (image, link) = (self.image, self.link);
+        let image = self.image;
+        let link = self.link;
         let all = image.links.topics_of(&link.name);
         let all = all.filter_map(|(id, linked)| Some((&**image.topics.get(&id)?, &**linked)));
         all.filter(|(topic, _)| self.is_asked(&topic.name)).collect()

@@ -13,7 +13,10 @@ use strandline_metadata::links::{LinkKind, LinkRole, LinkedTopic, TopicMark};
 impl Sides<'_> {
     /// The selected topics there that have no copy here.
     pub(super) async fn left_out(&self) -> Result<Vec<LinkLack>, RemoteError> {
-        let (image, link, mut found, mut names) = (self.image, self.link, Vec::new(), Vec::new());
+        let image = self.image;
+        let link = self.link;
+        let mut found = Vec::new();
+        let mut names = Vec::new();
         for (name, code) in &self.there.failed {
             if *code != UnknownTopicOrPartition && self.is_outside(name) {
                 let error = RemoteError::Code(*code);
@@ -61,7 +64,8 @@ impl Sides<'_> {
 
     /// The topics here that should have a copy there, and are not in the link.
     pub(super) fn only_here(&self) -> Vec<LinkLack> {
-        let (image, link) = (self.image, self.link);
+        let image = self.image;
+        let link = self.link;
         let topics: Vec<_> = match link.kind {
             LinkKind::Kafka => only_here(image, link).collect(),
             _ if image.links.role(&link.name) == Some(LinkRole::Primary) => image.topics.values().collect(),
@@ -88,7 +92,8 @@ impl Sides<'_> {
     }
 
     fn compare_topic(&self, topic: &Topic, linked: &LinkedTopic) -> Option<LinkLack> {
-        let (name, goes_there) = (&*topic.name, self.goes_there(topic, linked));
+        let name = &*topic.name;
+        let goes_there = self.goes_there(topic, linked);
         if !self.there.topics.contains_key(name) {
             return Some(
                 match self.there.failed.get(name).filter(|code| **code != UnknownTopicOrPartition) {
@@ -113,7 +118,8 @@ impl Sides<'_> {
             let mark = linked.mark.clone().filter(|_| linked.is_stopped()).unwrap_or(TopicMark::Recreated);
             return Some(lasting(Kind::Stopped, name, format!("topic '{name}' has stopped: {mark}")));
         };
-        let (own, other) = (topic.partitions as usize, there.partitions.len());
+        let own = topic.partitions as usize;
+        let other = there.partitions.len();
         let counts = format!("the number of partitions of topic '{name}' is {own} here and {other} there");
         if own < other && !linked.state.pulls() && self.link.kind == LinkKind::Kafka {
             let remedy = "add the others here, then run `strandline migrate strays --add`";
@@ -138,7 +144,8 @@ impl Sides<'_> {
 
     /// The losses that the link has stored.
     pub(super) fn losses(&self) -> Vec<LinkLack> {
-        let (missed, mut found) = (losses::missed(self.image, &self.link.name), Vec::new());
+        let missed = losses::missed(self.image, &self.link.name);
+        let mut found = Vec::new();
         for (topic, linked) in self.members() {
             let name = &*topic.name;
             let accept = "accept that with `verify --accept-losses`";

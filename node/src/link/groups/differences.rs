@@ -63,7 +63,8 @@ async fn compare(
     topics: &[String],
 ) -> Result<BTreeMap<Arc<str>, Lacks>, ServeError> {
     links.context.metadata.linearize().await?;
-    let (groups, mut found) = (Vec::from_iter(groups), BTreeMap::new());
+    let groups = Vec::from_iter(groups);
+    let mut found = BTreeMap::new();
     for part in groups.chunks(GROUPS_AT_ONCE) {
         let exchange = Exchange::new(links, &link.name)?;
         for (group, compared) in part.iter().zip(exchange.compare(part, Purpose::Count).await) {

@@ -168,7 +168,8 @@ impl<'a> Exchange<'a> {
                 waits = gate.limit(self, copies).await;
             }
             let advancing: BTreeSet<_> = copies.iter().flat_map(|(_, copy)| copy.advancing()).collect();
-            let (ends, mut outcomes) = (self.ends_here(advancing).await, Vec::new());
+            let ends = self.ends_here(advancing).await;
+            let mut outcomes = Vec::new();
             for part in copies.chunks_mut(GROUPS_AT_ONCE) {
                 let stores: Vec<_> =
                     part.iter_mut().map(|(group, copy)| self.store(group, copy, &ends)).collect();
@@ -218,7 +219,9 @@ impl<'a> Exchange<'a> {
         copy.limit(|tp| ends.get(&tp).copied());
         let offsets = copy.offsets(self.links.context.clock.wall_ms());
         for part in offsets.chunks(OFFSETS_PER_STEP) {
-            let (link, group, seen) = (self.link.name.clone(), group.clone(), copy.seen);
+            let link = self.link.name.clone();
+            let group = group.clone();
+            let seen = copy.seen;
             let command = Command::CopyOffsets { link, group, offsets: part.to_vec(), seen };
             match self.links.context.metadata.propose(command, STEP_DEADLINE).await {
                 Err(ServeError::Rejected(Rejection::Outdated { .. })) => {
@@ -243,7 +246,8 @@ impl<'a> Exchange<'a> {
         let changed: Vec<_> = merge.sends.keys().copied().collect();
         let mut outcome = if merge.held.is_empty() { Ok(()) } else { Err(Unequal::SetBack) };
         for part in changed.chunks(OFFSETS_PER_STEP) {
-            let (mut partitions, mut offsets) = (Vec::new(), Vec::new());
+            let mut partitions = Vec::new();
+            let mut offsets = Vec::new();
             for (tp, end) in part.iter().zip(self.ends_there(part).await) {
                 // A consumer that starts above the end there resets its position, and may skip records.
                 let Ok(end) = end.map_err(|why| outcome = Err(why)) else { continue };
@@ -280,7 +284,8 @@ impl<'a> Exchange<'a> {
 
     /// Agrees on the side on which a group runs.
     pub async fn move_group(&self, group: &Arc<str>, is_here: bool) -> Result<(), ServeError> {
-        let (link, moved) = (self.link.name.clone(), vec![group.clone()]);
+        let link = self.link.name.clone();
+        let moved = vec![group.clone()];
         let (here, there) = if is_here { (moved, Vec::new()) } else { (Vec::new(), moved) };
         self.links
             .context

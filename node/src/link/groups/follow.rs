@@ -122,7 +122,8 @@ impl Follower {
 
     /// Exchanges the offsets of these groups.
     async fn follow(&mut self, link: &str, names: &[Arc<str>], purpose: Purpose) {
-        let (links, mut copies) = (self.links.clone(), Vec::new());
+        let links = self.links.clone();
+        let mut copies = Vec::new();
         let began_ms = links.context.now_ms();
         let mut sent = Vec::new();
         for part in names.chunks(GROUPS_AT_ONCE) {

@@ -154,13 +154,15 @@ impl Links {
         group: &Arc<str>,
         is_join: bool,
     ) -> Result<(), ServeError> {
-        let (deadline, recheck_deadline) =
-            (Instant::now() + MOVE_DEADLINE, Instant::now() + RECHECK_DEADLINE);
+        let deadline = Instant::now() + MOVE_DEADLINE;
+        let recheck_deadline = Instant::now() + RECHECK_DEADLINE;
         let lock = self.arrivals.lock_of(group);
         let busy =
             |_| ServeError::ClusterNotReady(format!("group '{group}' is still moving here; try again"));
         let _turn = timeout_at(deadline + MOVE_DEADLINE, lock.lock()).await.map_err(busy)?;
-        let (mut outcome, mut gate, mut is_read) = (Err(Unequal::NoAnswer), Gate::default(), false);
+        let mut outcome = Err(Unequal::NoAnswer);
+        let mut gate = Gate::default();
+        let mut is_read = false;
         loop {
             let Ok(exchange) = Exchange::new(self, link) else { return Ok(()) };
             if !must_ask(&exchange.image, link, group, is_join) {
@@ -238,7 +240,8 @@ impl Links {
     /// Lets a group without members here run there again, after its last offsets have arrived there.
     pub async fn return_group(self: &Arc<Self>, link: &str, group: &str) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
-        let (group, deadline): (Arc<str>, _) = (group.into(), Instant::now() + MOVE_DEADLINE);
+        let group: Arc<str> = group.into();
+        let deadline = Instant::now() + MOVE_DEADLINE;
         let exchange = Exchange::new(self, link)?;
         if exchange.image.is_group_in_use(&group) {
             return Err(ServeError::LinkRefused(format!(

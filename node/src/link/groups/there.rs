@@ -42,7 +42,8 @@ pub async fn list(
     let request = ListGroupsRequest::default();
     let calls: Vec<_> =
         brokers.keys().map(|id| in_time(remote.call(Target::Broker(*id), 1..=4, &request))).collect();
-    let (mut groups, mut outcome) = (BTreeSet::new(), Ok(()));
+    let mut groups = BTreeSet::new();
+    let mut outcome = Ok(());
     for answer in join_all(calls).await {
         match answer.and_then(|answer| Ok(RemoteError::check(answer.error_code).map(|()| answer)?)) {
             Ok(answer) => {
@@ -80,7 +81,8 @@ async fn ask_coordinators<T, F: Future<Output = Result<Answers<T>, Unequal>>>(
     ask: impl Fn(i32, Vec<Arc<str>>) -> F,
 ) -> Answers<T> {
     let found: Vec<_> = groups.iter().map(|group| in_time(remote.resolve(Target::Group(group)))).collect();
-    let (mut answers, mut by_broker) = (Answers::new(), BTreeMap::<i32, Vec<Arc<str>>>::new());
+    let mut answers = Answers::new();
+    let mut by_broker = BTreeMap::<i32, Vec<Arc<str>>>::new();
     for (group, broker) in groups.iter().zip(join_all(found).await) {
         match broker {
             Ok(broker) => by_broker.entry(broker).or_default().push(group.clone()),
@@ -162,10 +164,12 @@ async fn members_at(
     broker: i32,
     groups: Vec<Arc<str>>,
 ) -> Result<Answers<u32>, RemoteError> {
-    let (target, ids) = (Target::Broker(broker), groups.iter().map(|group| GroupId(text(group))).collect());
+    let target = Target::Broker(broker);
+    let ids = groups.iter().map(|group| GroupId(text(group))).collect();
     let count = |members: usize| u32::try_from(members).unwrap_or(u32::MAX);
     let classic = remote.call(target, 1..=5, &DescribeGroupsRequest::default().with_groups(ids)).await?;
-    let (mut answers, mut others) = (Answers::new(), Vec::new());
+    let mut answers = Answers::new();
+    let mut others = Vec::new();
     for one in classic.groups {
         let found = exists(remote, one.group_id.as_str(), one.error_code);
         // A group of the consumer protocol (KIP-848) looks like a missing one here.
@@ -204,7 +208,8 @@ pub async fn newest_metadata(remote: &Remote, group: &Arc<str>) -> Result<Metada
 
 /// Reads the high watermarks of all topics in `metadata`, in its leader epochs: a replaced leader has a lower one.
 pub async fn high_watermarks(remote: &Remote, metadata: &Metadata) -> Ends {
-    let (mut ends, mut requests) = (Ends::new(), BTreeMap::new());
+    let mut ends = Ends::new();
+    let mut requests = BTreeMap::new();
     for (name, topic) in &metadata.topics {
         ends.insert(name.clone(), vec![None; topic.partitions.len()]);
         let mut by_leader: BTreeMap<i32, Vec<_>> = BTreeMap::new();

@@ -44,7 +44,8 @@ async fn date(copy: &PartitionCopy) -> Option<()> {
     let tail =
         survey::tail(&copy.partition, copy.epoch, ends.log_start..ends.high_watermark, 1).await.ok()?;
     let context = &copy.links.context;
-    let (wall_ms, now_ms) = (context.clock.wall_ms(), context.now_ms() as i64);
+    let wall_ms = context.clock.wall_ms();
+    let now_ms = context.now_ms() as i64;
     // A timestamp in the future says nothing.
     let written_ms = tail.newest_ms.filter(|at_ms| (0..=wall_ms).contains(at_ms));
     copy.inspect(|state| {

@@ -144,7 +144,9 @@ impl Fetcher {
         let lacks_disk = self.puller.lacks_disk();
         // Without fetches only a join learns of a higher log start there, which frees space here.
         let rejoins = lacks_disk && self.is_look_due();
-        let (mut joins, mut fetches, mut is_busy) = (Vec::new(), Vec::new(), false);
+        let mut joins = Vec::new();
+        let mut fetches = Vec::new();
+        let mut is_busy = false;
         for step in self.steps() {
             match step.want {
                 Want::Nothing => {}
@@ -194,13 +196,15 @@ impl Fetcher {
             };
             (step.copy.key(), position)
         };
-        let (wanted, limit) = (fetches.iter().map(position).collect(), self.response_limit());
+        let wanted = fetches.iter().map(position).collect();
+        let limit = self.response_limit();
         let mut request = self.fetch_session.request(version, wanted);
         if version >= TOPIC_IDS && self.puller.link().is_some_and(|link| link.kind == LinkKind::Strandline) {
             request.unknown_tagged_fields.insert(STATE_TAG, bytes::Bytes::new());
         }
         let request = request.with_max_bytes(limit as i32).with_max_wait_ms(wait.as_millis() as i32);
-        let (began, asked_at_ms) = (Instant::now(), self.puller.links.context.now_ms());
+        let began = Instant::now();
+        let asked_at_ms = self.puller.links.context.now_ms();
         let response = session.call(version, &request, FETCH_TIMEOUT).await;
         let is_too_large = match &response {
             Ok(response) => response.throttle_time_ms > 0 && response.responses.is_empty(),
@@ -217,7 +221,8 @@ impl Fetcher {
         self.puller.throttle.spend(bytes as u64, 0);
         // A broker may not even look at the partitions for which its response has no room.
         let is_small = bytes < limit / 2;
-        let (mut answers, now_ms) = (Vec::new(), self.puller.links.context.now_ms());
+        let mut answers = Vec::new();
+        let now_ms = self.puller.links.context.now_ms();
         for (step, _) in &fetches {
             match partitions.remove(&step.copy.key()) {
                 Some(data) => answers.push(self.take(step, data, asked_at_ms)),

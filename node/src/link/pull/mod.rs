@@ -75,7 +75,8 @@ pub async fn run(links: Arc<Links>, name: Arc<str>) {
     tasks.spawn(sources::run(puller.clone()).boxed());
     tasks.spawn(rewind::run(puller.clone()).boxed());
     tasks.spawn(explain::run(puller.clone()).boxed());
-    let (mut changes, mut ticks) = (puller.links.changes(), every(TICK));
+    let mut changes = puller.links.changes();
+    let mut ticks = every(TICK);
     let mut fetchers: BTreeMap<i32, AbortHandle> = BTreeMap::new();
     let mut is_current = false;
     loop {
@@ -117,10 +118,13 @@ impl Puller {
 
     /// Starts and ends copies as the image says. Returns `false` if a leadership here has yet to begin.
     fn follow_image(&self) -> bool {
-        let (context, image) = (&self.links.context, self.links.context.image());
+        let context = &self.links.context;
+        let image = self.links.context.image();
         let mut before = self.copies.lock().clone();
-        let (mut copies, mut is_current) = (BTreeMap::new(), true);
-        let (mut begun, mut all) = (Vec::new(), 0u64);
+        let mut copies = BTreeMap::new();
+        let mut is_current = true;
+        let mut begun = Vec::new();
+        let mut all = 0u64;
         let pulled = image.links.topics_of(&self.name).filter(|(_, it)| it.state.pulls() && !it.is_stopped());
         for (id, linked) in pulled {
             let Some(topic) = image.topics.get(&id) else { continue };

@@ -91,7 +91,8 @@ impl PartitionCopy {
     /// Takes the leader there, or the reason why none is known. Returns whether the copy has another source now.
     pub fn locate(&self, found: Result<Source, Hindrance>) -> bool {
         let mut state = self.state.lock();
-        let (before, is_in_contact) = (state.source, state.pull.is_in_contact());
+        let before = state.source;
+        let is_in_contact = state.pull.is_in_contact();
         let epoch = before.and_then(|source| source.leader_epoch);
         match found {
             _ if state.has_ended => {}
@@ -114,7 +115,8 @@ impl PartitionCopy {
     /// Returns the next step, unless the leader there is unknown.
     pub fn step(self: &Arc<Self>, now_ms: u64) -> Option<Step> {
         let state = self.state.lock();
-        let (want, attempt) = (state.pull.want(now_ms), state.pull.attempt());
+        let want = state.pull.want(now_ms);
+        let attempt = state.pull.attempt();
         Some(Step { copy: self.clone(), source: state.source?, want, attempt })
     }
 
@@ -159,7 +161,8 @@ impl PartitionCopy {
             .or(blocker.map(|(_, text)| text.as_str()))
             .or(pull.awaits_acknowledgements().then_some(followers));
         let complete_at_ms = pull.complete_at_ms().map(|at_ms| at_ms as i64).or(state.dated_ms);
-        let (tp, is_running) = (self.partition.tp(), !state.has_ended);
+        let tp = self.partition.tp();
+        let is_running = !state.has_ended;
         self.links.board.update(tp, self.epoch, self.linked.state, |progress| {
             let stopped = pull.stopped().filter(|_| is_running);
             if let Some(reason) = stopped.filter(|_| progress.stopped.is_none()) {

@@ -75,7 +75,8 @@ pub async fn compare_answer(
     let rules = ComparisonRules { compacted: own.ends.is_compacted, ignores_timestamps };
     let bytes = own.batches.len() + record_bytes(&data);
     let compare = move || {
-        let (here, there) = (own.committed(), committed_in(&data, own.from, &skips));
+        let here = own.committed();
+        let there = committed_in(&data, own.from, &skips);
         if let Some(unreadable) = here.unreadable.filter(|_| here.batches.is_empty()) {
             return Err(ServeError::Storage(unreadable.to_string()));
         }
@@ -145,7 +146,8 @@ pub(super) async fn compare(step: &Step, from: Offset, records_end: Offset, data
             None if unreadable.is_some() => comparison.end.max(first_end),
             None => comparison.end,
         };
-        let (has_equal, differs) = (comparison.equal > 0, comparison.difference.is_some());
+        let has_equal = comparison.equal > 0;
+        let differs = comparison.difference.is_some();
         Ok::<_, ServeError>(Compared { upto, has_equal, differs })
     };
     match compared.await {
@@ -194,8 +196,8 @@ pub(super) async fn fill(puller: &Puller, step: &Step, offsets: Range<Offset>, m
             return step.fail(Hindrance::Stopped(format!("the other log begins too far ahead: {error}")));
         }
     };
-    let (context, lost) =
-        (&puller.links.context, Offset(offsets.end.get().saturating_sub_unsigned(missed))..offsets.end);
+    let context = &puller.links.context;
+    let lost = Offset(offsets.end.get().saturating_sub_unsigned(missed))..offsets.end;
     if missed > 0
         && let Err(error) = losses::note_missed(context, step.copy.partition.tp(), lost, false).await
     {
@@ -213,7 +215,8 @@ pub(super) async fn fill(puller: &Puller, step: &Step, offsets: Range<Offset>, m
 
 /// Appends batches at the log end. Returns whether it did.
 async fn write(step: &Step, batches: CommittedBatches) -> bool {
-    let (end, bytes) = (batches.end(), batches.bytes().len() as u64);
+    let end = batches.end();
+    let bytes = batches.bytes().len() as u64;
     if batches.is_empty() || step.report(Pull::appending).is_none() {
         return false;
     }

@@ -165,7 +165,8 @@ fn objection(
 }
 
 async fn cut(puller: &Puller, step: &Step, Divergence { at, end, .. }: Divergence) {
-    let (tp, leader_epoch) = (step.copy.partition.tp(), step.copy.epoch);
+    let tp = step.copy.partition.tp();
+    let leader_epoch = step.copy.epoch;
     let command = Command::RewindPartition { tp, leader_epoch, offset: at };
     match puller.links.context.metadata.propose(command, PROPOSE_DEADLINE).await {
         Ok(_) => {

@@ -150,8 +150,8 @@ mod tests {
 
     #[test]
     fn a_session_sends_only_changes_and_begins_again_when_the_broker_has_lost_it() {
-        let (mut session, response) =
-            (FetchSession::default(), || FetchResponse::default().with_session_id(9));
+        let mut session = FetchSession::default();
+        let response = || FetchResponse::default().with_session_id(9);
         assert_eq!(named(&session.request(12, wanted(&[(0, 0), (1, 0), (2, 0)]))), [0, 1, 2]);
         assert!(!session.answered(response()).unwrap().omits_unchanged);
         let request = session.request(12, wanted(&[(0, 0), (1, 5)]));

@@ -21,7 +21,8 @@ pub const BROKER_PATIENCE: Duration = Duration::from_secs(2);
 const PROBLEM: &str = "pull";
 
 pub async fn run(puller: Arc<Puller>) {
-    let (mut brokers, mut turn) = (Vec::new(), 0usize);
+    let mut brokers = Vec::new();
+    let mut turn = 0usize;
     let mut all_at = Instant::now();
     loop {
         let mut copies = puller.copies();

@@ -22,14 +22,16 @@ pub(super) async fn check(
     fetched: &[u8],
     batches: &CommittedBatches,
 ) -> Result<(), ServeError> {
-    let (context, ends) = (&*puller.links.context, copy.partition.copy_ends()?);
+    let context = &*puller.links.context;
+    let ends = copy.partition.copy_ends()?;
     if ends.log_start == ends.log_end {
         copy.inspect(|state| state.empty_at_ms = Some(context.now_ms()));
     }
     if !ends.is_compacted || !has_gap(fetched, batches) {
         return Ok(());
     }
-    let (image, id) = (context.image(), copy.partition.tp().topic);
+    let image = context.image();
+    let id = copy.partition.tp().topic;
     let is_marked = image.links.topic(id).is_none_or(|linked| linked.mark.is_some());
     let Some(topic) = image.topics.get(&id).filter(|_| !is_marked) else { return Ok(()) };
     let behind_ms = behind_ms(copy, topic, ends.log_start..ends.log_end).await?;
@@ -76,7 +78,8 @@ async fn behind_ms(
 
 /// Compares with the setting there, which `--hold-deletes` or a broker's default may make another than the one here.
 async fn outlasts_tombstones(puller: &Puller, topic: &Topic, behind_ms: u64) -> bool {
-    let (links, now_ms) = (&puller.links, puller.links.context.now_ms());
+    let links = &puller.links;
+    let now_ms = puller.links.context.now_ms();
     let known = puller.delete_retentions.lock().get(&topic.id).copied();
     if known
         .is_some_and(|(retention_ms, at_ms)| behind_ms <= retention_ms && now_ms < at_ms + RETENTION_KNOWN_MS)

@@ -59,7 +59,8 @@ pub(super) async fn begin_joins(session: &Session, steps: &[Step]) -> Result<(),
             }
         };
         let both = || {
-            let (start_there, end_there) = (starts.bound(step)?, ends.bound(step)?);
+            let start_there = starts.bound(step)?;
+            let end_there = ends.bound(step)?;
             let first = if since_ms.is_some() { firsts.get(step)? } else { Offset::ZERO };
             // Without a record that is late enough, the copy begins at the end.
             let since = own.since.min(if first < Offset::ZERO { end_there } else { first });
@@ -76,9 +77,11 @@ pub(super) async fn begin_joins(session: &Session, steps: &[Step]) -> Result<(),
 /// Returns this side's offsets, and the time from which to copy if the log has yet to be started there. In that case
 /// `since` is the offset of its first record: a time never removes records that were copied.
 async fn own_side(step: &Step) -> Result<(Survey, Option<i64>), ServeError> {
-    let (partition, epoch) = (&step.copy.partition, step.copy.epoch);
+    let partition = &step.copy.partition;
+    let epoch = step.copy.epoch;
     let ends = partition.copy_ends()?;
-    let (start, end) = (ends.log_start, ends.log_end);
+    let start = ends.log_start;
+    let end = ends.log_end;
     let Tail { first: tail, records_end, .. } = tail(partition, epoch, start..end, TAIL_BATCHES).await?;
     let since_ms = step.copy.linked.since_ms.filter(|_| start == Offset::ZERO);
     let since = match since_ms {
@@ -96,8 +99,8 @@ pub async fn tail(
     offsets: std::ops::Range<Offset>,
     batches: usize,
 ) -> Result<Tail, ServeError> {
-    let (mut tail, mut found) =
-        (Tail { first: offsets.end, records_end: offsets.end, bytes: 0, newest_ms: None }, 0);
+    let mut tail = Tail { first: offsets.end, records_end: offsets.end, bytes: 0, newest_ms: None };
+    let mut found = 0;
     for _ in 0..TAIL_READS_MAX {
         if tail.first <= offsets.start || found >= batches || found >= 2 && tail.bytes >= TAIL_BYTES_MAX {
             break;

@@ -116,7 +116,8 @@ impl Copier {
 
     async fn step(&mut self) -> Result<(), Failure> {
         let partition = self.way.links.broker.partition_or_error(self.of.tp)?;
-        let (now_ms, ends) = (self.now_ms(), partition.copy_ends()?);
+        let now_ms = self.now_ms();
+        let ends = partition.copy_ends()?;
         if ends.leader_epoch != self.of.epoch {
             return Err(Failure::Waiting("the leader is changing".to_owned()));
         }
@@ -140,7 +141,9 @@ impl Copier {
         let own = partition
             .read_for_copy(self.of.epoch, self.position, self.read_bytes, ReadUpTo::StableEnd)
             .await?;
-        let (shape, stamp, begins) = (self.shape, self.sequencer.stamp(), self.sequencer.begins());
+        let shape = self.shape;
+        let stamp = self.sequencer.stamp();
+        let begins = self.sequencer.begins();
         let next = move |own: OwnBatches| committed(&own).map(|log| shape.next(&log, stamp, begins));
         let next = compute(&way.links, own.batches.len(), move || next(own)).await??;
         let kept = if let Some(Outgoing::Records { batch, .. }) = &next { batch.len() } else { 0 };
@@ -154,7 +157,8 @@ impl Copier {
 
     async fn send(&mut self, partition: &Partition, batch: Bytes, count: i32) -> Result<(), Failure> {
         use ResponseError::*;
-        let (bytes, position) = (batch.len(), self.position);
+        let bytes = batch.len();
+        let position = self.position;
         self.read_bytes = (4 * bytes).clamp(READ_BYTES_MIN, READ_BYTES_MAX);
         self.way.rate.spend(bytes as u64, 0);
         let refusal =
@@ -239,8 +243,11 @@ impl Copier {
 
     /// Finds the end of the log there, and compares the logs before it.
     async fn survey(&mut self, partition: &Partition) -> Result<(), Failure> {
-        let (way, of, remote) = (self.way.clone(), self.of.clone(), self.way.remote()?);
-        let (there, end) = ((&*of.topic, of.tp.partition.0), self.end_there(&remote).await?);
+        let way = self.way.clone();
+        let of = self.of.clone();
+        let remote = self.way.remote()?;
+        let there = (&*of.topic, of.tp.partition.0);
+        let end = self.end_there(&remote).await?;
         let version =
             remote.version::<ProduceRequest>(Target::Leader(there.0, there.1), PRODUCE_VERSIONS).await?;
         self.shape.has_zstd = version >= KNOWS_ZSTD;
@@ -292,7 +299,8 @@ impl Copier {
             (survey, compared) = compute(&way.links, bytes, compare).await??;
             compared.map_err(|divergence| self.diverged(divergence, end))?;
         }
-        let (found, log_end) = (survey.finish(), partition.copy_ends()?.log_end);
+        let found = survey.finish();
+        let log_end = partition.copy_ends()?.log_end;
         if end > log_end {
             return Err(differs_at(log_end));
         }
@@ -334,7 +342,8 @@ impl Copier {
         if let Some(partition) = self.way.links.broker.partition(self.of.tp).filter(|_| is_given_up) {
             let _ = partition.release_below(self.of.epoch, None);
         }
-        let (topic, partition) = (self.of.topic.clone(), self.of.tp.partition.0);
+        let topic = self.of.topic.clone();
+        let partition = self.of.tp.partition.0;
         match failure {
             Failure::Waiting(reason) => {
                 self.report(|progress| (progress.joined, progress.waiting) = (false, Some(reason)));

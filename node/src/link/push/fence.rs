@@ -34,7 +34,8 @@ pub(super) type Checked = Option<(Topics, Topics, Instant)>;
 
 /// Adds and removes rules there until they match the link.
 pub(super) async fn maintain(round: &Round<'_>, checked: &mut Checked) -> Result<(), RoundError> {
-    let (image, link) = (&round.image, &round.link);
+    let image = &round.image;
+    let link = &round.link;
     if link.fence || image.links.topics_of(&link.name).any(|(_, it)| it.state == LinkState::Closing) {
         round.links.board.set_problem(&link.name, LIFTED, None);
     }
@@ -105,7 +106,9 @@ async fn locked_out(image: &Image, remote: &Remote, topics: &Topics) -> Result<T
 
 /// Ends the fence. Closing topics go back to copying first, so that none opens without the fence that was ordered.
 async fn lift(round: &Round<'_>, locked: Topics) -> Result<(), RoundError> {
-    let (image, link, now_ms) = (&round.image, &round.link, round.links.context.clock.wall_ms());
+    let image = &round.image;
+    let link = &round.link;
+    let now_ms = round.links.context.clock.wall_ms();
     let mut changes = Vec::new();
     for (id, linked) in image.links.topics_of(&link.name).filter(|(_, it)| it.state == LinkState::Closing) {
         changes.push(LinkTopicChange::new(id, Some(linked.in_state(LinkState::Copying, now_ms))));

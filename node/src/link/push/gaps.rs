@@ -255,7 +255,8 @@ async fn abort_empty(
     (producer, epoch): (messages::ProducerId, i16),
     of: &Assignment,
 ) -> Result<(), RemoteError> {
-    let ((topic, partition), target) = (of.there(), Target::Transaction(id));
+    let (topic, partition) = of.there();
+    let target = Target::Transaction(id);
     let topic =
         AddPartitionsToTxnTopic::default().with_name(topic_name(topic)).with_partitions(vec![partition]);
     let add = AddPartitionsToTxnRequest::default()
@@ -283,7 +284,8 @@ async fn abort_empty(
 
 /// Asks until the answer is yes, for at most [`COMPLETION_TIMEOUT`].
 async fn poll<F: Future<Output = Result<bool, RemoteError>>>(ask: impl Fn() -> F) -> Result<(), RemoteError> {
-    let (deadline, mut pause) = (Instant::now() + COMPLETION_TIMEOUT, POLL_MIN);
+    let deadline = Instant::now() + COMPLETION_TIMEOUT;
+    let mut pause = POLL_MIN;
     while !ask().await? {
         if Instant::now() >= deadline {
             return Err(UNANSWERED);

@@ -90,12 +90,14 @@ pub(super) async fn run(links: Arc<Links>, name: Arc<str>) {
 
 /// Keeps one task for each partition that this node copies back.
 async fn supervise(way: &Arc<WayBack>) {
-    let (mut changes, mut tasks) = (way.links.changes(), JoinSet::new());
+    let mut changes = way.links.changes();
+    let mut tasks = JoinSet::new();
     let mut running: BTreeMap<TopicPartition, (Assignment, AbortHandle)> = BTreeMap::new();
     // While no partition can be copied: the time at which retention and compaction stop waiting.
     let mut hold_until: Option<Instant> = None;
     loop {
-        let (image, now) = (way.links.context.image(), Instant::now());
+        let image = way.links.context.image();
+        let now = Instant::now();
         hold_until =
             way.rests(&image).then(|| hold_until.unwrap_or(now + Duration::from_millis(HOLD_MAX_MS)));
         let is_given_up = hold_until.is_some_and(|until| until <= now);
@@ -148,7 +150,9 @@ impl WayBack {
                     let _ =
                         self.links.broker.partition(tp).map(|partition| partition.release_below(epoch, None));
                 } else if let Some(producer) = link.producer.filter(|_| !link.paused) {
-                    let (topic, state, opened_at) = (topic.name.clone(), linked.state, opened_at(linked, tp));
+                    let topic = topic.name.clone();
+                    let state = linked.state;
+                    let opened_at = opened_at(linked, tp);
                     assigned.insert(tp, Assignment { tp, topic, epoch, state, opened_at, producer });
                 }
             }
@@ -204,7 +208,8 @@ async fn fetch(
     let aborted = data.aborted_transactions.unwrap_or_default().into_iter();
     let aborted: Vec<_> =
         aborted.map(|one| (ProducerId(one.producer_id.0), Offset(one.first_offset))).collect();
-    let (fetched, upto) = (bytes.clone(), Some(Offset(data.last_stable_offset)));
+    let fetched = bytes.clone();
+    let upto = Some(Offset(data.last_stable_offset));
     let convert =
         move || FetchedBatches { bytes: &fetched, from, upto, aborted: &aborted, skips: &[] }.committed();
     let conversion = compute(links, bytes.len(), convert).await.ok();

@@ -113,7 +113,8 @@ impl Ask {
 
 impl Delivery {
     pub async fn run(mut self) {
-        let (mut lanes, mut requests) = (BTreeMap::<LaneKey, Lane>::new(), JoinSet::new());
+        let mut lanes = BTreeMap::<LaneKey, Lane>::new();
+        let mut requests = JoinSet::new();
         let mut arrived = Vec::new();
         loop {
             tokio::select! {
@@ -133,8 +134,9 @@ impl Delivery {
             }
             for (&key, lane) in lanes.iter_mut().filter(|(_, lane)| !lane.is_busy && !lane.waiting.is_empty())
             {
-                let (remote, jobs, mut session) =
-                    (remote_of(&self.links, &self.name), lane.take(), lane.session.take());
+                let remote = remote_of(&self.links, &self.name);
+                let jobs = lane.take();
+                let mut session = lane.session.take();
                 lane.is_busy = true;
                 requests.spawn(async move {
                     deliver(remote, key.0, &mut session, jobs).await;

@@ -70,7 +70,8 @@ struct Memory {
 }
 
 pub(super) async fn run(links: &Links, name: &Arc<str>) {
-    let (mut changes, mut memory) = (links.changes(), Memory::default());
+    let mut changes = links.changes();
+    let mut memory = Memory::default();
     loop {
         let image = links.context.image();
         let is_led = |link: &Arc<Link>| link.kind == LinkKind::Kafka && links.context.raft.is_leader();
@@ -146,7 +147,8 @@ impl Round<'_> {
             }
             checked => checked?,
         }
-        let (id, epoch) = (ProducerId(response.producer_id.0), ProducerEpoch(response.producer_epoch));
+        let id = ProducerId(response.producer_id.0);
+        let epoch = ProducerEpoch(response.producer_epoch);
         if id.0 < 0 || epoch.0 < 0 {
             return Err(RoundError::Lasting(format!(
                 "the other cluster has allotted id {} with epoch {}",
@@ -164,7 +166,8 @@ impl Round<'_> {
             return Ok(());
         }
         let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
-        let (there, mut failures) = (self.remote.metadata(Some(&names)).await?, Vec::new());
+        let there = self.remote.metadata(Some(&names)).await?;
+        let mut failures = Vec::new();
         for topic in topics {
             match self.create_topic(topic, &there).await {
                 Err(RoundError::There(error)) if error.is_transient() => {
@@ -208,7 +211,8 @@ impl Round<'_> {
         let opened_at = vec![Offset::ZERO; partitions.len().min(topic.partitions as usize)];
         let linked =
             LinkedTopic { opened_at, ..LinkedTopic::new(&self.link, existing.id, LinkState::Open, now_ms) };
-        let (link, changes) = (self.link.name.clone(), vec![LinkTopicChange::new(topic.id, Some(linked))]);
+        let link = self.link.name.clone();
+        let changes = vec![LinkTopicChange::new(topic.id, Some(linked))];
         Ok(self.propose(Command::SetLinkTopics { link, changes, seen: self.image.index }).await?)
     }
 
@@ -235,7 +239,8 @@ impl Round<'_> {
         let larger = pushed.filter_map(|(id, linked)| {
             self.image.topics.get(&id).filter(|topic| topic.partitions > known(id, linked))
         });
-        let (larger, mut failures) = (larger.take(CHANGES_MAX).collect::<Vec<_>>(), Vec::new());
+        let larger = larger.take(CHANGES_MAX).collect::<Vec<_>>();
+        let mut failures = Vec::new();
         for topic in larger {
             let wanted = CreatePartitionsTopic::default().with_name(topic_name(&topic.name));
             let wanted = vec![wanted.with_count(topic.partitions).with_assignments(None)];

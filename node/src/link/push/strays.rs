@@ -84,7 +84,8 @@ pub async fn add(
     };
     let partition = links.broker.partition_or_error(tp)?;
     let first = found.batches.first().map_or(0, |(header, _)| header.base_offset().get());
-    let (id, epoch) = (ProducerId(STRAY_PRODUCER | first), ProducerEpoch(0));
+    let id = ProducerId(STRAY_PRODUCER | first);
+    let epoch = ProducerEpoch(0);
     let mut records = 0;
     for (header, batch) in &found.batches {
         let mut from = header.base_offset();
@@ -107,7 +108,8 @@ pub async fn add(
     let image = links.context.image();
     let mut linked = LinkedTopic::clone(image.links.topic(tp.topic).unwrap_or(linked));
     linked.strays_added.entry(tp.partition).and_modify(|added| *added = next.max(*added)).or_insert(next);
-    let (link, changes) = (linked.link.clone(), vec![LinkTopicChange::new(tp.topic, Some(linked))]);
+    let link = linked.link.clone();
+    let changes = vec![LinkTopicChange::new(tp.topic, Some(linked))];
     links
         .context
         .metadata
@@ -157,10 +159,12 @@ async fn find(
     let equal_to = links.board.progress(tp, agreed.leader_epoch, linked.state).end_there;
     let known = [from, equal_to, linked.strays_added.get(&tp.partition).copied()];
     let first = known.into_iter().flatten().fold(opened_at(linked, tp), Offset::max);
-    let (remote, there) = (links.remotes.get(link), (&*topic.name, tp.partition.0));
+    let remote = links.remotes.get(link);
+    let there = (&*topic.name, tp.partition.0);
     let writer = link.producer.map_or(ProducerId(-1), |producer| producer.id);
     let search = async {
-        let (mut from, deadline) = (first, Instant::now() + SEARCH_TIME);
+        let mut from = first;
+        let deadline = Instant::now() + SEARCH_TIME;
         while Instant::now() < deadline {
             if until.is_some_and(|until| from >= until) {
                 return Ok(Found { batches: Vec::new(), next: None });

@@ -180,7 +180,8 @@ fn settings_of(file: ClientProperties) -> (Option<LinkTls>, Option<LinkSasl>) {
         verify_host: tls.verify_host,
     });
     let sasl = file.sasl.map(|properties::Sasl { mechanism, user, password, token_url, scope }| {
-        let (user, password): (Arc<str>, _) = (user.into(), Secret::new(password));
+        let user: Arc<str> = user.into();
+        let password = Secret::new(password);
         match (ScramMechanism::ALL.into_iter().find(|scram| scram.name() == mechanism), token_url) {
             (Some(mechanism), _) => LinkSasl::Scram { mechanism, user, password },
             (None, Some(url)) => LinkSasl::ClientCredentials {

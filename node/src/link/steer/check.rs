@@ -11,7 +11,8 @@ pub async fn gather(
     links: &Arc<Links>,
     request: v1::CheckLinkRequest,
 ) -> Result<v1::CheckLinkResponse, ServeError> {
-    let (link, image) = (settings::parse(request.settings.clone())?, links.newest_image().await?);
+    let link = settings::parse(request.settings.clone())?;
+    let image = links.newest_image().await?;
     let of_nodes = nodes::ask_all::<v1::LinkCheckNode>(links, &image, Kind::Check, &request);
     let (mut result, (answers, silent)) =
         futures::future::join(Box::pin(check::cluster(links, &link)), of_nodes).await;

@@ -148,7 +148,8 @@ struct Watched {
 
 /// Follows the ends of the copy there.
 pub async fn watch_copy(links: &Links, name: &str) {
-    let (mut interval, mut watched) = (every(INTERVAL), Vec::new());
+    let mut interval = every(INTERVAL);
+    let mut watched = Vec::new();
     loop {
         interval.tick().await;
         let image = links.context.image();
@@ -180,9 +181,11 @@ fn renew(links: &Links, image: &Image, link: &str, before: Vec<Watched>) -> Vec<
         before.into_iter().map(|one| ((one.partition.tp(), one.epoch), one.copy)).collect();
     let open = image.links.topics_of(link).filter(|(_, linked)| !linked.state.pulls());
     let watch = |tp| {
-        let (now_ms, partition) = (links.context.now_ms(), links.broker.partition(tp)?);
+        let now_ms = links.context.now_ms();
+        let partition = links.broker.partition(tp)?;
         let ends = partition.copy_ends().ok()?;
-        let (epoch, state) = (ends.leader_epoch, ends.link_state.filter(|state| !state.pulls())?);
+        let epoch = ends.leader_epoch;
+        let state = ends.link_state.filter(|state| !state.pulls())?;
         let mut copy = known.remove(&(tp, epoch)).unwrap_or_default();
         if ends.is_settled {
             copy.acknowledged_here(ends.high_watermark, now_ms);
@@ -246,7 +249,8 @@ impl Watched {
     }
 
     fn report(&self, links: &Links) {
-        let (copy, now_ms) = (&self.copy, links.context.now_ms());
+        let copy = &self.copy;
+        let now_ms = links.context.now_ms();
         links.board.update(self.partition.tp(), self.epoch, self.state, |progress| {
             progress.joined = copy.is_joined();
             if copy.safe_end().zip(progress.end_there).is_some_and(|(end, before)| end < before) {

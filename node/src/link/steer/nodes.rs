@@ -82,7 +82,8 @@ pub async fn ask_all<A: Message + Default>(
             (id, answer.inspect_err(|error| tracing::debug!(%error, "no response about links")).ok())
         });
     }
-    let (mut answers, mut silent) = (Vec::new(), Vec::new());
+    let mut answers = Vec::new();
+    let mut silent = Vec::new();
     for (id, answer) in join_all(calls).await {
         match answer {
             Some(answer) => answers.push((id, answer)),

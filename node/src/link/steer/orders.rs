@@ -113,7 +113,8 @@ impl Links {
                     link.name
                 )));
             }
-            let (mut changes, mut moved) = (Vec::new(), Vec::new());
+            let mut changes = Vec::new();
+            let mut moved = Vec::new();
             for (topic, linked) in movable(image, link, &request.topics)? {
                 // An open topic cannot get its way back again: the records in between may be gone.
                 let way_back = !request.no_way_back && (linked.state.pulls() || linked.way_back);
@@ -147,7 +148,8 @@ impl Links {
         let now_ms = self.context.clock.wall_ms();
         self.decide(|image| {
             let link = find_running_move(image, &request.link)?;
-            let (mut changes, mut moved) = (Vec::new(), Vec::new());
+            let mut changes = Vec::new();
+            let mut moved = Vec::new();
             for (topic, linked) in movable(image, link, &request.topics)? {
                 let state = match linked.state {
                     LinkState::Copying | LinkState::Returning => continue,

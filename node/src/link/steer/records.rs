@@ -146,7 +146,8 @@ pub(super) async fn read_lost_here(
     image: &Image,
     request: v1::ReadLostRequest,
 ) -> Result<v1::LinkRecordsResponse, ServeError> {
-    let (asked, from) = (request.range.unwrap_or_default(), Offset(request.offset));
+    let asked = request.range.unwrap_or_default();
+    let from = Offset(request.offset);
     // The client's right was checked for the name in the request.
     let is_asked = |range: &LostRange| range.id == asked.id && name_of(image, range.tp.topic) == asked.topic;
     let Some(range) = on_disk(links, Store::lost_ranges).await?.into_iter().find(is_asked) else {

@@ -70,7 +70,8 @@ fn login(wire: v1::LinkLogin) -> Result<LinkLogin, ServeError> {
         verify_host: !tls.any_host_name,
     });
     let scram = ScramMechanism::ALL.into_iter().find(|known| known.name() == mechanism);
-    let (user, password) = (Arc::from(user), Secret::new(password));
+    let user = Arc::from(user);
+    let password = Secret::new(password);
     let sasl = match (&*mechanism, scram) {
         ("", _) => None,
         (_, Some(mechanism)) => Some(LinkSasl::Scram { mechanism, user, password }),
@@ -180,9 +181,11 @@ mod tests {
     use super::*;
 
     fn settings(address: &str, mechanism: &str) -> Option<v1::LinkSettings> {
-        let (user, password) = ("ann".to_owned(), "hidden".to_owned());
+        let user = "ann".to_owned();
+        let password = "hidden".to_owned();
         let login = v1::LinkLogin { mechanism: mechanism.to_owned(), user, password, ..Default::default() };
-        let (name, bootstrap) = ("old".to_owned(), vec![address.to_owned()]);
+        let name = "old".to_owned();
+        let bootstrap = vec![address.to_owned()];
         Some(v1::LinkSettings { name, bootstrap, login: Some(login), ..Default::default() })
     }
 

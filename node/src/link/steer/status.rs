@@ -55,13 +55,16 @@ fn selected<'a>(image: &'a Image, name: &'a str) -> impl Iterator<Item = &'a Arc
 }
 
 fn merge(image: &Image, link: &Link, parts: Vec<(BrokerId, v1::LinkInfo)>) -> v1::LinkInfo {
-    let (mut reported, mut groups, mut total) =
-        (BTreeMap::new(), BTreeMap::new(), v1::LinkCounters::default());
-    let (mut problems, mut writers) = (BTreeSet::new(), BTreeMap::new());
+    let mut reported = BTreeMap::new();
+    let mut groups = BTreeMap::new();
+    let mut total = v1::LinkCounters::default();
+    let mut problems = BTreeSet::new();
+    let mut writers = BTreeMap::new();
     for (node, part) in parts {
         for topic in part.topics {
             for partition in topic.partitions {
-                let (id, number) = (topic.topic_id.clone(), partition.partition);
+                let id = topic.topic_id.clone();
+                let number = partition.partition;
                 match partition.leader {
                     Some(_) => drop(reported.insert((id, number, node), partition)),
                     None => drop(writers.insert((id, number), partition.writers_there)),
@@ -83,7 +86,8 @@ fn merge(image: &Image, link: &Link, parts: Vec<(BrokerId, v1::LinkInfo)>) -> v1
         let unreported = || v1::LinkGroupInfo { name: name.to_string(), ..Default::default() };
         groups.entry(name.to_string()).or_insert_with(unreported).runs_here = true;
     }
-    let (mut topics, mut missed) = (Vec::new(), losses::missed(image, &link.name));
+    let mut topics = Vec::new();
+    let mut missed = losses::missed(image, &link.name);
     for (id, linked) in image.links.topics_of(&link.name) {
         let mut topic = describe_topic(image, id, linked);
         let lost = missed.remove(&id).into_iter().flatten().map(|(_, text)| text);
@@ -145,7 +149,8 @@ pub async fn own(links: &Links, image: &Image, request: &v1::LinkStatusRequest) 
     let awaits_marker: BTreeSet<_> = open.chain(image.transactions.all_closing().map(|(tp, _)| tp)).collect();
     let mut parts = Vec::new();
     for link in selected(image, &request.link) {
-        let (mut topics, mut writers) = (Vec::new(), links.board.writers(&link.name));
+        let mut topics = Vec::new();
+        let mut writers = links.board.writers(&link.name);
         for (id, linked) in image.links.topics_of(&link.name) {
             let led = partitions_of(image, id).filter_map(|tp| {
                 let report = report_partition(links, image, link, linked, tp)?;
@@ -159,7 +164,8 @@ pub async fn own(links: &Links, image: &Image, request: &v1::LinkStatusRequest) 
                 let writers_there = writers.remove(&tp).filter(|_| linked.state == LinkState::Closing)?;
                 Some(v1::LinkPartitionInfo { partition: tp.partition.0, writers_there, ..Default::default() })
             });
-            let (topic_id, partitions) = (id.0.as_bytes().to_vec().into(), led.chain(written).collect());
+            let topic_id = id.0.as_bytes().to_vec().into();
+            let partitions = led.chain(written).collect();
             topics.push(v1::LinkTopicInfo { topic_id, partitions, ..Default::default() });
         }
         topics.retain(|topic| !topic.partitions.is_empty());
@@ -184,11 +190,13 @@ pub fn report_partition(
     linked: &LinkedTopic,
     tp: TopicPartition,
 ) -> Option<v1::LinkPartitionInfo> {
-    let (own, state) = (links.context.id, linked.state);
+    let own = links.context.id;
+    let state = linked.state;
     let epoch = image.partition(tp).filter(|agreed| agreed.leader == Some(own))?.leader_epoch;
     let ends = links.broker.partition(tp)?.copy_ends().ok().filter(|ends| ends.leader_epoch == epoch)?;
     let progress = links.board.progress(tp, epoch, state);
-    let (here, there) = (ends.high_watermark, progress.end_there);
+    let here = ends.high_watermark;
+    let there = progress.end_there;
     let distance = |from: Offset, to: Offset| to.0.saturating_sub(from.0).max(0) as u64;
     let now_ms = links.context.now_ms() as i64;
     let mut behind_ms = progress.complete_at_ms.map(|at_ms| now_ms.saturating_sub(at_ms));

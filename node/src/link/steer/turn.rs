@@ -47,7 +47,8 @@ struct Turning<'a> {
 }
 
 pub async fn run(links: &Arc<Links>, name: &Arc<str>) {
-    let (mut interval, mut turns) = (every(INTERVAL), None::<Turns>);
+    let mut interval = every(INTERVAL);
+    let mut turns = None::<Turns>;
     loop {
         interval.tick().await;
         let image = links.context.image();
@@ -95,11 +96,14 @@ impl Turns {
         topics: &[Turning<'_>],
     ) -> Result<(), String> {
         let remote = links.remotes.get(link);
-        let (asked, asked_ms) = (keys(topics.iter()), links.context.now_ms());
+        let asked = keys(topics.iter());
+        let asked_ms = links.context.now_ms();
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();
         let times = (asked_ms, links.context.now_ms());
-        let (mut before, mut ends) = (std::mem::take(&mut self.closing), BTreeMap::new());
-        let (mut ready, mut result) = (Vec::new(), Ok(()));
+        let mut before = std::mem::take(&mut self.closing);
+        let mut ends = BTreeMap::new();
+        let mut ready = Vec::new();
+        let mut result = Ok(());
         for topic in topics {
             let key = (topic.id, topic.linked.changed);
             let closing = self.closing.entry(key).or_insert(before.remove(&key).unwrap_or_default());
@@ -160,7 +164,8 @@ impl Turns {
         }
         let asked = keys(ready.iter().map(|(topic, _)| *topic));
         let mut listed = remote.list_offsets(&asked, LATEST, Isolation::Uncommitted).await.into_iter();
-        let (now_ms, mut changes) = (links.context.clock.wall_ms(), Vec::new());
+        let now_ms = links.context.clock.wall_ms();
+        let mut changes = Vec::new();
         for (topic, opened_at) in ready {
             let is_same = metadata.topics.get(&topic.info.name).is_some_and(|there| {
                 there.partitions.len() == opened_at.len()

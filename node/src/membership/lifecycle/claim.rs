@@ -285,10 +285,12 @@ pub fn note_older_copy<'a>(
         reply.asker_log_end.max(if ran_later { reply.asker_epoch } else { 0 })
     });
     let had = had.max().unwrap_or(0);
-    let (image, has) = (context.image(), context.raft.last_log_index());
+    let image = context.image();
+    let has = context.raft.last_log_index();
     let compares = image.cluster_id.is_none() || image.metadata_version >= MetadataVersion::V12;
     if has < had && context.raft.loss().is_none() && !compares {
-        let (id, path) = (context.id, context.config.data_dir.display());
+        let id = context.id;
+        let path = context.config.data_dir.display();
         return Err(RunError::WrongDirectory(format!(
             "the data directory {path} is an older copy of node {id}: its metadata ends at index {has}, and the node has \
              had index {had} on its disk. A copy from before metadata version 12 cannot catch up safely. Start the node \
@@ -409,7 +411,8 @@ mod tests {
 
     #[test]
     fn only_a_newer_run_or_another_place_delays_a_restart() {
-        let (own, copied) = (Uuid::from_u128(1), Uuid::from_u128(2));
+        let own = Uuid::from_u128(1);
+        let copied = Uuid::from_u128(2);
         let verdict = |reply: &ProbeReply| verdict(reply, "a:1", "alpha", |run| run == own);
         let place = |host: &str, address: &str| Place { host: host.into(), address: address.into() };
         let restart = ProbeReply {

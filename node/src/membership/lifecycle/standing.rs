@@ -65,7 +65,8 @@ pub fn standing(
 
 /// [`standing`] of this process.
 pub fn standing_of(context: &Arc<Context>, image: &Image) -> Standing {
-    let (directory, address) = (context.store.directory_id(), context.advertised_peer());
+    let directory = context.store.directory_id();
+    let address = context.advertised_peer();
     standing(context.id, directory, &address, context.broker_epoch(), &context.identity, image)
 }
 

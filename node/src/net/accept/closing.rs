@@ -45,7 +45,8 @@ impl Acceptor {
 impl Handshake {
     /// Expects `missing` bytes within a fixed time.
     pub(super) fn within(missing: usize, time: Duration, unserved: Arc<Unserved>) -> Self {
-        let (sleep, counts) = (tokio::time::sleep(time), unserved.clone());
+        let sleep = tokio::time::sleep(time);
+        let counts = unserved.clone();
         let late = async move {
             sleep.await;
             count(&counts.too_slow);
@@ -59,7 +60,8 @@ impl ServedIo {
     /// Waits up to `idle` for the first `bytes`, or a short time if connections run out.
     pub fn expect_first_bytes(&mut self, bytes: usize, idle: Duration) {
         let silence = self.unserved.crowding.clone().silence(SILENCE_WHEN_CROWDED, idle);
-        let (closed, remote) = (self.closed(), self.remote.clone());
+        let closed = self.closed();
+        let remote = self.remote.clone();
         let late: BoxFuture<'static, io::Error> = Box::pin(async move {
             let reason = silence.await;
             closed.record(&remote, reason);

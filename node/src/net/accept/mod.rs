@@ -119,7 +119,8 @@ struct Unserved {
 impl Unserved {
     fn new(listener: &'static str, crowding: Crowding) -> Self {
         let [tls_failed, refused, too_slow, failed, limited] = [0; 5].map(AtomicU64::new);
-        let (notices, closed) = (Notices::new(listener), Arc::new(Closed::new(listener)));
+        let notices = Notices::new(listener);
+        let closed = Arc::new(Closed::new(listener));
         Unserved { notices, tls_failed, refused, too_slow, failed, limited, closed, crowding }
     }
 
@@ -131,7 +132,8 @@ impl Unserved {
 
     /// Wraps a connection, so that it is logged and ended if it begins in another protocol.
     fn screen(self: &Arc<Self>, io: BoxedIo, remote: &Arc<str>, protocol: Option<TlsListener>) -> BoxedIo {
-        let (unserved, remote) = (self.clone(), remote.clone());
+        let unserved = self.clone();
+        let remote = remote.clone();
         wrong_port::screen(io, protocol, move |cause| unserved.notices.log(&remote, cause))
     }
 

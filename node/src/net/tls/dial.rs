@@ -46,7 +46,8 @@ impl Dialer {
     pub fn connector(self: &Arc<Self>, plain: Connect) -> Connect {
         let dialer = self.clone();
         Arc::new(move |address| {
-            let (dialer, plain) = (dialer.clone(), plain.clone());
+            let dialer = dialer.clone();
+            let plain = plain.clone();
             Box::pin(async move { dialer.connect(&plain, address).await })
         })
     }

@@ -53,7 +53,8 @@ impl KeyFiles {
     }
 
     fn parse(&self, pem: &Pem, provider: &CryptoProvider) -> Result<(Material, Facts), String> {
-        let (certificate, key) = (self.certificate.display(), self.key.display());
+        let certificate = self.certificate.display();
+        let key = self.key.display();
         let chain = certificates(&pem.certificate).map_err(|why| format!("{certificate}: {why}"))?;
         let facts = facts(&chain[0]).map_err(|why| format!("{certificate}: {why}"))?;
         let private = PrivateKeyDer::from_pem_slice(&tidy(&pem.key))

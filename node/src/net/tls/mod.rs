@@ -123,7 +123,8 @@ impl NodeTls {
         }
         let mut tls = NodeTls { optional: config.tls_optional_listeners.clone(), ..NodeTls::default() };
         for (files, listeners) in by_files {
-            let (build, served) = (Build::new(config, env), listeners.clone());
+            let build = Build::new(config, env);
+            let served = listeners.clone();
             let provider = build.provider.clone();
             let made = move |material| build.for_clients(&served, &material);
             let configs = Arc::new(Following::open(env.disk(), files, provider, made)?);
@@ -142,7 +143,8 @@ impl NodeTls {
 
     /// Returns how the peer listener speaks TLS; `None` if it does not.
     pub fn peer_listener(&self) -> Option<ListenerTls> {
-        let (peers, optional) = (self.peers.clone()?, self.optional.contains(&TlsListener::Peer));
+        let peers = self.peers.clone()?;
+        let optional = self.optional.contains(&TlsListener::Peer);
         let config = Arc::new(move || peers.current().server.clone());
         Some(ListenerTls { config, optional, farewell: Farewell::Alert, other: Other::Node })
     }
@@ -151,7 +153,8 @@ impl NodeTls {
     pub fn listener(&self, name: &str) -> Option<ListenerTls> {
         self.clients.iter().find_map(|certificate| {
             let listener = certificate.listeners.iter().find(|listener| *listener.name == *name)?;
-            let (configs, name) = (certificate.configs.clone(), listener.name.clone());
+            let configs = certificate.configs.clone();
+            let name = listener.name.clone();
             let is_http = listener.protocol == ListenerProtocol::Http;
             Some(ListenerTls {
                 config: Arc::new(move || configs.current()[&name].clone()),
@@ -246,7 +249,8 @@ impl Build {
         if wanted == TlsClientAuth::None {
             return Ok(WebPkiClientVerifier::no_client_auth());
         }
-        let (roots, provider) = (material.authorities.clone(), self.provider.clone());
+        let roots = material.authorities.clone();
+        let provider = self.provider.clone();
         let mut builder = WebPkiClientVerifier::builder_with_provider(roots, provider);
         if wanted == TlsClientAuth::Requested {
             builder = builder.allow_unauthenticated();

@@ -121,7 +121,8 @@ async fn exchange(tls: &NodeTls, to: &NodeTls) -> io::Result<ServedIo> {
             }
         }
     };
-    let (mut dial, mut serve) = (std::pin::pin!(dial), std::pin::pin!(serve));
+    let mut dial = std::pin::pin!(dial);
+    let mut serve = std::pin::pin!(serve);
     tokio::select! {
         biased;
         failed = &mut dial => {
@@ -138,7 +139,9 @@ async fn nodes_recognise_each_other_and_refuse_a_clients_certificate_of_the_same
     ca.issue("node", "node-1", &["strandline-node"], VALID);
     ca.issue("client", "alice", &["alice.example"], VALID);
     ca.issue("old", "node-2", &["strandline-node"], (-30, -3));
-    let (node, client, old) = (ca.tls("node", |_| {}), ca.tls("client", |_| {}), ca.tls("old", |_| {}));
+    let node = ca.tls("node", |_| {});
+    let client = ca.tls("client", |_| {});
+    let old = ca.tls("old", |_| {});
     let served = exchange(&node, &node).await.unwrap();
     assert_eq!(served.certificate_subject().map(|subject| &**subject), Some("CN=node-1,O=acme\\, inc"));
 
@@ -158,10 +161,8 @@ async fn nodes_recognise_each_other_and_refuse_a_clients_certificate_of_the_same
 async fn while_tls_is_optional_nodes_with_and_without_it_reach_each_other() {
     let ca = Authority::new();
     ca.issue("node", "node-1", &["strandline-node"], VALID);
-    let (plain, optional) = (
-        NodeTls::default(),
-        ca.tls("node", |config| config.tls_optional_listeners = vec![TlsListener::Peer]),
-    );
+    let plain = NodeTls::default();
+    let optional = ca.tls("node", |config| config.tls_optional_listeners = vec![TlsListener::Peer]);
     let strict = ca.tls("node", |_| {});
     // Its certificate is that of a user, issued by mistake.
     ca.issue("user", "alice", &["alice.example"], VALID);

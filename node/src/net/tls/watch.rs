@@ -67,7 +67,8 @@ async fn check<T: Send + Sync + 'static>(
     role: &str,
     following: &Arc<Following<T>>,
 ) {
-    let (key, reader) = (format!("certificate:{role} files"), following.clone());
+    let key = format!("certificate:{role} files");
+    let reader = following.clone();
     match reads.run(move || reader.check()).await {
         Some(Check::Unchanged) => problems.clear(&key),
         Some(Check::Renewed) => {

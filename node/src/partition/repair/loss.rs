@@ -56,7 +56,8 @@ pub async fn accept_loss(
     if let Some(why) = replies.into_iter().find_map(|reply| reply.undecided).filter(|_| lost.is_empty()) {
         return Err(refused(format!("nothing was given up, because a repair is under way: {why}")));
     }
-    let (mut given_up, mut aborted) = (Vec::new(), Vec::new());
+    let mut given_up = Vec::new();
+    let mut aborted = Vec::new();
     if !dry_run && !lost.is_empty() {
         for id in replicas {
             let reply = ask(context, image, id, tp, lost.clone()).await.map_err(|why| {
@@ -193,7 +194,8 @@ impl Partition {
 
     /// Reads those of the offsets that this log includes.
     async fn read_back(&self, offsets: &LostOffsets) -> Result<(), ReadError> {
-        let (mut next, end) = (self.log.log_start().max(Offset(offsets.from)), self.log.log_end());
+        let mut next = self.log.log_start().max(Offset(offsets.from));
+        let end = self.log.log_end();
         while next < end.min(Offset(offsets.to)) {
             let read = self.on_reader(move |log| log.read(next, READ_BYTES, true, end)).await?;
             if read.next_offset <= next {

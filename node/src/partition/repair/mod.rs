@@ -228,7 +228,9 @@ impl Partition {
     }
 
     fn describe(&self, DamagedRange { offsets, state }: &DamagedRange) -> String {
-        let (topic, partition, id) = (&self.topic, self.tp.partition, self.context.id);
+        let topic = &self.topic;
+        let partition = self.tp.partition;
+        let id = self.context.id;
         let next = match state {
             RangeState::Lost => format!(
                 "`strandline topic accept-loss --yes {}` gives them up, so that readers pass them",
@@ -236,7 +238,8 @@ impl Partition {
             ),
             RangeState::Copying | RangeState::Waiting(_) => "try again".to_owned(),
         };
-        let (first, last) = (offsets.start, offsets.end.plus(-1));
+        let first = offsets.start;
+        let last = offsets.end.plus(-1);
         format!("offsets {first} to {last} of {topic}-{partition} are damaged on node {id}: {state}; {next}")
     }
 

@@ -104,7 +104,8 @@ impl Source {
         offsets: Range<Offset>,
         epoch: LeaderEpoch,
     ) -> Result<Answer, String> {
-        let (context, image) = (&partition.context, partition.context.image());
+        let context = &partition.context;
+        let image = partition.context.image();
         let broker = image.broker(id).ok_or("it is not registered")?;
         let request = ReadRangeRequest {
             broker_id: id.0,
@@ -146,7 +147,9 @@ async fn read_bucket(
     offsets: Range<Offset>,
     epoch: LeaderEpoch,
 ) -> Result<Answer, String> {
-    let (remote, image, from) = (&partition.context.remote, partition.context.image(), offsets.start);
+    let remote = &partition.context.remote;
+    let image = partition.context.image();
+    let from = offsets.start;
     let Some(log) = image.remote_log(partition.tp) else { return Ok(missing(offsets.end)) };
     let run = match log.runs.iter().find(|run| run.end > from) {
         Some(run) if run.name.base.max(log.log_start) > from => {
@@ -209,7 +212,8 @@ pub(super) fn addressed(
 pub async fn read_range(context: &Context, request: ReadRangeRequest) -> Result<ReadRangeReply, Status> {
     let tp = addressed(context, request.broker_id, &request.topic_id, request.partition)?;
     let log = context.store.get(tp).ok_or_else(|| Status::unavailable("it has not opened the log"))?;
-    let (offsets, epoch) = (Offset(request.from)..Offset(request.to), LeaderEpoch(request.leader_epoch));
+    let offsets = Offset(request.from)..Offset(request.to);
+    let epoch = LeaderEpoch(request.leader_epoch);
     let read = context.reads.run(move || read_log(&log, offsets, epoch)).await;
     let read = read.ok_or_else(|| Status::unavailable("the read was cancelled"))?;
     let reply = read.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -224,8 +228,10 @@ fn read_log(
     let lacks = |outcome: Outcome, until: Offset| {
         Ok(ReadRangeReply { outcome: outcome as i32, lacks_until: until.0, ..Default::default() })
     };
-    let (from, end) = (offsets.start, log.log_end());
-    let (own_epoch, start) = (log.epoch_at(from), log.log_start());
+    let from = offsets.start;
+    let end = log.log_end();
+    let own_epoch = log.epoch_at(from);
+    let start = log.log_start();
     if from < start {
         return lacks(Outcome::BelowLogStart, start);
     }

@@ -56,7 +56,8 @@ impl Partition {
         image: &Image,
         agreed: &Agreed,
     ) -> Vec<DamagedRange> {
-        let (mut surveyed, mut parts) = (Vec::<DamagedRange>::new(), 0);
+        let mut surveyed = Vec::<DamagedRange>::new();
+        let mut parts = 0;
         for mut rest in self.log.damaged_ranges() {
             while !rest.is_empty() && parts < PARTS_MAX {
                 let part = self.ask_all(sources, rest.clone(), agreed).await;
@@ -77,7 +78,8 @@ impl Partition {
     }
 
     async fn ask_all(&self, sources: &mut [Source], mut offsets: Range<Offset>, agreed: &Agreed) -> Part {
-        let (mut state, mut not_received) = (RangeState::Lost, BTreeSet::new());
+        let mut state = RangeState::Lost;
+        let mut not_received = BTreeSet::new();
         for source in sources {
             match source.read(self, offsets.clone()).await {
                 Answer::Has { .. } => {
@@ -102,7 +104,8 @@ impl Partition {
 
     /// Treats the log as having lost its end at `part`, if only replication can replace it. Returns whether it did.
     fn cut_if_needed(&self, part: &Part, sources: &[Source], image: &Image, agreed: &Agreed) -> bool {
-        let (from, mut deferred) = (part.range.offsets.start, DeferredActions::default());
+        let from = part.range.offsets.start;
+        let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
             let now = self.context.image();

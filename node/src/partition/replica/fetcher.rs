@@ -79,8 +79,8 @@ impl Fetchers {
                 round_trip_ms: AtomicU64::new(0),
                 sender: Mutex::default(),
             });
-            let (running, env) =
-                (crate::env::spawn(fetcher.clone().run(self.context.clone())), self.context.env.clone());
+            let running = crate::env::spawn(fetcher.clone().run(self.context.clone()));
+            let env = self.context.env.clone();
             crate::env::spawn(async move {
                 if running.await.is_err_and(|error| error.is_panic()) {
                     env.die("replication", &std::io::Error::other("the task panicked"));
@@ -237,7 +237,8 @@ impl Fetcher {
         let open = async {
             io.write_all(&PREFACE).await?;
             let (read, write) = tokio::io::split(io);
-            let (mut reader, mut writer) = (FrameReader::new(read, LIMITS), FrameWriter::new(write));
+            let mut reader = FrameReader::new(read, LIMITS);
+            let mut writer = FrameWriter::new(write);
             let first = ReplicaFetch { cluster_id, partitions: self.gather(), ..blank.clone() };
             writer.send(&first, Vec::new()).await?;
             let opened = receive(&mut reader).await?;
@@ -251,7 +252,8 @@ impl Fetcher {
         *self.sender.lock() = Arc::downgrade(&sender);
         let mut much_later = every(ASK_MUCH_LATER);
         let mut later = every(ASK_LATER);
-        let (mut sent, mut heard) = (Instant::now(), Instant::now());
+        let mut sent = Instant::now();
+        let mut heard = Instant::now();
         loop {
             if context.broker_epoch() != Some(epoch) {
                 return Ok(()); // The leader must see requests under the new epoch.

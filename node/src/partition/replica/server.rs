@@ -37,7 +37,8 @@ const LIMITS: Limits = Limits { head: MAX_PARTITIONS * 80, body: 0 };
 /// Serves one follower's stream, after its preface, until it ends.
 pub async fn serve(broker: Arc<Broker>, io: BoxedIo) -> io::Result<()> {
     let (read, write) = tokio::io::split(io);
-    let (mut reader, mut writer) = (FrameReader::new(read, LIMITS), FrameWriter::new(write));
+    let mut reader = FrameReader::new(read, LIMITS);
+    let mut writer = FrameWriter::new(write);
     let first = tokio::time::timeout(FIRST_MESSAGE_DEADLINE, receive(&mut reader))
         .await
         .map_err(|_| timed_out("a replication stream begins with a request"))??
@@ -204,7 +205,8 @@ impl Data {
             }
             let image = self.broker.context().image();
             let mut partitions = std::mem::take(&mut self.answers);
-            let (mut batches, mut bytes) = (Vec::new(), 0);
+            let mut batches = Vec::new();
+            let mut bytes = 0;
             let broker = self.broker.clone();
             let limit = &broker.context().copying.sending;
             self.turns.begin_message(limit);

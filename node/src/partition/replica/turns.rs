@@ -74,7 +74,8 @@ mod tests {
     /// Partition 0 has data for every message, 1 to 3 are copied.
     #[tokio::test(start_paused = true)]
     async fn copies_use_their_limit_and_take_turns_on_a_stream_that_is_always_busy() {
-        let (limit, mut turns) = (Throttle::new(1_000_000), Turns::default());
+        let limit = Throttle::new(1_000_000);
+        let mut turns = Turns::default();
         let mut sent = BTreeMap::new();
         let begin = Instant::now();
         while begin.elapsed() < Duration::from_secs(30) {

@@ -91,7 +91,8 @@ impl Partition {
 
     /// Returns the remote end after the rewind: where the batch with its offset begins.
     async fn keep_cut_records(&self, remote: &RemoteLog, rewind: Rewind) -> Result<Offset, ReadError> {
-        let (offset, local_start) = (rewind.offset, self.log.log_start());
+        let offset = rewind.offset;
+        let local_start = self.log.log_start();
         let is_remote = offset < remote.end();
         let log_start = self.state.lock().log_start_as_leader(local_start);
         let from = offset.max(if is_remote { log_start } else { local_start });

@@ -83,7 +83,8 @@ impl Partition {
 impl TierLeader {
     /// Checks and mends whatever is due, until the leadership ends.
     pub(super) async fn keep_checking(&self) {
-        let (mut pause, mut again_at) = (PAUSE, Instant::now());
+        let mut pause = PAUSE;
+        let mut again_at = Instant::now();
         while self.view().is_some() {
             let is_time = Instant::now() >= again_at;
             let error = Box::pin(self.check_round(is_time)).await.err();
@@ -140,11 +141,13 @@ impl TierLeader {
             true => vec![self.dir.path()],
             false => runs.iter().map(|run| self.dir.run(run.name)).collect(),
         };
-        let (mut listing, mut holes) = (Vec::new(), Vec::new());
+        let mut listing = Vec::new();
+        let mut holes = Vec::new();
         for path in &paths {
             listing.extend(bucket.list(path).await.map_err(|error| error.to_string())?);
         }
-        let (listed, known) = (self.entries(&listing), self.progress.lock().holes.clone());
+        let listed = self.entries(&listing);
+        let known = self.progress.lock().holes.clone();
         for run in &runs {
             let objects = objects_of(&listed, run, remote.log_start);
             let gaps = missing(&objects, run, remote.log_start);
@@ -204,7 +207,9 @@ impl TierLeader {
         let Some(header) = self.header(run.name, object).await? else {
             return Ok(vec![hole(name.base, name.end)]);
         };
-        let (mut first, mut others, mut holes) = (Vec::new(), Vec::new(), Vec::new());
+        let mut first = Vec::new();
+        let mut others = Vec::new();
+        let mut holes = Vec::new();
         for block in header.blocks {
             let is_asked = blocks.as_ref().is_some_and(|it| overlap(it, &(block.base..block.end)));
             if is_asked || block.range().end > size { first.push(block) } else { others.push(block) }

@@ -37,7 +37,8 @@ struct Pass {
 impl TierLeader {
     /// Cleans up at the start of the leadership, after trims, after an unsettled pass, and daily.
     pub(super) async fn clean_up(&self) {
-        let (mut written, mut last) = (None, None);
+        let mut written = None;
+        let mut last = None;
         while let Some(view) = self.view() {
             match Box::pin(self.clean_up_if_due(&view.remote, &mut written, &mut last)).await {
                 Ok(()) => self.cleanup_due.notified().await,
@@ -56,7 +57,8 @@ impl TierLeader {
         written: &mut Option<Offset>,
         last: &mut Option<Pass>,
     ) -> Result<(), String> {
-        let (context, log_start) = (&self.partition.context, remote.log_start);
+        let context = &self.partition.context;
+        let log_start = remote.log_start;
         let is_due = last.as_ref().is_none_or(|last| {
             let is_settled = last.settled_at == Some(log_start);
             let pause_ms = if is_settled { DAY_MS } else { last.objects * PAUSE_MS_PER_OBJECT };
@@ -68,7 +70,8 @@ impl TierLeader {
         let _turn = self.limits().cleanups.acquire().await;
         self.verify_bucket().await?;
         // First, so that a restore does not take the deleted objects for lost ones.
-        let (bucket, path) = (context.remote.bucket()?, self.dir.start(self.epoch, log_start));
+        let bucket = context.remote.bucket()?;
+        let path = self.dir.start(self.epoch, log_start);
         bucket.put(&path, Bytes::new()).await.map_err(|error| error.to_string())?;
         self.verify_bucket().await?;
         *written = Some(log_start);
@@ -81,7 +84,8 @@ impl TierLeader {
     /// `remote` is from before the listing, which so has all its objects.
     async fn delete_and_compare(&self, remote: &RemoteLog) -> Result<Pass, String> {
         let context = &self.partition.context;
-        let (bucket, log_start) = (context.remote.bucket()?, remote.log_start);
+        let bucket = context.remote.bucket()?;
+        let log_start = remote.log_start;
         // The bucket has just worked, so the cause may be a missing right, which no upload would show.
         let report = |error: BucketError| {
             let text =
@@ -92,8 +96,9 @@ impl TierLeader {
         };
         let listing = bucket.list(&self.dir.path()).await.map_err(report)?;
         self.verify_bucket().await?;
-        let (mut settled_at, mut objects, runs) =
-            (Some(log_start), listing.len() as u64, self.entries(&listing));
+        let mut settled_at = Some(log_start);
+        let mut objects = listing.len() as u64;
+        let runs = self.entries(&listing);
         if remote.runs.iter().any(|run| is_incomplete(&objects_of(&runs, run, log_start), run, log_start)) {
             self.progress.lock().listing_differs = true;
             self.check_due.notify_one();
@@ -139,7 +144,9 @@ impl TierLeader {
             run.epoch == self.epoch && numbers.contains(&run.number)
                 || remote.runs.binary_search_by_key(&run, |agreed| agreed.name).is_ok()
         };
-        let (mut foreign, mut marked, mut wrong) = (BTreeSet::new(), BTreeSet::new(), Vec::new());
+        let mut foreign = BTreeSet::new();
+        let mut marked = BTreeSet::new();
+        let mut wrong = Vec::new();
         for Listed { path, .. } in listing {
             match self.dir.parse(path) {
                 Some(Entry::Object(run, _)) if run.epoch >= self.epoch && !is_own(run) => {
@@ -192,7 +199,8 @@ fn is_incomplete(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) ->
 
 /// Returns the offsets of `run` from `log_start` on that none of its `objects` holds.
 pub(super) fn missing(objects: &[(ObjectName, u64)], run: &Run, log_start: Offset) -> Vec<Range<Offset>> {
-    let (mut gaps, mut next) = (Vec::new(), run.name.base.max(log_start));
+    let mut gaps = Vec::new();
+    let mut next = run.name.base.max(log_start);
     for (base, end) in objects.iter().map(|(name, _)| (name.base, name.end)).chain([(run.end, run.end)]) {
         if next < base {
             gaps.push(next..base);

@@ -47,7 +47,8 @@ impl Partition {
         let _exclusive = leader.checking.lock().await;
         let mut given_up = Vec::new();
         while let Some(view) = leader.view() {
-            let (holes, local_start) = (leader.holes(&view), self.log.log_start());
+            let holes = leader.holes(&view);
+            let local_start = self.log.log_start();
             let lost = |hole: &Hole| hole.offsets.start..hole.offsets.end.min(local_start);
             let is_ordered = |hole: &&Hole| !lost(hole).is_empty() && covers(ordered, &lost(hole));
             let Some(hole) = holes.iter().find(is_ordered) else { break };
@@ -61,7 +62,8 @@ impl TierLeader {
     /// Replaces one object from the disk, if that is possible. The caller holds `checking`.
     pub(super) async fn upload_again(&self) -> Result<(), String> {
         let Some(view) = self.view() else { return Ok(()) };
-        let (holes, local_start) = (self.holes(&view), self.partition.log.log_start());
+        let holes = self.holes(&view);
+        let local_start = self.partition.log.log_start();
         // A damaged object is replaced as a whole.
         let lacks_part = |hole: &Hole| {
             hole.object.is_some()
@@ -81,7 +83,8 @@ impl TierLeader {
         offsets: Range<Offset>,
         ordered: &[Range<Offset>],
     ) -> Result<Vec<Range<Offset>>, String> {
-        let (partition, sizes) = (&self.partition, self.partition.context.remote.sizes);
+        let partition = &self.partition;
+        let sizes = self.partition.context.remote.sizes;
         let turn = self.limits().uploads.acquire().await;
         let view = self.confirmed_view().await?;
         let base = hole.object.map_or(offsets.start, |(name, _)| name.base);
@@ -147,7 +150,8 @@ impl TierLeader {
         if within() == known {
             return Ok(());
         }
-        let (first, last) = (offsets.start, offsets.end.plus(-1));
+        let first = offsets.start;
+        let last = offsets.end.plus(-1);
         Err(format!("the objects of the offsets {first} to {last} have just changed, and are kept"))
     }
 
@@ -196,8 +200,8 @@ impl TierLeader {
         let later = remote.epochs.iter().copied().filter(|(_, first)| base < *first && *first < end);
         let epochs: Vec<_> =
             remote.epoch_at(base).map(|epoch| (epoch, base)).into_iter().chain(later).collect();
-        let (context, topic) =
-            (&self.partition.context, self.describe_topic().ok_or("the topic was deleted")?);
+        let context = &self.partition.context;
+        let topic = self.describe_topic().ok_or("the topic was deleted")?;
         let block_bytes = context.remote.sizes.block_bytes;
         let build =
             move || encode(Contents { base, end, batches: &batches, epochs, aborted, topic }, block_bytes);
@@ -207,7 +211,8 @@ impl TierLeader {
 
     /// Copies a damaged object before it is replaced, because a person may still find records in it.
     async fn keep_damaged(&self, hole: &Hole, (name, size): (ObjectName, u64)) -> Result<(), String> {
-        let (bucket, path) = (self.partition.context.remote.bucket()?, self.dir.object(hole.run, &name));
+        let bucket = self.partition.context.remote.bucket()?;
+        let path = self.dir.object(hole.run, &name);
         let content =
             bucket.get_range(&path, 0..size.min(KEPT_BYTES_MAX)).await.map_err(|it| it.to_string())?;
         let copy = format!("{}/{}-{}.damaged", self.dir.path(), name.base, name.end);

@@ -254,17 +254,20 @@ impl Partition {
     pub fn tier_status(&self) -> Option<TierStatus> {
         let leader = self.state.lock().tier_leader()?;
         let view = leader.view()?;
-        let (backlog_bytes, holes) = (self.log.bytes_from(view.remote.end()), leader.holes(&view));
+        let backlog_bytes = self.log.bytes_from(view.remote.end());
+        let holes = leader.holes(&view);
         let damage = holes.first().map(|hole| match hole.object {
             Some((name, _)) => format!("{} in the bucket is damaged", leader.dir.object(hole.run, &name)),
             None => {
-                let (offset, path) = (hole.offsets.start, leader.dir.run(hole.run));
+                let offset = hole.offsets.start;
+                let path = leader.dir.run(hole.run);
                 format!("the bucket lacks the object with offset {offset} in {path}")
             }
         });
         let adjacent = holes.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
         let missing = adjacent.map(|some| some[0].offsets.start..some[some.len() - 1].offsets.end).collect();
-        let (upload_error, now_ms) = (leader.upload_error(), self.context.now_ms());
+        let upload_error = leader.upload_error();
+        let now_ms = self.context.now_ms();
         let progress = leader.progress.lock();
         Some(TierStatus {
             local_start: self.log.log_start(),

@@ -115,7 +115,8 @@ impl TierLeader {
     }
 
     async fn list_run(&self, run: &Run, log_start: Offset) -> Result<Vec<(ObjectName, u64)>, String> {
-        let (bucket, path) = (self.partition.context.remote.bucket()?, self.dir.run(run.name));
+        let bucket = self.partition.context.remote.bucket()?;
+        let path = self.dir.run(run.name);
         let list = async {
             let _turn = self.limits().listings.acquire().await;
             bucket.list(&path).await.map_err(|error| error.to_string())
@@ -134,7 +135,8 @@ impl TierLeader {
 
     /// Returns the log start that retention asks for, given the oldest `extents` of the log.
     fn expired(&self, view: &View, extents: &[Extent], remote_bytes: u64) -> Option<Offset> {
-        let (log, wall_ms) = (&self.partition.log, self.partition.context.clock.wall_ms());
+        let log = &self.partition.log;
+        let wall_ms = self.partition.context.clock.wall_ms();
         let total_bytes = remote_bytes.saturating_add(log.known_bytes_from(view.remote.end()));
         view.retention.expired(extents, total_bytes, log.kept_from(wall_ms).removal.min(view.bound))
     }
@@ -142,7 +144,9 @@ impl TierLeader {
     /// Agrees on a log start, and then moves the local start. `first` is the rest of the first run, if it is
     /// known.
     pub(super) async fn trim(&self, start: Offset, first: Option<Run>) -> Result<(), ServeError> {
-        let (tp, tier, leader_epoch) = (self.dir.tp, self.dir.tier, self.epoch);
+        let tp = self.dir.tp;
+        let tier = self.dir.tier;
+        let leader_epoch = self.epoch;
         self.partition.agree(TierCommand::TrimRemote { tp, tier, leader_epoch, start, first }).await?;
         self.shorten_local_log();
         Ok(())
@@ -180,12 +184,17 @@ impl TierLeader {
 
     /// Returns the local start that local retention asks for, at most `end`, and notes the bound that holds it back.
     pub(super) fn locally_expired(&self, view: &View, end: Offset) -> Option<Offset> {
-        let (ms, bytes) = (view.settings.local_retention_ms, view.settings.local_retention_bytes);
-        let (log, wall_ms) = (&self.partition.log, self.partition.context.clock.wall_ms());
-        let (segments, total_bytes) = (log.extents(Offset::ZERO, wall_ms), log.size_bytes());
+        let ms = view.settings.local_retention_ms;
+        let bytes = view.settings.local_retention_bytes;
+        let log = &self.partition.log;
+        let wall_ms = self.partition.context.clock.wall_ms();
+        let segments = log.extents(Offset::ZERO, wall_ms);
+        let total_bytes = log.size_bytes();
         let expired =
             |bound| Retention { ms, bytes, ..view.retention }.expired(&segments, total_bytes, bound);
-        let (mut start, mut held_by, local_start) = (expired(end), None, log.log_start());
+        let mut start = expired(end);
+        let mut held_by = None;
+        let local_start = log.log_start();
         if start.is_some() {
             let hole = self.holes(view).into_iter().find(|hole| hole.offsets.end > local_start);
             let kept = log.kept_from(wall_ms);
@@ -201,7 +210,8 @@ impl TierLeader {
                 }
             }
         }
-        let (start, mut progress) = (start.filter(|start| *start > local_start), self.progress.lock());
+        let start = start.filter(|start| *start > local_start);
+        let mut progress = self.progress.lock();
         let is_unchecked = start.is_some() && progress.check_error.is_some();
         progress.held_by = if is_unchecked { Some("a check of the bucket") } else { held_by };
         start

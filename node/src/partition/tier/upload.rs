@@ -48,7 +48,8 @@ struct OwnRun {
 impl TierLeader {
     /// Uploads whatever is due, until the leadership ends.
     pub(super) async fn upload(&self) {
-        let (partition, mut own_run) = (&self.partition, None);
+        let partition = &self.partition;
+        let mut own_run = None;
         loop {
             partition.wake_on_change(&self.upload_due);
             self.shorten_local_log();
@@ -78,9 +79,11 @@ impl TierLeader {
 
     /// Returns the time after which an upload may be due without any event; `None`: never.
     fn time_until_due(&self, view: &View) -> Option<Duration> {
-        let (context, next) = (&self.partition.context, self.next_offset(view));
+        let context = &self.partition.context;
+        let next = self.next_offset(view);
         let ready = self.partition.log.uploadable(next, view.bound);
-        let (now_ms, mut progress) = (context.now_ms(), self.progress.lock());
+        let now_ms = context.now_ms();
+        let mut progress = self.progress.lock();
         if next >= view.bound || view.settings.copy_disabled {
             (progress.waiting_since_ms, progress.upload_error) = (None, None);
             return None;
@@ -103,12 +106,15 @@ impl TierLeader {
     async fn upload_next(&self, own_run: &mut Option<OwnRun>) -> Result<bool, String> {
         let mut turns = self.limits().uploads.acquire().await.expect("the semaphore is never closed");
         let Some(view) = self.view().filter(|view| !view.settings.copy_disabled) else { return Ok(false) };
-        let (after, base) = (view.remote.end(), self.next_offset(&view));
+        let after = view.remote.end();
+        let base = self.next_offset(&view);
         if view.remote.runs.is_empty() && after < base {
             return self.trim(base, None).await.map(|()| true).map_err(|error| error.to_string());
         }
-        let (context, last) = (&self.partition.context, view.remote.runs.last());
-        let (sizes, began_ms) = (context.remote.sizes, context.now_ms());
+        let context = &self.partition.context;
+        let last = view.remote.runs.last();
+        let sizes = context.remote.sizes;
+        let began_ms = context.now_ms();
         let is_agreed = |own: &OwnRun| last.is_some_and(|run| (run.name, run.end) == (own.name, own.end));
         let own = match *own_run {
             Some(own) if is_agreed(&own) && own.end == base && own.objects < sizes.run_objects => own,
@@ -130,7 +136,9 @@ impl TierLeader {
             return Ok(false);
         }
         let epochs = objects.into_iter().flat_map(|object| object.epochs).collect();
-        let (tp, tier, leader_epoch) = (self.dir.tp, self.dir.tier, self.epoch);
+        let tp = self.dir.tp;
+        let tier = self.dir.tier;
+        let leader_epoch = self.epoch;
         let command = TierCommand::AddRemote { tp, tier, leader_epoch, after, run, epochs };
         // The next run may begin only when this command can no longer take effect: a restore lets it replace
         // this one.
@@ -155,8 +163,10 @@ impl TierLeader {
         max: u32,
         turns: &mut SemaphorePermit<'a>,
     ) -> Result<Vec<Object>, String> {
-        let (partition, sizes) = (&self.partition, self.partition.context.remote.sizes);
-        let (topic, mut objects) = (self.describe_topic().ok_or("the topic was deleted")?, Vec::new());
+        let partition = &self.partition;
+        let sizes = self.partition.context.remote.sizes;
+        let topic = self.describe_topic().ok_or("the topic was deleted")?;
+        let mut objects = Vec::new();
         for _ in 0..max {
             let ready = partition.log.uploadable(offsets.start, offsets.end);
             if !objects.is_empty() {
@@ -165,8 +175,9 @@ impl TierLeader {
                     _ => break,
                 }
             }
-            let (range, topic, now_ms) =
-                (offsets.start..ready.end, topic.clone(), partition.context.clock.wall_ms());
+            let range = offsets.start..ready.end;
+            let topic = topic.clone();
+            let now_ms = partition.context.clock.wall_ms();
             let object =
                 match partition.on_reader(move |log| read_object(log, range, topic, sizes, now_ms)).await {
                     Ok(Some(object)) => object,
@@ -185,7 +196,8 @@ impl TierLeader {
         let image = self.partition.context.image();
         let topic = image.topics.get(&self.dir.tp.topic)?;
         let configs = topic.configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        let (name, replicas) = (topic.name.to_string(), image.intended_replicas(self.dir.tp) as u32);
+        let name = topic.name.to_string();
+        let replicas = image.intended_replicas(self.dir.tp) as u32;
         Some(TopicDescription { name, partitions: topic.partitions as u32, replicas, configs })
     }
 
@@ -196,7 +208,8 @@ impl TierLeader {
         objects: &[Object],
         after: Offset,
     ) -> Result<bool, String> {
-        let (deadline, mut pause) = (Instant::now() + GIVE_UP_AFTER, RETRY_PAUSE);
+        let deadline = Instant::now() + GIVE_UP_AFTER;
+        let mut pause = RETRY_PAUSE;
         let problems = &self.partition.context.problems;
         while self.view().is_some_and(|view| view.remote.end() == after && !view.settings.copy_disabled) {
             let error = self.put(run, objects).await.err();
@@ -218,11 +231,13 @@ impl TierLeader {
     }
 
     pub(super) async fn put(&self, run: RunName, objects: &[Object]) -> Result<(), String> {
-        let (context, rate) = (&self.partition.context, &self.limits().rate);
+        let context = &self.partition.context;
+        let rate = &self.limits().rate;
         let bucket = context.remote.bucket()?;
         rate.limit(context.config.remote_log_copy_bytes_per_second.unwrap_or(0));
         let put = |object: &Object| {
-            let (path, content) = (self.dir.object(run, &object.name), object.content.clone());
+            let path = self.dir.object(run, &object.name);
+            let content = object.content.clone();
             async move {
                 while let Some(pause) = rate.pause() {
                     sleep(pause).await;
@@ -259,7 +274,10 @@ pub(super) fn read_batches(
     upto: Offset,
     mut room: usize,
 ) -> Result<(Vec<Bytes>, Vec<AbortedTransaction>, Offset), ReadError> {
-    let (base, mut end, mut batches, mut aborted) = (offsets.start, offsets.start, Vec::new(), Vec::new());
+    let base = offsets.start;
+    let mut end = offsets.start;
+    let mut batches = Vec::new();
+    let mut aborted = Vec::new();
     while end < offsets.end.min(upto) {
         let read = || log.read(end, room.min(READ_BYTES), end == base || room > READ_BYTES, upto);
         let (read, listed) = log.read_with_aborted(read)?;
@@ -289,8 +307,8 @@ fn read_object(
     let Some(max_timestamp_ms) = headers.map(|(header, _)| header.max_timestamp()).max() else {
         return Ok(None);
     };
-    let (age_time_ms, epochs) =
-        (log.age_time_ms(base..end, max_timestamp_ms, now_ms), log.epochs_in(base..end));
+    let age_time_ms = log.age_time_ms(base..end, max_timestamp_ms, now_ms);
+    let epochs = log.epochs_in(base..end);
     // The log forgets both below its start.
     if log.log_start() > base {
         return Ok(None);

@@ -41,7 +41,8 @@ impl Partition {
         }
         // Each of these transactions has its own epoch, and the log forgets no producer with an open one.
         if enlistment.flow == TransactionFlow::Implicit && stamp.base_sequence != 0 && takes_any_sequence() {
-            let (producer, found) = (stamp.id.get(), stamp.base_sequence);
+            let producer = stamp.id.get();
+            let found = stamp.base_sequence;
             return Err(self.append_error(AppendError::OutOfOrderSequence { producer, expected: 0, found }));
         }
         Ok(())

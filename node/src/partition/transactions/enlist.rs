@@ -106,7 +106,9 @@ impl Enlistment {
         if self.flow == TransactionFlow::Explicit {
             return Ok(());
         }
-        let (id, flow, now_ms) = (self.id.clone(), self.flow, context.clock.wall_ms());
+        let id = self.id.clone();
+        let flow = self.flow;
+        let now_ms = context.clock.wall_ms();
         let command = Command::AddToTransaction { id, identity, flow, partitions, seen: 0, now_ms };
         match context.metadata.propose(command, DEADLINE).await {
             Ok(Response::Transaction(reply)) => {

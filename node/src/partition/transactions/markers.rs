@@ -172,13 +172,15 @@ impl Partition {
         self.prepare_append().await;
         let (answer, answered) = oneshot::channel();
         let call = ProduceCall::new(1, Box::new(move |mut results| drop(answer.send(results.pop()))));
-        let (completion, mut deferred) = (call.completion(0), DeferredActions::default());
+        let completion = call.completion(0);
+        let mut deferred = DeferredActions::default();
         {
             let mut state = self.state.lock();
             let ended = self.end_unless_agreed(&mut state, producer, epoch, &mut deferred);
             match ended.and_then(|()| self.leading(&mut state, None)) {
                 Ok(leading) => {
-                    let (end, log_start) = (self.log.log_end(), leading.core.log_start());
+                    let end = self.log.log_end();
+                    let log_start = leading.core.log_start();
                     let produced = Produced {
                         base_offset: end,
                         log_append_time_ms: None,

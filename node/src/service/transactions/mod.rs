@@ -83,7 +83,8 @@ impl Caller {
             .ok()
             .filter(|ms| (1..=max_ms).contains(&u64::from(*ms)))
             .ok_or(ServeError::InvalidTransactionTimeout { asked_ms: timeout_ms, max_ms })?;
-        let (service, id) = (&self.service, &Arc::<str>::from(id));
+        let service = &self.service;
+        let id = &Arc::<str>::from(id);
         let image = service.image_with_transactions().await?;
         // No transactional id gets producer id 0, which some Kafka clients name when they have none.
         if image.next_producer_id == 0 {
@@ -140,7 +141,8 @@ impl Caller {
         let mut index = if partitions.is_empty() { 0 } else { seen };
         loop {
             self.service.await_markers(index, deadline, can_decide).await?;
-            let (partitions, now_ms) = (partitions.iter().copied().collect(), self.context().clock.wall_ms());
+            let partitions = partitions.iter().copied().collect();
+            let now_ms = self.context().clock.wall_ms();
             let add = Command::AddToTransaction { id: id.into(), identity, flow, partitions, seen, now_ms };
             index = match self.service.propose_for_transaction(add).await {
                 Err(ServeError::Rejected(Rejection::Transaction(TransactionRejection::MarkersPending {
@@ -165,11 +167,13 @@ impl Caller {
     ) -> Result<TransactionReply, ServeError> {
         let TransactionSender { id, identity, flow, .. } = sender;
         self.may_transact(id)?;
-        let (group, offsets) = (change.group, change.stamped(offsets));
+        let group = change.group;
+        let offsets = change.stamped(offsets);
         group::check_commit_size(&offsets)?;
         let image = self.service.image_with_transactions().await?;
         self.service.links.take_group(&image, group).await?;
-        let (member, now_ms) = (owner.member_in(&image, group), self.context().clock.wall_ms());
+        let member = owner.member_in(&image, group);
+        let now_ms = self.context().clock.wall_ms();
         let add = Command::AddTransactionOffsets {
             id: id.into(),
             identity,

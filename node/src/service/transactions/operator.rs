@@ -199,7 +199,8 @@ impl Service {
         producer: ProducerId,
         open: &OpenTransaction,
     ) -> Result<bool, ServeError> {
-        let (number, reason) = (open.number, EndReason::Operator);
+        let number = open.number;
+        let reason = EndReason::Operator;
         let abort = Command::AbortTransaction { id: id.clone(), producer, number, reason };
         let reply = match self.propose_for_transaction(abort).await {
             Err(ServeError::Rejected(Rejection::Transaction(TransactionRejection::NotOpen))) => {

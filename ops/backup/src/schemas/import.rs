@@ -100,7 +100,8 @@ impl Importer {
         Box::pin(async move {
             let here = cluster::read(&self.schemas).await?;
             let by_id = by_id(&here);
-            let (in_source, in_cluster) = (by_key(source), by_key(&here));
+            let in_source = by_key(source);
+            let in_cluster = by_key(&here);
             let mut compared = BTreeSet::new();
             for entry in &source.versions {
                 let Some(&other) = by_id.get(&(entry.context(), entry.id)) else { continue };

@@ -132,9 +132,11 @@ impl Entry {
             let value = value.as_ref().filter(|value| !scopes::is_same(Some(value), None));
             value.map(|value| Json::parse(&value.to_string())).transpose().ok()
         };
-        let (metadata, rule_set) = (tree(&self.metadata)?, tree(&self.rule_set)?);
+        let metadata = tree(&self.metadata)?;
+        let rule_set = tree(&self.rule_set)?;
         let kind: SchemaType = self.schema_type.as_deref().unwrap_or("AVRO").parse().ok()?;
-        let (metadata, rule_set) = (metadata.as_ref(), rule_set.as_ref());
+        let metadata = metadata.as_ref();
+        let rule_set = rule_set.as_ref();
         Some(Identity { kind, text: "", references: &[], metadata, rule_set }.digest())
     }
 
@@ -265,7 +267,8 @@ impl Snapshot {
             return Err(damaged(&format_args!("its format is {:?}, not {FORMAT:?}", head.format)));
         }
         if head.version > VERSION {
-            let (path, version) = (path.display(), head.version);
+            let path = path.display();
+            let version = head.version;
             let message = format!(
                 "{path} has format version {version}, and this program reads versions up to {VERSION}"
             );

@@ -50,7 +50,8 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         let topic = NewTopic::new(TOPIC).partitions(args.partitions).replication_factor(3);
         admin.create_topic(topic).await?;
     }
-    let (mut first, mut all) = (Vec::new(), Vec::new());
+    let mut first = Vec::new();
+    let mut all = Vec::new();
     for round in 1..=args.kills {
         wait_in_sync(&admin).await?;
         let (victim, affected) = victim(&admin).await?;
@@ -98,8 +99,10 @@ async fn kill_and_write(
     let writers: Vec<_> = partitions
         .iter()
         .map(|partition| {
-            let (producer, killed_at, stop, partition) =
-                (producer.clone(), killed_at.clone(), stop.clone(), *partition);
+            let producer = producer.clone();
+            let killed_at = killed_at.clone();
+            let stop = stop.clone();
+            let partition = *partition;
             tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let sent = Instant::now();
@@ -162,7 +165,8 @@ fn report(args: &Args, mut first: Vec<Duration>, mut all: Vec<Duration>) {
         sorted[((sorted.len() - 1) as f64 * q).round() as usize].as_millis() as u64
     };
     let line = |sorted: &[Duration]| (at(sorted, 0.5), at(sorted, 0.99), at(sorted, 1.0));
-    let (f, a) = (line(&first), line(&all));
+    let f = line(&first);
+    let a = line(&all);
     if args.json {
         let json = serde_json::json!({
             "kills": args.kills,

@@ -313,7 +313,8 @@ fn drive(args: &Args) -> std::io::Result<()> {
     let begun = Instant::now();
     let clients: Vec<_> = (0..NODES)
         .map(|node| {
-            let (args, payload) = (args.clone(), payload.clone());
+            let args = args.clone();
+            let payload = payload.clone();
             thread::spawn(move || drive_leader(&args, node, &payload, begun))
         })
         .collect();
@@ -380,7 +381,8 @@ fn drive_leader(
         latencies: Mutex::default(),
         sent: Mutex::default(),
     });
-    let (back, seen) = (stream.try_clone()?, window.clone());
+    let back = stream.try_clone()?;
+    let seen = window.clone();
     thread::spawn(move || {
         read_acknowledgements(back, |ids| {
             let now = Instant::now();

@@ -203,7 +203,8 @@ fn work(work: &Work) -> String {
         }
         Work::Analytics { merchants, replays, partitions_verified, partitions_mismatched } => {
             let first = merchants.first().map(|merchant| {
-                let (sum, median) = (euros(merchant.cents), euros(merchant.p50_cents));
+                let sum = euros(merchant.cents);
+                let median = euros(merchant.p50_cents);
                 format!(
                     "{} took {sum} in {} payments, median {median}",
                     merchant.name,
@@ -242,8 +243,10 @@ fn summary(report: &Report) -> String {
     fact("unknown outcome", grouped(written.unknown));
     fact("never sent", grouped(written.behind + written.shed));
     for group in &report.groups {
-        let (read, again) = (grouped(group.read), grouped(group.repeated));
-        let (rebalances, errors) = (group.rebalances, group.errors);
+        let read = grouped(group.read);
+        let again = grouped(group.repeated);
+        let rebalances = group.rebalances;
+        let errors = group.errors;
         let lag = group.lag.map_or_else(|| "unknown".to_owned(), grouped);
         let results = work(&group.work);
         fact(

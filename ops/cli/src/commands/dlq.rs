@@ -97,7 +97,8 @@ async fn redrive_all(
     patience: Duration,
     out: Output,
 ) -> Result<(), Failure> {
-    let (mut keys, mut events) = (Vec::new(), BTreeSet::new());
+    let mut keys = Vec::new();
+    let mut events = BTreeSet::new();
     loop {
         let letters = read_letters(client, selection.clone(), patience).await?;
         // An event that fails again has a new letter. Redriving that one, too, might never end.

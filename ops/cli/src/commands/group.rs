@@ -153,8 +153,8 @@ fn show_moves(reset: &Reset, to: OffsetSpec, out: Output) -> Result<(), Failure>
     out.show(&document, || {
         table(["topic", "partition", "offset", "previous", "skipped", "read again"], rows)
     })?;
-    let (will, skipped) =
-        (if *dry_run { "would" } else { "will" }, count(*skipped as usize, "unread record"));
+    let will = if *dry_run { "would" } else { "will" };
+    let skipped = count(*skipped as usize, "unread record");
     if partitions.iter().any(|p| p.committed.is_some()) {
         out.remark(&format!("group {group} {will} skip {skipped}, and read {read_again} again"));
     }

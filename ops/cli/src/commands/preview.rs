@@ -33,7 +33,8 @@ pub fn page(preview: &Preview) -> String {
     let mut lines = Vec::new();
     for change in &preview.changes {
         let meaning = change.meaning.as_ref().map(|meaning| format!(" ({meaning})")).unwrap_or_default();
-        let (before, after) = (or_dash(change.before.as_ref()), or_dash(change.after.as_ref()));
+        let before = or_dash(change.before.as_ref());
+        let after = or_dash(change.after.as_ref());
         lines.push(format!("{}: {before} → {after}{meaning}", change.name));
     }
     lines.extend(preview.losses.is_empty().then(|| "No record is deleted.".to_owned()));

@@ -119,7 +119,8 @@ async fn with_gateway(
         client = client.credentials(as_node(node.clone(), needs_login));
     }
     let client = client_with(&gateway, client)?;
-    let (node_metrics, limit) = (StartedNode::default(), config.http_metrics_max_partitions);
+    let node_metrics = StartedNode::default();
+    let limit = config.http_metrics_max_partitions;
     let observe = node_metrics.start(limit);
     let own_node = OwnNode(node.clone());
     let lacks_topic = {

@@ -132,10 +132,12 @@ pub async fn run(command: TxnCommand, global: &Global, out: Output) -> Result<()
 
 /// Counts the records of an open transaction: those of its producer after that producer's last marker.
 async fn open_records(admin: &Admin, found: &TransactionDescription) -> Option<usize> {
-    let (admin, mut total) = (admin.with_isolation(Isolation::Uncommitted), 0);
+    let admin = admin.with_isolation(Isolation::Uncommitted);
+    let mut total = 0;
     for tp in &found.partitions {
         let ends = Ends::look_up(&admin, tp).await;
-        let (mut next, mut open) = (ends.stable?, 0);
+        let mut next = ends.stable?;
+        let mut open = 0;
         while next < ends.high_watermark? {
             let stored = admin.read_batches(tp, next, 1 << 20, Duration::ZERO).await.ok()?;
             for batch in BatchIter::new(&stored.batches) {

@@ -207,7 +207,8 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
 
 /// Whether ACLs apply and none names the user. Only the nodes know what it may do without any.
 async fn lacks_rules(admin: &Admin, name: &str) -> bool {
-    let (mut general, mut subjects) = (AclFilter::default(), SubjectRuleFilter::default());
+    let mut general = AclFilter::default();
+    let mut subjects = SubjectRuleFilter::default();
     general.principal = Some(format!("User:{name}"));
     subjects.principal.clone_from(&general.principal);
     admin.who_am_i().await.is_ok_and(|me| me.rules_apply)

@@ -281,9 +281,12 @@ pub fn not_visible(what: &str) -> Failure {
 /// were not made because they were cancelled or replaced by others.
 async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal) -> Result<usize, Failure> {
     let mut steps = Steps::new(out);
-    let (mut looks, mut idle, mut unchanged) = (0, 0, 0);
+    let mut looks = 0;
+    let mut idle = 0;
+    let mut unchanged = 0;
     let mut last = None;
-    let (mut why, mut down) = (None, BTreeSet::new());
+    let mut why = None;
+    let mut down = BTreeSet::new();
     let mut never_seen: BTreeSet<&TopicPartition> = ordered.iter().map(|change| &change.partition).collect();
     loop {
         if looks % STANDSTILL == 0 {
@@ -401,7 +404,8 @@ mod tests {
 
     #[test]
     fn a_lost_connection_does_not_mean_that_nothing_was_done() {
-        let (watch, lost) = (Watch::default(), || Failure::new(Exit::Unreachable, "no node responds"));
+        let watch = Watch::default();
+        let lost = || Failure::new(Exit::Unreachable, "no node responds");
         assert_eq!(watch.disconnected(lost()).exit, Exit::Unreachable);
         watch.goes_on("the replicas keep moving");
         let failure = watch.disconnected(lost());

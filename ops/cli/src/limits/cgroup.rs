@@ -105,7 +105,8 @@ impl<'a> Mount<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (mount, file_system) = line.split_once(" - ")?;
         let unescape = |path: &str| PathBuf::from(path.replace("\\040", " ").replace("\\134", "\\"));
-        let (mut paths, mut words) = (mount.split(' ').skip(3).map(unescape), file_system.split(' '));
+        let mut paths = mount.split(' ').skip(3).map(unescape);
+        let mut words = file_system.split(' ');
         Some(Mount {
             root: paths.next()?,
             point: paths.next()?,

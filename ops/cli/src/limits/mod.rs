@@ -123,7 +123,8 @@ impl Budgets {
 
     /// Lowers even a value that is set, because a node without free descriptors cannot write.
     fn fit_connections(&mut self, config: &mut NodeConfig, files: u64, is_set: bool) {
-        let (possible, wished) = (connections(files), config.max_connections);
+        let possible = connections(files);
+        let wished = config.max_connections;
         if possible >= wished {
             return;
         }

@@ -108,7 +108,8 @@ impl Queue {
         loop {
             let idle = |state: &mut State| state.lines.is_empty() && !state.reopen;
             let mut state = self.work.wait_while(self.lock(), idle).unwrap_or_else(PoisonError::into_inner);
-            let (lines, reopen) = (std::mem::take(&mut state.lines), std::mem::take(&mut state.reopen));
+            let lines = std::mem::take(&mut state.lines);
+            let reopen = std::mem::take(&mut state.reopen);
             let dropped = state.dropped;
             (state.bytes, state.writing_since) = (Counts::default(), Some(Instant::now()));
             drop(state);
@@ -183,7 +184,8 @@ mod tests {
     impl Disk {
         fn write_from(queue: &Arc<Queue>, free: usize) -> Disk {
             let disk = Disk(Arc::new(Mutex::new((Vec::new(), free))));
-            let (queue, mut sink) = (queue.clone(), disk.clone());
+            let queue = queue.clone();
+            let mut sink = disk.clone();
             std::thread::spawn(move || {
                 queue.write_to(&mut sink, &|lost| format!("lost {} and {}\n", lost.audit, lost.other));
             });

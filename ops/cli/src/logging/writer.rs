@@ -58,7 +58,8 @@ fn describe(panic: &PanicHookInfo<'_>) -> String {
 
 /// Formats a line that no filter may hide.
 fn own_line(format: LogFormat, level: Level, text: &str) -> String {
-    let (timestamp, level) = (format!("{:.6}", jiff::Timestamp::now()), level.as_str());
+    let timestamp = format!("{:.6}", jiff::Timestamp::now());
+    let level = level.as_str();
     match format {
         LogFormat::Text => format!("{timestamp} {level:>5} strandline: {text}\n"),
         LogFormat::Json => {

@@ -132,7 +132,8 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
     std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
     let admin = ["--super-users", "User:admin", "--super-user-password-file", &password];
     let flags = NodeFlags::cluster::<2>(directory.path(), &admin);
-    let (_open, secured) = (Node::start(&flags[0]), Node::start(&flags[1].with(&DEMANDS)));
+    let _open = Node::start(&flags[0]);
+    let secured = Node::start(&flags[1].with(&DEMANDS));
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let login = ["--user", "admin", "--password-file", &password];
     let create = [&["topic", "create", "t", "--replication", "2", "--if-not-exists"], &login[..]].concat();
@@ -176,7 +177,8 @@ fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
     let flags = NodeFlags::cluster::<2>(directory.path(), &[]);
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);
-    let (node, other) = (Node::start(&first), Node::start(&flags[1]));
+    let node = Node::start(&first);
+    let other = Node::start(&flags[1]);
     let alone = Gateway::start(&format!("127.0.0.1:{}", first.grpc));
     let status = |gateway: &str| {
         http::try_request(gateway, "GET", "/v1/topics", &[], "").map_or(0, |answer| answer.status)

@@ -46,10 +46,8 @@ fn the_rules_have_their_own_rights_and_a_gateway_without_them_keeps_its_file() {
         .into_iter()
         .for_each(|topic| allow("web", topic, "all"));
     cluster.refuses("web", "x", &["ingest", "resubmit", "--all"], 6, &["ingest.rules"]);
-    let (password, rules) = (
-        file(directory, "web", "x"),
-        file(directory, "ingest.toml", "ingest.rules.default_client = \"file\""),
-    );
+    let password = file(directory, "web", "x");
+    let rules = file(directory, "ingest.toml", "ingest.rules.default_client = \"file\"");
     let flags = ["--user", "web", "--password-file", &password, "--ingest-config", &rules];
     let gateway = Gateway::start_with(&cluster.bootstrap(), &flags);
     let is_read_as = |number: u32, client: &str| {

@@ -48,7 +48,8 @@ fn token_endpoint(token: String, ca_file: &Path) -> String {
     // The thread and its port stay until the tests end, so that no other server gets a late call.
     std::thread::spawn(move || {
         for stream in listener.incoming().flatten() {
-            let (tls, token) = (ServerConnection::new(config.clone()).expect("TLS"), token.clone());
+            let tls = ServerConnection::new(config.clone()).expect("TLS");
+            let token = token.clone();
             std::thread::spawn(move || answer(BufReader::new(StreamOwned::new(tls, stream)), &token));
         }
     });
@@ -112,7 +113,8 @@ async fn a_link_logs_in_with_a_fixed_token_unless_a_stranger_has_signed_it() {
     let (_old, from, token) = old_cluster();
     let new = Dev::start(1);
     let client = Client::builder().bootstrap(new.bootstrap().as_str()).connect().await.expect("it answers");
-    let (links, mut settings) = (client.admin().links(), LinkSettings::new("old", [from]));
+    let links = client.admin().links();
+    let mut settings = LinkSettings::new("old", [from]);
     settings.login.sasl = Some(LinkSasl::token(&Provider::new().token("admin", 3600)));
     let refusal = links.check(&settings).await.expect("the node answers").unreachable;
     assert!(refusal.as_ref().is_some_and(|why| why.contains("authentication failed")), "{refusal:?}");

@@ -41,7 +41,8 @@ impl Secured {
         std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
         let mut flags = NodeFlags::new(1, directory.path().join("node"), &[]);
         flags.more = more(directory.path());
-        let (kafka, http) = (free_ports(1), free_ports(1));
+        let kafka = free_ports(1);
+        let http = free_ports(1);
         let flags = flags.with(&[
             "--form-cluster",
             &format!("1=127.0.0.1:{}", flags.peer),
@@ -242,7 +243,8 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
         tokio::spawn(async move {
             let client = builder.connect().await.expect("the login is right");
             let producer = client.producer().build().expect("the options are right");
-            let (mut written, mut unknown) = (0, 0);
+            let mut written = 0;
+            let mut unknown = 0;
             loop {
                 match producer.send_and_wait(Record::to("load").value(format!("{user} {written}"))).await {
                     Ok(_) => written += 1,
@@ -252,7 +254,8 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
             }
         })
     };
-    let (alice, bob) = (writer("alice"), writer("bob"));
+    let alice = writer("alice");
+    let bob = writer("bob");
     let count = || cluster.admin(&["consume", "load", "--from", "earliest", "--exit-at-end"]);
     let both = |text: &str| ["alice 20\n", "bob 20\n"].iter().all(|line| text.contains(line));
     tokio::task::block_in_place(|| {
@@ -266,7 +269,8 @@ async fn users_and_rules_change_under_load_and_every_acknowledged_record_stays()
         cluster.admin(&["user", "remove", "bob"]);
     });
     let limit = |task| tokio::time::timeout(LIMIT, task);
-    let (alice, bob) = (limit(alice).await, limit(bob).await);
+    let alice = limit(alice).await;
+    let bob = limit(bob).await;
     let (from_alice, unsure_alice, error) = alice.expect("alice ends").expect("no panic");
     assert_eq!(error.code(), Some(ErrorCode::AccessDenied), "{error}");
     let (from_bob, unsure_bob, error) = bob.expect("bob ends").expect("no panic");

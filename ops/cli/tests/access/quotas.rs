@@ -25,7 +25,8 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
     let client = cluster.client("alice", "x").request_timeout(Duration::from_secs(1)).connect().await;
     let producer = client.expect("the password is right").producer();
     let producer = producer.batch_bytes(100_000).build().expect("the options are right");
-    let (began, value) = (Instant::now(), "x".repeat(90_000));
+    let began = Instant::now();
+    let value = "x".repeat(90_000);
     let mut sent = Vec::new();
     for _ in 0..20 {
         sent.push(producer.send(Record::to("events").value(value.clone())).await.expect("there is room"));

@@ -29,7 +29,8 @@ impl Provider {
     /// The key set, as nodes read it.
     pub fn jwks(&self) -> String {
         let (x, y) = self.0.public_key().as_ref()[1..].split_at(32);
-        let (x, y) = (URL_SAFE_NO_PAD.encode(x), URL_SAFE_NO_PAD.encode(y));
+        let x = URL_SAFE_NO_PAD.encode(x);
+        let y = URL_SAFE_NO_PAD.encode(y);
         format!(
             r#"{{"keys":[{{"kty":"EC","crv":"P-256","use":"sig","alg":"ES256","kid":"1","x":"{x}","y":"{y}"}}]}}"#
         )
@@ -121,7 +122,8 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     let issued = Arc::new(AtomicU32::new(0));
     let renewing = || {
         issued.store(0, Ordering::Relaxed);
-        let (issuer, count) = (provider.clone(), issued.clone());
+        let issuer = provider.clone();
+        let count = issued.clone();
         Credentials::token_provider(move || {
             let is_first = count.fetch_add(1, Ordering::Relaxed) == 0;
             let token = issuer.token("service", if is_first { 4 } else { 3600 });
@@ -130,7 +132,9 @@ async fn a_producer_goes_on_with_a_new_token_and_ends_without_one() {
     };
     let client = connect_in_time(&cluster, renewing).await;
     let producer = client.producer().build().expect("the options are right");
-    let (begun, mut written, mut since) = (Instant::now(), 0, 0);
+    let begun = Instant::now();
+    let mut written = 0;
+    let mut since = 0;
     while since < 20 {
         let sent = producer.send_and_wait(Record::to("events").value(format!("{written}\n"))).await;
         sent.expect("the next token is valid");

@@ -221,7 +221,8 @@ fn the_next_write_is_stored_and_its_response_dropped() {
     assert_eq!(produce(&mut kafka, "orders", "kafka", 60_000).unwrap_err().kind(), ErrorKind::UnexpectedEof);
 
     cluster.fault("drop-response the leader of orders-0 --protocol grpc");
-    let (gateway, records) = (cluster.dev.http(1), "/v1/topics/orders/records");
+    let gateway = cluster.dev.http(1);
+    let records = "/v1/topics/orders/records";
     http::post(&gateway, records, r#"{"value":"other"}"#).expect(200);
     assert_eq!(dropped(), 1, "the gateway's own gRPC is no client");
     // The SDK sends the batch again, and the node recognizes it.

@@ -67,7 +67,8 @@ fn ten_clusters_run_side_by_side_and_leave_nothing_behind() {
 fn a_node_keeps_its_free_ports_over_a_restart_and_a_killed_dev_leaves_nothing() {
     let mut cluster = spawn(dev("--nodes 1 --free-ports --temporary --restart-after 10ms"));
     let ready = event(&mut cluster, "ready");
-    let (node, cli) = (&ready["nodes"][0], Cli { bootstrap: text(&ready["bootstrap"]).to_owned() });
+    let node = &ready["nodes"][0];
+    let cli = Cli { bootstrap: text(&ready["bootstrap"]).to_owned() };
     assert_eq!(ready["faults"], Value::Null, "faults are off unless asked for");
     assert_eq!(http::post(text(&node["http"]), "/v1/faults", r#"{"fault":"kill","target":1}"#).status, 404);
     cli.ok(&["topic", "create", "t"]);
@@ -131,7 +132,8 @@ fn as_process_1_it_reaps_orphans_and_stops_at_sigterm() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
 fn clients_get_the_host_and_the_names_that_were_asked_for() {
-    let (volume, kafka) = (tempfile::tempdir().unwrap(), format!("127.0.0.3:{}", free_ports(1)));
+    let volume = tempfile::tempdir().unwrap();
+    let kafka = format!("127.0.0.3:{}", free_ports(1));
     std::fs::create_dir(volume.path().join("lost+found")).unwrap();
     // The advertised name works only outside, as behind a port mapping.
     let mut command = dev("--nodes 1 --free-ports --host 127.0.0.2 --advertise-host broker.invalid");

@@ -14,7 +14,8 @@ fn words(line: &str) -> Vec<&str> {
 #[test]
 fn previews_agree_with_each_other_and_with_the_operation() {
     let dev = Dev::start(1);
-    let (cli, http) = (dev.cli(), dev.http(1));
+    let cli = dev.cli();
+    let http = dev.http(1);
     let run = |line: &str| cli.json(&words(line));
     run("topic create t --partitions 1 --config retention.ms=-1");
     // Six old records and four new ones, with three keys.
@@ -73,7 +74,8 @@ fn previews_agree_with_each_other_and_with_the_operation() {
 #[test]
 fn writes_are_spread_and_misplaced_input_is_named() {
     let dev = Dev::start(1);
-    let (cli, http) = (dev.cli(), dev.http(1));
+    let cli = dev.cli();
+    let http = dev.http(1);
     let created = cli.run(&words("topic create t --partitions 3 --config dedup.key=key"));
     assert_says(&String::from_utf8_lossy(&created.stderr), &["murmur2_random"]);
     let write = |query: &str| post(&http, &format!("/v1/topics/t/records?{query}"), r#"{"value":1}"#);

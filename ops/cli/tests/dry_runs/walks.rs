@@ -68,7 +68,8 @@ fn state(dev: &Dev) -> Vec<String> {
     let paths = "/v1/topics/t/configs /v1/topics/t/offsets /v1/topics/new /v1/groups/g/offsets /v1/acls /v1/users \
                  /subjects /config /mode /api/rules/history /v1/topics/ingest.events/offsets \
                  /v1/topics/ingest.rules/offsets";
-    let (cli, http) = (dev.cli(), dev.http(1));
+    let cli = dev.cli();
+    let http = dev.http(1);
     let mut state: Vec<String> = words(paths).into_iter().map(|path| get(&http, path).body).collect();
     let mut add = |list: &Value, member: &str| state.extend(items(list).map(|item| item[member].to_string()));
     add(&get(&http, "/v1/topics/t").json()["partitions"], "replicas");
@@ -114,10 +115,13 @@ fn no_dry_run_changes_the_cluster_with_any_other_option() {
 }
 
 fn walk_commands(dev: &Dev) -> Vec<String> {
-    let (commands, before, mut faults) = (dev.cli().json(&["config", "commands"]), state(dev), Vec::new());
+    let commands = dev.cli().json(&["config", "commands"]);
+    let before = state(dev);
+    let mut faults = Vec::new();
     let is_dry_run = |it: &Value| it["flag"] == "dry-run" || it["aliases"][0] == "dry-run";
     for command in items(&commands) {
-        let (name, arguments) = (command["name"].as_str().unwrap(), || items(&command["arguments"]));
+        let name = command["name"].as_str().unwrap();
+        let arguments = || items(&command["arguments"]);
         if !arguments().any(is_dry_run) {
             faults.extend(
                 DESTRUCTIVE.iter().any(|word| name.ends_with(word)).then(|| format!("{name} has no dry run")),
@@ -131,7 +135,8 @@ fn walk_commands(dev: &Dev) -> Vec<String> {
         let options =
             arguments().filter(|it| it["required"] == false && !is_dry_run(it)).map(|it| sample(dev, it));
         let is_excused = WITHOUT_OBJECT.iter().any(|prefix| name.starts_with(prefix));
-        let (mut has_run, mut refusal) = (is_excused, String::new());
+        let mut has_run = is_excused;
+        let mut refusal = String::new();
         for (number, option) in std::iter::once(String::new()).chain(options).enumerate() {
             // Without its object a command fails, often only at the timeout.
             if is_excused && number > 0 && !is_whole() {
@@ -153,7 +158,9 @@ fn walk_commands(dev: &Dev) -> Vec<String> {
 }
 
 fn walk_routes(dev: &Dev) -> Vec<String> {
-    let (http, before, mut faults) = (dev.http(1), state(dev), Vec::new());
+    let http = dev.http(1);
+    let before = state(dev);
+    let mut faults = Vec::new();
     let api = get(&http, "/openapi.json").json();
     for (route, operations) in api["paths"].as_object().unwrap() {
         let parts = route.split('/').map(|part| match part {

@@ -84,17 +84,21 @@ fn wait_until_trimmed(cli: &Cli) {
 #[test]
 fn details_expire_sums_stay_and_events_come_back() {
     let node = Single::start(&["--ingest-store", "none"]);
-    let (cli, directory) = (&node.cli, node.dir.path());
+    let cli = &node.cli;
+    let directory = node.dir.path();
     let start = |config: &str| Gateway::start_with(&cli.bootstrap, &["--ingest-config", config]);
-    let (lines, parquet) = (config(directory, "archive", "jsonl"), config(directory, "archive", "parquet"));
+    let lines = config(directory, "archive", "jsonl");
+    let parquet = config(directory, "archive", "parquet");
     set_rules(cli, "[tenants.named.acme]");
-    let (one, two) = (start(&lines), start(&parquet));
+    let one = start(&lines);
+    let two = start(&parquet);
     send(&one, "", &events(12));
     send(&one, "", r#"{"client":"c0","amount":"many"}"#);
     send(&one, "tenant=acme", &events(5));
     // Another program writes an event that the store already has.
     cli.produce_ok(&["ingest.events"], &events(1));
-    let (before, acme) = (listed(&one, "default", 13), listed(&two, "acme", 5));
+    let before = listed(&one, "default", 13);
+    let acme = listed(&two, "acme", 5);
     let sums = until(&one, SUMS, 200, |_| true);
     let acme_sums = until(&two, &format!("{SUMS}&tenant=acme"), 200, |_| true);
     assert!(
@@ -132,7 +136,8 @@ fn details_expire_sums_stay_and_events_come_back() {
     assert_sums(&two, "default", &sums);
 
     // Each tenant has its own files.
-    let (mut after, mut archived) = (String::new(), Vec::new());
+    let mut after = String::new();
+    let mut archived = Vec::new();
     loop {
         let page = http::get(&two.address, &format!("/api/archive/files?tenant=acme&limit=1&after={after}"));
         let page = page.expect(200);
@@ -180,7 +185,8 @@ fn details_expire_sums_stay_and_events_come_back() {
 #[test]
 fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
     let node = Single::start(&["--ingest-store", "none"]);
-    let (cli, directory) = (&node.cli, node.dir.path());
+    let cli = &node.cli;
+    let directory = node.dir.path();
     let start = |config: &str| Gateway::start_with(&cli.bootstrap, &["--ingest-config", config]);
     let file = config(directory, "archive", "parquet");
     let first = start(&file);
@@ -195,7 +201,8 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
     wait_for("the chunks to be found again", || chunks() == before);
     set_rules(cli, "[retention]\ndetails = '1s'");
     // An older copy of the archive has the right id, but is not written to.
-    let (manifests, aside) = (directory.join("archive/manifests"), directory.join("aside"));
+    let manifests = directory.join("archive/manifests");
+    let aside = directory.join("aside");
     std::fs::rename(&manifests, &aside).unwrap();
     until(&first, "/api/archive", 200, |status| status["reasons"].to_string().contains("is missing"));
     std::fs::rename(&aside, &manifests).unwrap();
@@ -219,7 +226,8 @@ fn a_new_store_has_equal_sums_or_says_why_it_has_none() {
 
     let verify = ["ingest", "archive", "verify", "--ingest-config", &file];
     cli.ok(&verify);
-    let (data, moved) = (directory.join("archive/tenant=default"), directory.join("moved"));
+    let data = directory.join("archive/tenant=default");
+    let moved = directory.join("moved");
     std::fs::rename(&data, &moved).unwrap();
     cli.refuses(&verify, "", 1, &["the archive is damaged"]);
     let gateway = start(&file);

@@ -18,11 +18,13 @@ fn take_back(gateway: &Gateway, query: &str) -> http::Answer {
 #[test]
 fn removals_hold_on_every_gateway_and_after_a_backup_and_a_rebuild() {
     let node = Single::start(&["--ingest-store", "none"]);
-    let (cli, directory) = (&node.cli, node.dir.path());
+    let cli = &node.cli;
+    let directory = node.dir.path();
     let file = config(directory, "archive", "jsonl");
     let start = |cli: &Cli| Gateway::start_with(&cli.bootstrap, &["--ingest-config", &file]);
     set_rules(cli, "[tenants.named.acme]");
-    let (one, two) = (start(cli), start(cli));
+    let one = start(cli);
+    let two = start(cli);
     let wrong = format!("upload={}", send(&one, "amountColumn=Quantity", TABLE)["upload"].as_str().unwrap());
     assert_says(&http::post(&one.address, "/api/events", TABLE).expect(400).to_string(), &["Amount (EUR)"]);
     let tried = send(&one, "amountColumn=amount+eur&dryRun=true", TABLE);

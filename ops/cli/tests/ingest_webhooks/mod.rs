@@ -107,9 +107,11 @@ fn the_manuals_section_works_as_written() {
 #[test]
 fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows() {
     let picky = Receiver::start(|body| Some(if body["data"]["clientId"] == "c1" { 500 } else { 200 }));
-    let (silent, forbidden) = (Receiver::start(|_| None), Receiver::start(|_| Some(200)));
+    let silent = Receiver::start(|_| None);
+    let forbidden = Receiver::start(|_| Some(200));
     let (single, gateways) = start(&[&picky, &silent], 3);
-    let (one, two) = (&gateways[0], &gateways[1]);
+    let one = &gateways[0];
+    let two = &gateways[1];
     reject(one, 0..1);
     assert!(!single.cli.ok(&["topic", "list"]).contains("ingest.webhooks"));
     let rules = [("picky", &picky), ("silent", &silent), ("forbidden", &forbidden)];

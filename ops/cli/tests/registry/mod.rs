@@ -102,7 +102,8 @@ fn media_types_guids_and_limits_are_those_that_clients_expect() {
     }
     assert_eq!(get("/", "accept: application/json").expect(200), json!({}));
     for kind in [v1, "application/json; charset=utf-8", "application/octet-stream"] {
-        let (header, body) = (format!("content-type: {kind}"), format!("\u{feff}{}", fixed(1)));
+        let header = format!("content-type: {kind}");
+        let body = format!("\u{feff}{}", fixed(1));
         let answer = http::request(&address, "POST", "/subjects/s/versions", &[&header], &body);
         assert_eq!(answer.expect(200)["id"], 1, "{kind}");
     }

@@ -29,8 +29,10 @@ pub fn run(address: &str, name: &str) {
     let path = format!("{}/tests/registry/{name}.txt", env!("CARGO_MANIFEST_DIR"));
     let transcript = std::fs::read_to_string(path).expect("a transcript");
     let mut texts: Vec<(String, String)> = Vec::new();
-    let (mut header, mut user) = (None, None);
-    let (mut requests, mut failures) = (0, Vec::new());
+    let mut header = None;
+    let mut user = None;
+    let mut requests = 0;
+    let mut failures = Vec::new();
     for (number, line) in (1..).zip(transcript.lines()) {
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         match word {

@@ -7,7 +7,8 @@ use serde_json::json;
 #[test]
 fn a_list_is_written_wholly_or_not_at_all() {
     let dev = Dev::start(1);
-    let (cli, address) = (dev.cli(), dev.http(1));
+    let cli = dev.cli();
+    let address = dev.http(1);
     cli.ok(&["topic", "create", "a", "--partitions", "1"]);
     cli.ok(&["topic", "create", "b", "--partitions", "1", "--config", "max.message.bytes=2000"]);
     cli.ok(&["topic", "create", "keyed", "--config", "dedup.key=header:id"]);
@@ -43,11 +44,13 @@ fn a_list_is_written_wholly_or_not_at_all() {
 #[test]
 fn more_requests_than_transactional_ids_take_turns() {
     let dev = Dev::start(1);
-    let (cli, address) = (dev.cli(), dev.http(1));
+    let cli = dev.cli();
+    let address = dev.http(1);
     cli.ok(&["topic", "create", "t", "--partitions", "3"]);
     std::thread::scope(|scope| {
         for n in 100..150 {
-            let (address, body) = (&address, format!("[{n}0,{n}1]"));
+            let address = &address;
+            let body = format!("[{n}0,{n}1]");
             scope.spawn(move || {
                 http::post(address, "/produce?topic=t&atomic=true&body=value", &body).expect(200)
             });

@@ -86,7 +86,8 @@ fn a_topic_is_copied_exactly_once_while_copiers_and_nodes_are_killed() {
         let read = |topic| {
             cli.ok(&["consume", topic, "--partition", partition, "--from", "earliest", "--exit-at-end"])
         };
-        let (original, copy) = (read("from"), read("to"));
+        let original = read("from");
+        let copy = read("to");
         assert_eq!(copy.lines().count(), original.lines().count(), "partition {partition}");
         assert!(copy == original, "partition {partition} differs");
     }

@@ -42,7 +42,8 @@ fn expect_values(cli: &Cli, topic: &str, values: &[&str]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn only_committed_transactions_are_read_whatever_ended_the_others() {
     let node = Single::start(&[]);
-    let (cli, client) = (&node.cli, client(&node.cli));
+    let cli = &node.cli;
+    let client = client(&node.cli);
     cli.ok(&["topic", "create", "t", "--partitions", "1", "--config", "max.message.bytes=2000"]);
     let builder = client.producer().transactional_id("p");
     let producer = builder.clone().build().unwrap();
@@ -82,7 +83,8 @@ async fn only_committed_transactions_are_read_whatever_ended_the_others() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_finds_and_aborts_the_transaction_that_holds_consumers_back() {
     let node = Single::start(&[]);
-    let (cli, client) = (&node.cli, client(&node.cli));
+    let cli = &node.cli;
+    let client = client(&node.cli);
     cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     assert_eq!(cli.json(&["txn", "list"]), json!([]));
     client.producer().transactional_id("idle").build().unwrap().init_transactions().await.unwrap();

@@ -14,7 +14,8 @@ pub async fn create(client: &Client, request: &Value) -> Result {
 }
 
 pub async fn lookup(client: &Client, request: &Value) -> Result {
-    let (topic, time) = (text(request, "topic"), OffsetSpec::Timestamp(number(request, "timestamp")));
+    let topic = text(request, "topic");
+    let time = OffsetSpec::Timestamp(number(request, "timestamp"));
     let partitions = client.admin().describe_topic(topic).await?.partitions;
     let asked = partitions.iter().map(|each| (TopicPartition::new(topic, each.partition), time));
     let found = client.admin().list_offsets(asked).await?;
@@ -23,14 +24,17 @@ pub async fn lookup(client: &Client, request: &Value) -> Result {
 }
 
 pub async fn configs(client: &Client, request: &Value) -> Result {
-    let (admin, topic, key) = (client.admin(), text(request, "topic"), text(request, "key"));
+    let admin = client.admin();
+    let topic = text(request, "topic");
+    let key = text(request, "key");
     admin.alter_topic(topic, [(key.to_owned(), text(request, "value").to_owned())], []).await?;
     let config = admin.topic_configs(topic).await?.into_iter().find(|config| config.name == key);
     Ok(json!({ "value": config.map(|config| config.value) }))
 }
 
 pub async fn groups(client: &Client, request: &Value) -> Result {
-    let (admin, group) = (client.admin(), text(request, "group"));
+    let admin = client.admin();
+    let group = text(request, "group");
     let listed = admin.list_groups().await?.iter().any(|each| each.group == group);
     let state = admin.describe_group(group).await?.state;
     let offsets = admin.group_offsets(group).await?;

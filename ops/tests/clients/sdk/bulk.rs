@@ -7,7 +7,8 @@ use strandline_client::{AutoOffsetReset, Client, RecordRef, TopicPartition};
 
 pub async fn flood(client: &Client, request: &Value) -> Result {
     let producer = client.producer().linger(Duration::from_millis(5)).build()?;
-    let (topic, value) = (text(request, "topic"), vec![b'x'; number(request, "bytes").try_into()?]);
+    let topic = text(request, "topic");
+    let value = vec![b'x'; number(request, "bytes").try_into()?];
     for n in 0..number(request, "count") {
         // `close` reports records that were refused.
         drop(producer.send_ref(RecordRef::to(topic).key(&n.to_be_bytes()).value(&value)).await?);

@@ -42,7 +42,8 @@ impl Member {
         consumer.subscribe(others.chain([text(request, "topic")]))?;
         let file = BufWriter::new(File::create(text(request, "file"))?);
         let limit = request["limit"].as_u64().map_or(usize::MAX, |limit| limit as usize);
-        let (handle, progress) = (consumer.handle(), Arc::<Progress>::default());
+        let handle = consumer.handle();
+        let progress = Arc::<Progress>::default();
         let shared = progress.clone();
         let task = tokio::spawn(async move {
             if let Err(error) = read(consumer, file, limit, &shared).await {

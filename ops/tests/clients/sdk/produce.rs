@@ -14,14 +14,17 @@ pub async fn run(client: &Client, request: &Value) -> Result {
         builder = builder.idempotent(false).max_in_flight(1);
     }
     let producer = builder.linger(Duration::from_millis(5)).build()?;
-    let (began, topic, tag) = (Instant::now(), text(request, "topic"), text(request, "tag"));
+    let began = Instant::now();
+    let topic = text(request, "topic");
+    let tag = text(request, "tag");
     let mut deliveries = JoinSet::new();
     for n in 0..number(request, "count") {
         if let Some(rate) = request["rate"].as_f64() {
             tokio::time::sleep_until(began + Duration::from_secs_f64(n as f64 / rate)).await;
         }
         let record = Record::to(topic).key(format!("k{}", n % 1000)).value(format!("{tag}-{n}"));
-        let (sent, delivery) = (Instant::now(), producer.send(record.clone()).await?);
+        let sent = Instant::now();
+        let delivery = producer.send(record.clone()).await?;
         let producer = producer.clone();
         deliveries.spawn(async move {
             let result = match delivery.await {

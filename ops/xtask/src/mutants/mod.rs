@@ -193,7 +193,8 @@ impl MutantRunner {
         let mut weave = Weave::default();
         let mut woven = BTreeMap::new();
         for (number, patch) in (1..).zip(patches) {
-            let (apply, revert) = (|| checkout.apply(&patch.path), || checkout.revert());
+            let apply = || checkout.apply(&patch.path);
+            let revert = || checkout.revert();
             if let Err(why) = weave.add(checkout.dir(), patch, number, apply, revert)? {
                 eprintln!("{} needs its own build: {why}", patch.name);
                 continue;

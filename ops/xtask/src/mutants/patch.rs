@@ -54,11 +54,14 @@ impl Patch {
         let Some(at) = text.find("\ndiff --git ") else { return Err("the file contains no diff".to_owned()) };
         let (head, diff) = text.split_at(at + 1);
         let mut fields = fields(head)?;
-        let (scenarios, condition) = (fields.remove("Scenarios"), fields.remove("Condition"));
+        let scenarios = fields.remove("Scenarios");
+        let condition = fields.remove("Condition");
         let mut take =
             |field: &str| fields.remove(field).ok_or_else(|| format!("the field {field} is missing"));
-        let (rule, hazard) = (take("Rule")?, take("Hazard")?);
-        let (invariants, scenarios) = (list(&take("Invariants")?), list(&scenarios.unwrap_or_default()));
+        let rule = take("Rule")?;
+        let hazard = take("Hazard")?;
+        let invariants = list(&take("Invariants")?);
+        let scenarios = list(&scenarios.unwrap_or_default());
         if let Some(unknown) = fields.keys().next() {
             return Err(format!("unknown field {unknown}"));
         }

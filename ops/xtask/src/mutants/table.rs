@@ -89,7 +89,8 @@ impl Table {
     pub fn render(&self, patches: &[Patch], commit: &str) -> String {
         let caught = self.0.values().filter(|row| row.caught_by.is_some()).count();
         let changed = caught - patches.iter().filter(|patch| self.has_caught(patch)).count();
-        let (all, survived) = (patches.len(), self.0.len() - caught);
+        let all = patches.len();
+        let survived = self.0.len() - caught;
         let current = self.0.values().filter(|row| row.commit == commit).count();
         let mut text = format!(
             "# Mutants\n\n**{caught} of {all} caught**, {changed} of them with an earlier form of their \

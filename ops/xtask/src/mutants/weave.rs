@@ -123,7 +123,8 @@ fn woven(text: &str, functions: &BTreeMap<usize, Vec<(u32, String)>>) -> Result<
 
 /// Returns the functions whose bodies differ in `after`, with their new bodies.
 fn changed_bodies(before: &str, after: &str) -> Result<Vec<(usize, String)>, String> {
-    let (old, new) = (functions_of(before)?, functions_of(after)?);
+    let old = functions_of(before)?;
+    let new = functions_of(after)?;
     if without_bodies(before, &old) != without_bodies(after, &new) {
         return Err("it changes more than the bodies of functions".to_owned());
     }

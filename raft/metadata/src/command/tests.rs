@@ -48,7 +48,9 @@ fn consumer_member() -> ConsumerMember {
 
 /// Every command, with nearly every form of its fields.
 fn commands() -> Vec<Command> {
-    let (id, epoch, tp) = (BrokerId(1), BrokerEpoch(2), tp(topic(), 0));
+    let id = BrokerId(1);
+    let epoch = BrokerEpoch(2);
+    let tp = tp(topic(), 0);
     let endpoints =
         BrokerEndpoints { peer: "a:1".into(), grpc: "a:2".into(), kafka: Some("a:3".into()), http: None };
     let offset = CommittedOffset {
@@ -333,7 +335,8 @@ fn commands_of_version_3_keep_their_bytes() {
         permission: AclPermission::Allow,
     };
     let removal = CredentialChange { user: "u".into(), mechanism: ScramMechanism::Sha256, credential: None };
-    let (topic, partition) = (topic(), Some(PartitionId(1)));
+    let topic = topic();
+    let partition = Some(PartitionId(1));
     let tp = tp(topic, 1);
     for (command, released) in [
         (
@@ -427,14 +430,17 @@ fn commands_of_version_5_keep_their_bytes() {
 
 #[test]
 fn commands_responses_and_snapshots_of_version_6_keep_their_bytes() {
-    let (id, identity) = (|| Arc::from("t"), ProducerIdentity { id: ProducerId(0), epoch: ProducerEpoch(0) });
-    let (flow, outcome, number) =
-        (TransactionFlow::Implicit, TransactionOutcome::Aborted, TransactionNumber(1));
+    let id = || Arc::from("t");
+    let identity = ProducerIdentity { id: ProducerId(0), epoch: ProducerEpoch(0) };
+    let flow = TransactionFlow::Implicit;
+    let outcome = TransactionOutcome::Aborted;
+    let number = TransactionNumber(1);
     let mut image = snapshot::decode(&bytes(RELEASED_SNAPSHOT)).unwrap();
     image.next_producer_id = 0;
     let (tp, offset) = image.offsets.iter().map(|((_, tp), offset)| (*tp, offset.clone())).next().unwrap();
     let next = ProducerIdentity { epoch: ProducerEpoch(1), ..identity };
-    let (group, offsets) = ("g".into(), vec![(tp, offset)]);
+    let group = "g".into();
+    let offsets = vec![(tp, offset)];
     let commands = [
         Command::BeginProducer { id: id(), timeout_ms: 9, current: None, seen: 5, owner: 0 },
         Command::AddToTransaction { id: id(), identity, flow, partitions: vec![tp], seen: 5, now_ms: 1 },
@@ -557,7 +563,8 @@ fn a_released_snapshot_keeps_its_bytes_until_the_cluster_uses_a_new_feature() {
 
 #[test]
 fn an_added_field_is_read_back_and_does_not_shift_what_follows() {
-    let (cluster_id, now_ms) = (Uuid::from_u128(0xC1), 7);
+    let cluster_id = Uuid::from_u128(0xC1);
+    let now_ms = 7;
     let form = Command::FormCluster { cluster_id, now_ms, metadata_version: MetadataVersion::V2 };
     let batch = Command::Batch(vec![form.clone(), Command::AllocateProducerIds { count: 5 }, form]);
     assert_eq!(Command::decode(&batch.encode()), Ok(batch));

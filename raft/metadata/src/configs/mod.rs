@@ -171,7 +171,8 @@ pub fn validate(configs: &TopicConfigs) -> Result<(), Rejection> {
     configs.iter().try_for_each(|(key, value)| find(key)?.check(value))?;
     let get = |key| effective(configs, key).expect("a key of the table");
     let number = |key| get(key).parse::<i64>().expect("checked above");
-    let (min, max) = (number(MIN_COMPACTION_LAG_MS), number(MAX_COMPACTION_LAG_MS));
+    let min = number(MIN_COMPACTION_LAG_MS);
+    let max = number(MAX_COMPACTION_LAG_MS);
     if min > max {
         let reason = format!("{min} is more than {MAX_COMPACTION_LAG_MS} ({max})");
         return Err(invalid(MIN_COMPACTION_LAG_MS, reason));

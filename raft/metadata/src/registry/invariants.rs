@@ -34,7 +34,8 @@ impl Registry {
             }
         }
         for (key, schema) in self.schemas.iter() {
-            let (context, id) = (&key.context, key.id);
+            let context = &key.context;
+            let id = key.id;
             let max_id = self.contexts.get(context).map_or(0, |context| context.max_id);
             if !(1..=max_id).contains(&id) || self.holders(key).next().is_none() {
                 return Err(format!("schema {id} of context {context} is out of range or has no version"));

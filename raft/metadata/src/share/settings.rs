@@ -275,7 +275,8 @@ fn start(value: &str) -> Option<ShareStart> {
 fn duration_ms(text: &str) -> Option<i64> {
     let text = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
     let (date, time) = text.split_once('T').unwrap_or((text, ""));
-    let (mut rest, mut total) = ([date, time], 0.0);
+    let mut rest = [date, time];
+    let mut total = 0.0;
     for (part, unit, unit_ms) in [(0, 'D', 864e5), (1, 'H', 36e5), (1, 'M', 6e4), (1, 'S', 1e3)] {
         let Some((count, behind)) = rest[part].split_once(unit) else { continue };
         let is_plain = count.chars().all(|c| c.is_ascii_digit() || (c == '.' && unit == 'S'));

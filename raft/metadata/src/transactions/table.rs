@@ -197,7 +197,8 @@ impl Transactions {
     /// Adds or replaces the state of an id. The caller lists and unlists its pending offsets.
     pub(crate) fn put(&mut self, id: &Arc<str>, next: TransactionalProducer) {
         let before = self.producers.get(id);
-        let (producer, was_open) = (before.map(|p| p.identity.id), before.is_some_and(|p| p.open.is_some()));
+        let producer = before.map(|p| p.identity.id);
+        let was_open = before.is_some_and(|p| p.open.is_some());
         let idle = [before, Some(&next)].map(|state| self.idle_key_of(id, state?));
         self.bytes = self.bytes + cost(id, &next) - before.map_or(0, |before| cost(id, before));
         if producer != Some(next.identity.id) {

@@ -21,8 +21,9 @@ fn an_unclean_election_aborts_the_open_transactions_of_its_partition() {
         world.fence(2);
         world.fence(1);
         world.unfence(2);
-        let (tp, partition_epoch, broker_epoch) =
-            (world.tp(), world.partition().partition_epoch, world.epoch(2));
+        let tp = world.tp();
+        let partition_epoch = world.partition().partition_epoch;
+        let broker_epoch = world.epoch(2);
         let elected = world.apply(match recovers {
             true => {
                 Command::RecoverPartition { tp, partition_epoch, leader: id(2), broker_epoch, ordered: true }

@@ -65,7 +65,8 @@ fn at_the_memory_limit_the_longest_idle_ids_go_and_then_additions_are_refused() 
     for metadata in [Some(text), None] {
         loop {
             let offsets = vec![(tp(TOPIC, 0), CommittedOffset { metadata: metadata.clone(), ..offset(1) })];
-            let (id, group) = (large.id.into(), groups.next().unwrap().to_string().into());
+            let id = large.id.into();
+            let group = groups.next().unwrap().to_string().into();
             let command = Command::AddTransactionOffsets {
                 id,
                 identity,
@@ -83,8 +84,8 @@ fn at_the_memory_limit_the_longest_idle_ids_go_and_then_additions_are_refused() 
                 _ => assert!(world.image.transactions.bytes() <= MAX_TRANSACTION_BYTES),
             }
             dropped.push(delta.transactions.ids.iter().filter(|id| &***id != "large").count());
-            let (oldest, newest) =
-                (world.image.transactions.get(&names[1]), world.image.transactions.get(&names[0]));
+            let oldest = world.image.transactions.get(&names[1]);
+            let newest = world.image.transactions.get(&names[0]);
             assert!(oldest.is_none() || (newest.is_some() && world.image.transactions.len() == 9));
             assert!(newest.is_some() || world.image.transactions.len() == 1);
         }

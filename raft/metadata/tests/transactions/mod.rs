@@ -62,7 +62,8 @@ impl<'a> Client<'a> {
 
     fn offset_of(&self, member: Option<CommitMember>, offset: CommittedOffset) -> Command {
         let Client { id, identity, flow, .. } = *self;
-        let (group, offsets) = ("g".into(), vec![(tp(TOPIC, 0), offset)]);
+        let group = "g".into();
+        let offsets = vec![(tp(TOPIC, 0), offset)];
         Command::AddTransactionOffsets { id: id.into(), identity, flow, group, member, offsets, now_ms: 7 }
     }
 
@@ -77,7 +78,8 @@ impl<'a> Client<'a> {
     }
 
     fn time_out(&self, number: u32) -> Command {
-        let (producer, number) = (self.identity.id, TransactionNumber(number));
+        let producer = self.identity.id;
+        let number = TransactionNumber(number);
         Command::AbortTransaction { id: self.id.into(), producer, number, reason: EndReason::Timeout }
     }
 }
@@ -111,7 +113,8 @@ impl World {
 
     /// The committed offset of group `g` for partition 0, and whether one is pending.
     fn position(&self) -> (Option<i64>, bool) {
-        let (group, tp) = (&"g".into(), tp(TOPIC, 0));
+        let group = &"g".into();
+        let tp = tp(TOPIC, 0);
         let committed = self.image.committed_offset(group, tp).map(|committed| committed.offset.0);
         (committed, self.image.transactions.has_pending_offset(group, tp))
     }

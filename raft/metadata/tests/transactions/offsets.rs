@@ -146,7 +146,8 @@ fn a_group_with_pending_offsets_does_not_expire() {
 
 #[test]
 fn the_deletion_of_a_group_drops_its_pending_offsets_unless_it_is_late() {
-    let (mut world, delete) = (world(), || Command::DeleteGroup { group: "g".into() });
+    let mut world = world();
+    let delete = || Command::DeleteGroup { group: "g".into() };
     let mut client = Client::start(&mut world, "t", Implicit);
     let seen = world.accepted(ordered(1, 0, 0, client.offset(5))).index;
     let mut older = world.clone();

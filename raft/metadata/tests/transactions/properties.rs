@@ -93,7 +93,8 @@ struct Ledger {
 
 impl Ledger {
     fn check(&mut self, before: &Image, command: &Command, response: &Response, after: &Image) {
-        let (old, new) = (&before.transactions, &after.transactions);
+        let old = &before.transactions;
+        let new = &after.transactions;
         let ended = if let Response::Transaction(reply) = response { reply.ended } else { None };
         let mut committed_offset = None;
         if let Some(EndedTransaction { identity, number, outcome, .. }) = ended {
@@ -148,7 +149,8 @@ impl Ledger {
 }
 
 fn check_delta(before: &Image, after: &Image, delta: &Delta) {
-    let (old, new) = (&before.transactions, &after.transactions);
+    let old = &before.transactions;
+    let new = &after.transactions;
     for (id, _) in IDS {
         assert!(old.get(id) == new.get(id) || delta.transactions.ids.contains(id), "{id}");
     }
@@ -165,7 +167,8 @@ proptest! {
     fn outcomes_markers_and_offsets_agree_whatever_comes_late(
         steps in prop::collection::vec((0..IDS.len(), step()), 1..150),
     ) {
-        let (mut world, mut ledger) = (world(), Ledger::default());
+        let mut world = world();
+        let mut ledger = Ledger::default();
         let mut log = Vec::new();
         for (who, step) in &steps {
             let command = command(&mut world, IDS[*who], step, &log);

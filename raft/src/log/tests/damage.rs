@@ -72,7 +72,8 @@ fn a_log_of_one_block_keeps_its_vote_after_a_flipped_bit() {
 #[test]
 fn a_last_segment_of_one_block_that_was_durable_is_not_removed_as_torn() {
     for last in [0, 1] {
-        let (disk, dir) = (disk(1), Path::new(DIR));
+        let disk = disk(1);
+        let dir = Path::new(DIR);
         let vote_in = |number| Some(Vote::new(3 + number, 1));
         disk.create_dir_all(dir).unwrap();
         for number in 0..=last {

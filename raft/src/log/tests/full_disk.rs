@@ -60,8 +60,10 @@ fn a_stop_on_a_full_disk_answers_every_operation() {
             let full = SimFault::enospc(SimOp::Write).always();
             let hits = full.hits();
             disk.inject(full);
-            let (mut first, mut second) = (log.clone(), log.clone());
-            let (first_append, second_append) = (Op::Append(1, 0..2, 10), Op::Append(1, 2..4, 10));
+            let mut first = log.clone();
+            let mut second = log.clone();
+            let first_append = Op::Append(1, 0..2, 10);
+            let second_append = Op::Append(1, 2..4, 10);
             let mut first = Box::pin(first_append.run(&mut first));
             assert!(futures::poll!(&mut first).is_pending());
             while hits.count() == 0 {

@@ -316,7 +316,8 @@ fn a_closed_segment_ends_with_its_last_frame_and_zeros_in_its_place_are_refused(
 
 #[test]
 fn a_stop_cuts_the_zeros() {
-    let (disk, host) = (disk(1), HeldHost::default());
+    let disk = disk(1);
+    let host = HeldHost::default();
     block_on(async { Op::Append(1, 0..1, 10).run(&mut open_prewriting(&disk).unwrap()).await.unwrap() });
     let (_, with_zeros) = disk.files()[0];
     let _log = LogStore::open(Arc::new(disk.clone()), &host, Path::new(DIR), &config(), 77).unwrap();
@@ -481,7 +482,8 @@ fn a_half_written_first_block_is_written_again() {
 /// are on disk.
 #[test]
 fn flushed_waits_for_all_earlier_appends() {
-    let (disk, host) = (disk(1), HeldHost::default());
+    let disk = disk(1);
+    let host = HeldHost::default();
     let mut log = LogStore::open(Arc::new(disk.clone()), &host, Path::new(DIR), &config(), 77).unwrap();
     block_on(async {
         log.append([entry(1, 0, 10)], IOFlushed::noop()).await.unwrap();

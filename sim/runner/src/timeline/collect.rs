@@ -177,7 +177,8 @@ impl Watcher for Timeline {
     }
 
     fn fault(&mut self, number: FaultId, at_us: u64, kind: FaultKind, what: &str) {
-        let (at, what) = (at_us / 1_000, what.to_owned());
+        let at = at_us / 1_000;
+        let what = what.to_owned();
         self.lanes.faults.push(Fault { number, at, until: None, kind, what });
     }
 

@@ -67,7 +67,8 @@ impl Injector {
     /// Takes snapshots, damages a node that has stopped for it, and applies [`UNCOMPARED_MAX_US`].
     pub(super) fn continue_damage(&mut self, world: &mut World) {
         let Some(damage) = &mut self.damage else { return };
-        let (node, now) = (world.node(self.victim), world.now_us());
+        let node = world.node(self.victim);
+        let now = world.now_us();
         if damage.reach == Reach::OneNode && now >= damage.next_snapshot_us {
             damage.next_snapshot_us = now + SNAPSHOT_EVERY_US;
             let disk = &node.machine().disk;
@@ -92,7 +93,8 @@ impl Injector {
     }
 
     pub(super) fn inject_damage(&mut self, world: &mut World, seed: Seed) {
-        let (mut rng, mut killed) = (seed.rng(), running(world));
+        let mut rng = seed.rng();
+        let mut killed = running(world);
         match (rng.random_range(0..10), &mut self.damage) {
             (0, Some(damage)) if killed.contains(&self.victim) => {
                 damage.after_stop = Some(seed.fork("stopped"));
@@ -124,7 +126,8 @@ impl Injector {
 
     fn damage_victim(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
         let (id, Damage { snapshots, forgetful_life, .. }) = (self.victim, self.damage.as_mut()?);
-        let (disk, is_down) = (disk_of(world, id), !world.node(id).is_up());
+        let disk = disk_of(world, id);
+        let is_down = !world.node(id).is_up();
         snapshots.retain(|(wipes, _)| *wipes == disk.counters().wipes);
         let earlier = snapshots.make_contiguous().choose(rng).map(|(_, disk)| disk.clone());
         let aimed = match (rng.random_range(0..10), &earlier) {
@@ -158,7 +161,8 @@ impl Injector {
     fn damage_different_records(&mut self, world: &mut World, rng: &mut StdRng) -> Option<()> {
         let batches = survey::in_segments(&disk_of(world, *world.node_ids().choose(rng)?), |_| true);
         let (batch, path, _) = batches.choose(rng)?;
-        let (directory, mut replicas) = (path.parent()?.to_str()?, world.copies().replicas(batch.log));
+        let directory = path.parent()?.to_str()?;
+        let mut replicas = world.copies().replicas(batch.log);
         replicas.shuffle(rng);
         for id in replicas {
             let disk = disk_of(world, id);

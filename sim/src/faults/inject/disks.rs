@@ -46,7 +46,8 @@ impl Injector {
         });
         let places: Vec<String> =
             places.iter().map(|(path, at)| format!("{}@{at}", path.display())).collect();
-        let (fault, details) = (self.begin(), format!("{}: {}", name(id), places.join(" ")));
+        let fault = self.begin();
+        let details = format!("{}: {}", name(id), places.join(" "));
         self.fault_log.record(world, fault, FaultKind::BadSector, &details);
     }
 
@@ -58,7 +59,8 @@ impl Injector {
             .and_then(|()| disk.create_dir_all(mount_point))
             .and_then(|()| sync_names(disk, mount_point))
             .expect("no fault hits the directories of a dead node");
-        let (fault, details) = (self.begin(), format!("{}: {}", name(id), mount_point.display()));
+        let fault = self.begin();
+        let details = format!("{}: {}", name(id), mount_point.display());
         self.fault_log.record(world, fault, FaultKind::MissingVolume, &details);
         MissingVolume { node: id, mount_point, fault, wipes: disk.counters().wipes }
     }

@@ -317,7 +317,8 @@ impl Injector {
             FaultKind::ReadError => {
                 let id = pick(world, planned.target, rng)?;
                 // Few enough that a node which starts meanwhile has the patience for them.
-                let (pages, reads) = (rng.random_range(1..=3), rng.random_range(1..=4));
+                let pages = rng.random_range(1..=3);
+                let reads = rng.random_range(1..=4);
                 let disk = &world.node(id).machine().disk;
                 let pages = disk.spoil_randomly("/data/logs/", pages, Some(reads)).len();
                 if pages == 0 {
@@ -514,7 +515,8 @@ impl Injector {
             // Waits until all nodes are up.
             Some(_) => rolling.next_us = now + 100_000,
             None => {
-                let (fault, since) = (rolling.fault, rolling.since_us);
+                let fault = rolling.fault;
+                let since = rolling.since_us;
                 self.rolling = None;
                 self.fault_log.record_since(world, since, fault, FaultKind::RollingRestart, "every node");
                 self.fault_log.record_end(world, fault);

@@ -54,7 +54,8 @@ impl Injector {
     /// Records operations that were accepted, and ends them when their time is up.
     pub(super) fn end_operations(&mut self, world: &World) {
         let now = world.now_us();
-        let (commands, fault_log) = (&self.commands, &mut self.fault_log);
+        let commands = &self.commands;
+        let fault_log = &mut self.fault_log;
         self.ordered.retain_mut(|one| {
             let result = commands.result(one.command);
             if !one.counted && matches!(result, Some(Ok(()))) {

@@ -53,7 +53,8 @@ impl Schemas {
         let subjects: BTreeSet<&Subject> =
             change.before.subjects.keys().chain(change.after.subjects.keys()).collect();
         for subject in subjects {
-            let (before, after) = (versions(change.before, subject), versions(change.after, subject));
+            let before = versions(change.before, subject);
+            let after = versions(change.after, subject);
             for (number, old) in before {
                 self.check_old_version(change, subject, *number, old)?;
             }
@@ -142,7 +143,8 @@ impl Schemas {
 
     /// Rule 4: a new version follows the highest one.
     fn check_number(&self, change: &Change<'_>, subject: &Subject, number: u32) -> Check {
-        let (before, after) = (versions(change.before, subject), versions(change.after, subject));
+        let before = versions(change.before, subject);
+        let after = versions(change.after, subject);
         let may_be_removed = |number: u32| self.may_be_deleted(subject, number, true);
         let follows = |last: u32| {
             last == 0 || before.contains_key(&last) || after.contains_key(&last) || may_be_removed(last)
@@ -160,7 +162,8 @@ impl Schemas {
 
     /// Rule 3.
     fn check_compatibility(&self, change: &Change<'_>, subject: &Subject, number: u32) -> Check {
-        let (before, after) = (versions(change.before, subject), versions(change.after, subject));
+        let before = versions(change.before, subject);
+        let after = versions(change.after, subject);
         let Some(new) = schema(change.after, subject, &after[&number]) else { return Ok(()) };
         let older = |registry: &RegistryView, (number, version): (&u32, &VersionView)| {
             Some((*number, schema(registry, subject, version)?))

@@ -47,7 +47,8 @@ fn agree(bench: &mut TestBench, offsets: Range<i64>) -> Check {
 }
 
 fn tiered<I: Invariant + 'static>(make: fn(Shared) -> I) -> (TestBench, SimBucket) {
-    let (mut bench, bucket) = (TestBench::new(|ledger| Box::new(make(ledger))), SimBucket::default());
+    let mut bench = TestBench::new(|ledger| Box::new(make(ledger)));
+    let bucket = SimBucket::default();
     bench.ledger.borrow_mut().tiers.bucket = Some(bucket.clone());
     bench.commit_to(6);
     put(&bucket, RUN, 0..2, 1);

@@ -28,7 +28,8 @@ fn a_reader_that_takes_little_at_a_time_gets_everything_after_its_buffer_was_ful
 fn a_writer_waits_while_its_reader_does_not_read() {
     let mut rig = Rig::new(1);
     let (mut a, _b) = rig.connect(&rig.listen());
-    let (bytes, mut written) = (pattern(10_000), 0);
+    let bytes = pattern(10_000);
+    let mut written = 0;
     for _ in 0..1000 {
         written += offer(&mut a, &bytes);
         rig.run_for(1);
@@ -140,7 +141,8 @@ fn a_closed_socket_whose_peer_is_gone_ends_after_a_minute() {
 #[test]
 fn the_connections_of_a_host_with_itself_take_time_and_get_the_additions() {
     let mut rig = Rig::new(1);
-    let (listener, b) = (rig.listen(), rig.b.clone());
+    let listener = rig.listen();
+    let b = rig.b.clone();
     for address in ["b:1", "localhost:1", "127.0.0.1:1", "192.168.0.2:1"] {
         let mut one = rig.wait(b.connect(address)).unwrap().unwrap();
         let (mut other, _) = rig.wait(listener.accept()).unwrap();
@@ -200,6 +202,7 @@ fn the_sockets_of_an_earlier_network_do_not_touch_the_next_one() {
 #[test]
 #[should_panic(expected = "its thread has created another one")]
 fn an_earlier_network_cannot_go_on() {
-    let (mut earlier, _next) = (Rig::new(1), Rig::new(1));
+    let mut earlier = Rig::new(1);
+    let _next = Rig::new(1);
     earlier.run_for(1);
 }

@@ -40,9 +40,11 @@ impl Pair {
     /// `b` listens on port 1 and logs what it reads on each connection. `a` sends a line every ten
     /// milliseconds.
     fn new() -> Pair {
-        let (network, hosts) = (Network::new(Seed::new(1), (MS, MS)), Hosts::new(Seed::new(1)));
+        let network = Network::new(Seed::new(1), (MS, MS));
+        let hosts = Hosts::new(Seed::new(1));
         let mut pair = Pair { network, hosts, now_us: 0, log: Log::default() };
-        let (a, b) = (pair.network.add_host("a"), pair.network.add_host("b"));
+        let a = pair.network.add_host("a");
+        let b = pair.network.add_host("b");
         let log = pair.log.clone();
         pair.hosts.add("b", Rc::new(move || Box::pin(serve(b.clone(), log.clone()))));
         pair.hosts.add("a", Rc::new(move || Box::pin(talk(a.clone()))));
@@ -163,9 +165,11 @@ fn the_sockets_of_a_dead_process_are_closed_and_its_port_refuses_connections() {
     pair.run_for(5);
     assert_eq!(pair.log.take_texts(), ["a", "end"]);
     pair.hosts.crash("b");
-    let (interface, log) = (Interface { network: pair.network.clone(), host: 0 }, pair.log.clone());
+    let interface = Interface { network: pair.network.clone(), host: 0 };
+    let log = pair.log.clone();
     let ask = move || {
-        let (interface, log) = (interface.clone(), log.clone());
+        let interface = interface.clone();
+        let log = log.clone();
         Box::pin(async move {
             for address in ["b:1", "c:1"] {
                 log.note(interface.connect(address).await.unwrap_err().kind().to_string());
@@ -179,9 +183,11 @@ fn the_sockets_of_a_dead_process_are_closed_and_its_port_refuses_connections() {
 
 #[test]
 fn a_writer_learns_that_its_reader_is_gone() {
-    let (network, mut hosts, log) =
-        (Network::new(Seed::new(1), (MS, MS)), Hosts::new(Seed::new(1)), Log::default());
-    let (a, b) = (network.add_host("a"), network.add_host("b"));
+    let network = Network::new(Seed::new(1), (MS, MS));
+    let mut hosts = Hosts::new(Seed::new(1));
+    let log = Log::default();
+    let a = network.add_host("a");
+    let b = network.add_host("b");
     let accept = move || {
         let b = b.clone();
         Box::pin(async move { drop(b.listen("b:1").unwrap().accept().await) })
@@ -189,7 +195,8 @@ fn a_writer_learns_that_its_reader_is_gone() {
     };
     let told = log.clone();
     let send = move || {
-        let (a, log) = (a.clone(), told.clone());
+        let a = a.clone();
+        let log = told.clone();
         Box::pin(async move {
             let mut stream = a.connect("b:1").await.unwrap();
             // Data that the reader finds at its close would turn the end into a reset.

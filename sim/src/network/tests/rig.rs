@@ -67,7 +67,9 @@ impl Rig {
     /// Sends `bytes` as fast as possible to a reader that takes `chunk` bytes in each step. Returns what has
     /// arrived when all has, or after a minute.
     pub fn transfer(&mut self, from: &mut Stream, to: &mut Stream, bytes: &[u8], chunk: usize) -> Vec<u8> {
-        let (mut written, mut arrived, mut buffer) = (0, Vec::new(), vec![0; chunk]);
+        let mut written = 0;
+        let mut arrived = Vec::new();
+        let mut buffer = vec![0; chunk];
         let until_us = self.now_us + 60_000_000;
         while arrived.len() < bytes.len() && self.now_us < until_us {
             written += offer(from, &bytes[written..]);
@@ -101,7 +103,8 @@ pub fn write(stream: &mut Stream, text: &str) {
 
 /// Reads all that has arrived. The end of the stream is shown as `<end>`, a reset as `<reset>`.
 pub fn read(stream: &mut Stream) -> String {
-    let (mut text, mut buffer) = (String::new(), [0; 1024]);
+    let mut text = String::new();
+    let mut buffer = [0; 1024];
     loop {
         match stream.reading.read(&mut buffer).now_or_never() {
             None => return text,

@@ -125,7 +125,8 @@ mod tests {
 
     #[test]
     fn a_guest_with_an_unknown_outcome_is_not_changed_again() {
-        let (directory, mut rng) = (Directory::default(), StdRng::seed_from_u64(1));
+        let directory = Directory::default();
+        let mut rng = StdRng::seed_from_u64(1);
         assert_eq!(directory.pick(&mut rng), None);
         let first = directory.next_change(&mut rng);
         assert_eq!(first.settings, [AccessSetting::Password(Some(1))]);

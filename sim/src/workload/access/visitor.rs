@@ -108,8 +108,10 @@ impl Visitor {
 
     /// Records the start of a request and returns its number.
     fn request(&self, guest: &Guest, right: Right) -> u64 {
-        let (session, request) = (self.session, self.world.recorder.new_call());
-        let (user, password) = (guest.login.user.clone(), guest.password);
+        let session = self.session;
+        let request = self.world.recorder.new_call();
+        let user = guest.login.user.clone();
+        let password = guest.password;
         self.record(EventKind::AccessRequest { session, request, user, password, right });
         request
     }
@@ -153,9 +155,13 @@ impl Visitor {
     }
 
     async fn write(&self, sdk: &SdkClient) -> Admission {
-        let (session, attempt, tp) = (self.session, self.world.recorder.new_attempt(), self.tp.clone());
+        let session = self.session;
+        let attempt = self.world.recorder.new_attempt();
+        let tp = self.tp.clone();
         let record = Record::to(&*tp.topic).partition(tp.partition).value(value_of(attempt, 20));
-        let (acks, idempotent, once) = (Acks::All, false, true);
+        let acks = Acks::All;
+        let idempotent = false;
+        let once = true;
         self.record(EventKind::Send { session, attempt, tp, acks, idempotent, once, key: None });
         let written = sdk.producer.send_and_wait(record).await;
         let (outcome, answer) = match written {

@@ -105,16 +105,20 @@ impl Program {
 
 async fn sell(process: &mut Process, billing: &Billing) -> Result<()> {
     let producer = process.client.producer().delivery_timeout(DELIVERY_TIMEOUT).build()?;
-    let (recorder, name) = (process.world.recorder.clone(), process.world.name.clone());
-    let (session, mut schema) = (recorder.new_session(), None::<WriterSchema>);
+    let recorder = process.world.recorder.clone();
+    let name = process.world.name.clone();
+    let session = recorder.new_session();
+    let mut schema = None::<WriterSchema>;
     while process.runs() {
-        let (attempt, partition) = (recorder.new_attempt(), process.rng.random_range(0..PARTITIONS));
+        let attempt = recorder.new_attempt();
+        let partition = process.rng.random_range(0..PARTITIONS);
         let mut record = Record::to(PURCHASES).partition(partition).value(value_of(attempt, 40));
         if let Some(schema) = &schema {
             record = record.key([&[0][..], &schema.id.to_be_bytes(), &[0]].concat());
             billing.results.borrow_mut().schemas.insert(attempt, schema.clone());
         }
-        let (tp, acks) = (Tp::new(PURCHASES, partition), Acks::All);
+        let tp = Tp::new(PURCHASES, partition);
+        let acks = Acks::All;
         recorder.record(
             &name,
             EventKind::Send { session, attempt, tp, acks, idempotent: true, once: true, key: None },
@@ -232,6 +236,7 @@ pub async fn snapshot(client: Client) -> Result<Snapshot> {
 }
 
 async fn end_of_invoices(client: &Client, isolation: Isolation) -> Result<Option<i64>> {
-    let (admin, tp) = (client.admin().with_isolation(isolation), TopicPartition::new(INVOICES, 0));
+    let admin = client.admin().with_isolation(isolation);
+    let tp = TopicPartition::new(INVOICES, 0);
     Ok(admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await?[&tp].offset)
 }

@@ -32,7 +32,8 @@ pub fn producer(deployment: &Deployment, topic: &'static str) -> ClientSoftware 
 
 async fn produce(process: &mut Process, topic: &str) -> Result<()> {
     let producer = process.client.producer().delivery_timeout(DELIVERY_TIMEOUT).build()?;
-    let (recorder, name) = (process.world.recorder.clone(), process.world.name.clone());
+    let recorder = process.world.recorder.clone();
+    let name = process.world.name.clone();
     let session = recorder.new_session();
     while process.runs() && process.rng.random_bool(0.95) {
         let mut handles = Vec::new();
@@ -45,7 +46,8 @@ async fn produce(process: &mut Process, topic: &str) -> Result<()> {
             let delivery = handle.await?;
             // The partition is known only now.
             if topic == JOBS {
-                let (tp, acks) = (Tp::new(JOBS, delivery.partition), history::Acks::All);
+                let tp = Tp::new(JOBS, delivery.partition);
+                let acks = history::Acks::All;
                 let outcome = Outcome::Acknowledged(delivery.offset);
                 recorder.record(
                     &name,

@@ -80,7 +80,8 @@ struct State {
 }
 
 async fn work(process: &mut Process, style: Style, assignor: Assignor) -> Result<()> {
-    let (name, recorder) = (process.world.name.clone(), process.world.recorder.clone());
+    let name = process.world.name.clone();
+    let recorder = process.world.recorder.clone();
     let worker = Worker { name, style, oracle: process.oracle.clone(), recorder, state: Arc::default() };
     let mut consumer = process
         .consumer(style.group())
@@ -121,7 +122,8 @@ async fn work(process: &mut Process, style: Style, assignor: Assignor) -> Result
 
 impl Worker {
     fn receive(&self, records: &[ConsumerRecord]) {
-        let (mut state, now_us) = (self.state.lock(), self.recorder.now_us());
+        let mut state = self.state.lock();
+        let now_us = self.recorder.now_us();
         for record in records {
             let tp = record.topic_partition();
             self.recorder.note(&self.name, format_args!("gets offset {} of {tp}", record.offset));
@@ -140,7 +142,8 @@ impl Worker {
     async fn handle(&self, process: &mut Process, consumer: &Consumer, records: Vec<ConsumerRecord>) {
         if self.style == Style::Concurrent {
             for record in records {
-                let (worker, consumer) = (self.clone(), consumer.handle());
+                let worker = self.clone();
+                let consumer = consumer.handle();
                 let takes = Duration::from_millis(process.rng.random_range(0..2_000));
                 tokio::task::spawn_local(async move {
                     sleep(takes).await;
@@ -204,7 +207,8 @@ impl Worker {
 impl RebalanceListener for Worker {
     async fn on_assigned(&self, consumer: &ConsumerHandle, partitions: &[TopicPartition]) {
         self.note("is assigned", partitions);
-        let (group, generation) = (self.style.group(), consumer.membership().map_or(0, |(_, number)| number));
+        let group = self.style.group();
+        let generation = consumer.membership().map_or(0, |(_, number)| number);
         for tp in partitions.iter().filter(|tp| *tp.topic == *JOBS) {
             self.state.lock().tenures.insert(tp.clone(), self.oracle.assign(group, &tp_of(tp), generation));
             if self.style == Style::Seeking {

@@ -60,7 +60,8 @@ impl HttpClientMix {
     /// All three processes by host name. They use the first topic, which has the strictest durability.
     pub fn users(&self, bootstrap: &str, topics: &[TopicPlan], pace: Pace) -> Vec<(String, HttpUser)> {
         let mut rng = self.seed.fork("users").rng();
-        let (topic, partitions) = (topics[0].name.clone(), topics[0].settings.partitions);
+        let topic = topics[0].name.clone();
+        let partitions = topics[0].settings.partitions;
         let ended = [Signal::default(), Signal::default()];
         let producer = produce::HttpProducer {
             topic: topic.clone(),

@@ -37,7 +37,8 @@ pub async fn produce(world: ClientWorld, plan: HttpProducer, stop: Signal) {
         });
         let tp = Tp::new(plan.topic.as_str(), partition);
         // The gateway's own producer is idempotent.
-        let (acks, idempotent) = (Acks::All, true);
+        let acks = Acks::All;
+        let idempotent = true;
         let sent = EventKind::Send { session, attempt, tp, acks, idempotent, once: true, key: None };
         world.recorder.record(&world.name, sent);
         let outcome = match gateway.call(Method::POST, path.clone(), Some(event)).await {

@@ -59,7 +59,8 @@ pub async fn follow(world: ClientWorld, plan: HttpReader, stop: Signal) {
 
 fn read_of(session: Session, tp: &Tp, event: &Value) -> EventKind {
     let text = |field: &str| event[field].as_str().map(|text| Bytes::copy_from_slice(text.as_bytes()));
-    let (key, value) = (text("key"), text("value"));
+    let key = text("key");
+    let value = text("value");
     EventKind::Read {
         session,
         tp: tp.clone(),

@@ -252,7 +252,8 @@ type Assigned = BTreeMap<String, BTreeMap<String, Vec<i32>>>;
 fn range(topics: impl Iterator<Item = (String, Vec<i32>, BTreeSet<String>)>) -> Assigned {
     let mut assigned = Assigned::new();
     for (topic, partitions, members) in topics {
-        let (each, more) = (partitions.len() / members.len(), partitions.len() % members.len());
+        let each = partitions.len() / members.len();
+        let more = partitions.len() % members.len();
         let mut left = partitions.into_iter();
         for (number, member) in members.into_iter().enumerate() {
             let run = left.by_ref().take(each + usize::from(number < more)).collect();

@@ -61,7 +61,8 @@ pub fn draw(seed: Seed, clients: usize) -> Option<KafkaClientMix> {
     if !rng.random_bool(SHARE) || clients == 0 {
         return None;
     }
-    let (producers, members) = (rng.random_range(1..=2), rng.random_range(1..=2));
+    let producers = rng.random_range(1..=2);
+    let members = rng.random_range(1..=2);
     let protocol = *[Protocol::Classic, Protocol::Consumer].choose(&mut rng).expect("it is not empty");
     Some(KafkaClientMix {
         producers: clients.min(producers),
@@ -145,8 +146,9 @@ impl KafkaClientMix {
                 KafkaMember { rack: self.rack(&mut rng), ..member(&mut rng, group, bootstrap, topics) };
             if self.old_versions {
                 // Before JoinGroup 4 each repeated request adds a member.
-                let (join, sync, heartbeat) =
-                    (rng.random_range(4..=9), rng.random_range(0..=5), rng.random_range(0..=4));
+                let join = rng.random_range(4..=9);
+                let sync = rng.random_range(0..=5);
+                let heartbeat = rng.random_range(0..=4);
                 plan.classic_versions = ClassicVersions { join, sync, heartbeat };
             }
             let user = match self.protocol {

@@ -51,7 +51,8 @@ pub async fn open(world: &ClientWorld, address: &str) -> Result<Connection, Requ
         .map_err(|error| not_sent(error.to_string()))?;
     let Some(crate::world::Login { user, password }) = &world.login else { return Ok(connection) };
     let mut rng = world.seed.fork("sasl").fork(user).rng();
-    let (is_scram, nonce) = (rng.random_bool(0.5), format!("{:016x}", rng.random::<u64>()));
+    let is_scram = rng.random_bool(0.5);
+    let nonce = format!("{:016x}", rng.random::<u64>());
     let login = match is_scram {
         true => Login::Scram(Scram { mechanism: ScramSha256, user, password, nonce: &nonce }),
         false => Login::Plain { user, password },
@@ -271,7 +272,8 @@ mod tests {
 
     #[test]
     fn metadata_with_an_older_leader_epoch_is_ignored() {
-        let (mut known, tp) = (MetadataCache::default(), Tp::new("t", 0));
+        let mut known = MetadataCache::default();
+        let tp = Tp::new("t", 0);
         known.follow(tp.clone(), Leader { broker: Some(1), epoch: 4 });
         known.follow(tp.clone(), Leader { broker: Some(2), epoch: 3 });
         assert_eq!(known.leaders[&tp].broker, Some(1));

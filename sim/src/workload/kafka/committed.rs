@@ -51,7 +51,8 @@ impl CommittedReader {
 
     /// Returns the offsets and attempts of new records, and the partitions whose position the cluster has changed.
     pub async fn poll(&mut self) -> (BTreeMap<Tp, Vec<(i64, Option<Attempt>)>>, Vec<(Tp, i64)>) {
-        let (mut records, mut resets) = (BTreeMap::new(), Vec::new());
+        let mut records = BTreeMap::new();
+        let mut resets = Vec::new();
         for (tp, found) in self.fetcher.poll().await {
             if let FetchOutcome::Records(reads) = &found {
                 records.insert(tp, reads.iter().map(|read| (read.offset, read.attempt)).collect());

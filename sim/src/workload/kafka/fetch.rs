@@ -61,7 +61,8 @@ impl FetchOutcome {
         match self {
             FetchOutcome::Records(reads) => reads.iter().for_each(|read| put(read.event(session, &tp))),
             FetchOutcome::OutOfRange { position, log_start } => {
-                let (position, log_start) = (*position, *log_start);
+                let position = *position;
+                let log_start = *log_start;
                 put(EventKind::OutOfRange { session, tp: tp.clone(), position, log_start });
                 put(EventKind::Position { session, tp, offset: log_start });
             }
@@ -142,7 +143,8 @@ impl Fetcher {
     pub fn go_to(&mut self, tp: &Tp, offset: i64, epoch: i32) {
         self.next_serial += 1;
         let near = self.places.get(tp).and_then(|place| place.near);
-        let (epochs, serial) = (Vec::new(), self.next_serial);
+        let epochs = Vec::new();
+        let serial = self.next_serial;
         let place = Place { offset, epoch, epochs, retry_at: None, near, serial, stable_end: None };
         self.places.insert(tp.clone(), place);
     }
@@ -203,7 +205,8 @@ impl Fetcher {
             let serials = wanted.keys().map(|tp| (tp.clone(), self.places[tp].serial)).collect();
             let request = request(self.version, &self.rack, session.next(wanted))
                 .with_isolation_level(self.isolation_level);
-            let (cluster, version) = (self.cluster.clone(), self.version);
+            let cluster = self.cluster.clone();
+            let version = self.version;
             self.in_flight.spawn_local(async move {
                 let answer = match cluster.broker(broker, Purpose::Data).await {
                     Ok(connection) => connection.call(version, &request, DEADLINE).await,
@@ -272,7 +275,8 @@ impl Fetcher {
             |place: &&mut Place| serials.get(&tp) == Some(&place.serial) && place.offset == asked.offset;
         let place = self.places.get_mut(&tp).filter(here)?;
         if data.error_code == OffsetOutOfRange.code() {
-            let (position, log_start) = (place.offset, data.log_start_offset.max(0));
+            let position = place.offset;
+            let log_start = data.log_start_offset.max(0);
             place.near = None;
             self.go_to(&tp, log_start, -1);
             return Some((tp, FetchOutcome::OutOfRange { position, log_start }));

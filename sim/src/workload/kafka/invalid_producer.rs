@@ -64,7 +64,9 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
             .choose(&mut rng)
             .expect("it is not empty");
         for entry in &batch.entries {
-            let (attempt, tp, acks) = (entry.attempt, tp.clone(), Acks::All);
+            let attempt = entry.attempt;
+            let tp = tp.clone();
+            let acks = Acks::All;
             let sent =
                 EventKind::Send { session, attempt, tp, acks, idempotent: false, once: true, key: None };
             world.recorder.record(&world.name, sent);
@@ -83,7 +85,8 @@ pub async fn produce(world: ClientWorld, plan: KafkaInvalidProducer, stop: Signa
             .recorder
             .note(&world.name, format_args!("{wrong_field:?} in {compression} to {tp}: {answer:?}"));
         for (number, entry) in batch.entries.iter().enumerate() {
-            let (attempt, outcome) = (entry.attempt, outcome_of(answer, number as i64));
+            let attempt = entry.attempt;
+            let outcome = outcome_of(answer, number as i64);
             world.recorder.record(&world.name, EventKind::Sent { session, attempt, outcome });
         }
         if !matches!(answer, Ok((0, _))) {
@@ -177,7 +180,8 @@ fn draw(rng: &mut StdRng, records: usize) -> WrongField {
         RecordField::ValueLength,
         RecordField::Headers,
     ];
-    let (record, field) = (rng.random_range(0..records), *fields.choose(rng).expect("it is not empty"));
+    let record = rng.random_range(0..records);
+    let field = *fields.choose(rng).expect("it is not empty");
     WrongField::Record(record, field, if matches!(field, RecordField::Timestamp) { not_old(by) } else { by })
 }
 
@@ -198,7 +202,8 @@ mod tests {
         // then reads as a value length of 24, which leaves the zero that stands for "no headers".
         let batch = |bytes| {
             let attempt = Attempt(0x198);
-            let (key, value) = (b"lie".to_vec(), value_of(attempt, bytes));
+            let key = b"lie".to_vec();
+            let value = value_of(attempt, bytes);
             Batch::new(vec![Entry { attempt, timestamp_ms: 5, key, value, deadline: Instant::now() }], None)
         };
         let longer_key = WrongField::Record(0, RecordField::KeyLength, 2);

@@ -90,7 +90,8 @@ impl Member {
         }
         self.commit(&positions).await;
         self.forget(&partitions);
-        let (session, group) = (self.session, self.coordinator.group.clone());
+        let session = self.session;
+        let group = self.coordinator.group.clone();
         self.record(EventKind::Revoked { session, group, partitions });
     }
 
@@ -103,7 +104,8 @@ impl Member {
     pub fn lose(&mut self, partitions: Vec<Tp>) {
         self.forget(&partitions);
         if !partitions.is_empty() {
-            let (session, group) = (self.session, self.coordinator.group.clone());
+            let session = self.session;
+            let group = self.coordinator.group.clone();
             self.record(EventKind::Lost { session, group, partitions });
         }
     }
@@ -164,7 +166,8 @@ impl Member {
         self.place().await;
         let mut worked = false;
         for (tp, found) in self.fetcher.poll().await {
-            let (session, world) = (self.session, &self.world);
+            let session = self.session;
+            let world = &self.world;
             found.record(session, &tp, |kind| world.recorder.record(&world.name, kind));
             if let FetchOutcome::Records(_) = found {
                 let position = self.fetcher.position(&tp).expect("it was just read");

@@ -228,7 +228,8 @@ impl Coordinator {
             return Err(format!("{missing} was not answered"));
         }
         for (tp, position) in &committed {
-            let (group, offset) = (self.group.clone(), position.map(|(offset, _)| offset));
+            let group = self.group.clone();
+            let offset = position.map(|(offset, _)| offset);
             let kind = EventKind::OffsetRead { session, group, tp: tp.clone(), offset, asked_us };
             world.recorder.record(&world.name, kind);
         }

@@ -98,7 +98,8 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
     let partitions: Vec<Rc<Partition>> = (0..plan.partitions)
         .map(|number| {
             let tp = Tp::new(plan.topic.as_str(), number);
-            let (queue, filled) = (RefCell::default(), Notify::new());
+            let queue = RefCell::default();
+            let filled = Notify::new();
             Rc::new(Partition { shared: shared.clone(), tp, queue, filled, has_timed_out: Cell::new(false) })
         })
         .collect();
@@ -115,7 +116,9 @@ pub async fn produce(world: ClientWorld, plan: KafkaProducer, stop: Signal) {
         let to = &partitions[partition];
         if to.queue.borrow().len() < QUEUE {
             let attempt = world.recorder.new_attempt();
-            let (tp, acks, idempotent) = (to.tp.clone(), plan.acks, plan.idempotent);
+            let tp = to.tp.clone();
+            let acks = plan.acks;
+            let idempotent = plan.idempotent;
             // Without idempotence it repeats every batch that got no response, as Kafka's producers do.
             let sent =
                 EventKind::Send { session, attempt, tp, acks, idempotent, once: idempotent, key: None };
@@ -303,7 +306,8 @@ impl Partition {
         results: Vec<SendResult>,
     ) -> bool {
         let now = Instant::now();
-        let (mut left, mut gap) = (VecDeque::new(), false);
+        let mut left = VecDeque::new();
+        let mut gap = false;
         for (mut batch, result) in window.drain(..).zip(results) {
             batch.may_be_appended |= result == SendResult::MaybeAppended;
             match result {

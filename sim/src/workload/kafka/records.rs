@@ -41,7 +41,9 @@ pub type Next = Option<(i64, i32)>;
 /// # Errors
 /// A malformed batch. A truncated batch at the end is not an error; the next fetch returns it whole.
 pub fn read(bytes: Bytes, from: i64, mut aborted: BTreeSet<(i64, i64)>) -> Result<(Vec<Read>, Next), String> {
-    let (mut reads, mut next, mut skipped) = (Vec::new(), None, BTreeSet::new());
+    let mut reads = Vec::new();
+    let mut next = None;
+    let mut skipped = BTreeSet::new();
     for batch in SharedBatchIter::new(bytes) {
         let (header, batch) = match batch {
             Ok(batch) => batch,
@@ -50,7 +52,8 @@ pub fn read(bytes: Bytes, from: i64, mut aborted: BTreeSet<(i64, i64)>) -> Resul
         };
         let marker = Marker::from_batch(&batch);
         let decoded = decode_batch(batch, LIMITS).map_err(|error| error.to_string())?;
-        let (end, leader_epoch) = (header.next_offset().get(), header.leader_epoch().get());
+        let end = header.next_offset().get();
+        let leader_epoch = header.leader_epoch().get();
         if end <= from {
             continue;
         }

@@ -138,7 +138,8 @@ impl ShareConsumer {
         for range in part.acquired_records {
             for offset in range.first_offset..=range.last_offset {
                 let attempt = reads.iter().find(|read| read.offset == offset).and_then(|read| read.attempt);
-                let (tp, count) = (self.tp.clone(), range.delivery_count as u32);
+                let tp = self.tp.clone();
+                let count = range.delivery_count as u32;
                 deliveries.push(Delivery { tp, offset, attempt, count, leader_epoch: None });
                 session.fetched.insert(offset, self.fetches);
             }

@@ -97,7 +97,8 @@ async fn ask<Q: Request>(
     request: &Q,
     code_of: impl Fn(&Q::Response) -> i16,
 ) -> (Result<Q::Response, Option<i16>>, bool) {
-    let (until, mut is_in_doubt) = (Instant::now() + PATIENCE, false);
+    let until = Instant::now() + PATIENCE;
+    let mut is_in_doubt = false;
     while Instant::now() < until {
         match coordinator.call(version, request, DEADLINE).await.map(|answer| (code_of(&answer), answer)) {
             Ok((0, answer)) => return (Ok(answer), is_in_doubt),
@@ -146,7 +147,8 @@ impl Prepared {
 impl TransactionalProducer {
     /// Takes over a transactional id. `None` if the cluster does not hand it out now.
     pub(crate) async fn start(journal: &Journal, flow: Flow, id: &str, common: &Common) -> Option<Self> {
-        let (cluster, is_older) = (cluster_of(journal, &common.kafka), flow == Flow::Older);
+        let cluster = cluster_of(journal, &common.kafka);
+        let is_older = flow == Flow::Older;
         let mut producer = TransactionalProducer {
             journal: journal.clone(),
             coordinator: Coordinator::of_transactions(&cluster, id),
@@ -199,7 +201,8 @@ impl TransactionalProducer {
     ) -> ScriptResult {
         let journal = self.journal.clone();
         let steps = journal.begin();
-        let (transaction, filled) = (steps.transaction, self.fill(&steps, script).await);
+        let transaction = steps.transaction;
+        let filled = self.fill(&steps, script).await;
         let is_whole = matches!(filled, Ok(None));
         let held_back = filled.inspect_err(|why| journal.note(why)).ok().flatten();
         self.needs_epoch |= !is_whole;
@@ -213,7 +216,8 @@ impl TransactionalProducer {
         let has_ended =
             steps.end(commit, self.end(transaction, commit, is_late)).await == Outcome::Acknowledged(());
         if let (Some(batch), Some(Late::Batch(delay))) = (held_back, script.late) {
-            let (cluster, version) = (self.cluster.clone(), self.versions.produce);
+            let cluster = self.cluster.clone();
+            let version = self.versions.produce;
             let sending = tokio::task::spawn_local(async move {
                 sleep(delay).await;
                 journal.step(Step::Late { transaction });
@@ -278,7 +282,8 @@ impl TransactionalProducer {
     }
 
     fn prepare(&mut self, steps: &TransactionJournal<'_>, write: &Write) -> Prepared {
-        let (world, tp) = (&self.journal.world, write.tp.clone());
+        let world = &self.journal.world;
+        let tp = write.tp.clone();
         let timestamp_ms = world.clock.read_ms(world.recorder.now_us());
         let records: Vec<_> = write.items.iter().map(|item| steps.write(&tp, *item)).collect();
         let fields: Vec<_> =
@@ -308,7 +313,8 @@ impl TransactionalProducer {
     }
 
     async fn add_offsets(&mut self, offsets: &BTreeMap<Tp, i64>) -> Result<(), String> {
-        let (producer, epoch) = (ProducerId(self.identity.id), self.identity.epoch);
+        let producer = ProducerId(self.identity.id);
+        let epoch = self.identity.epoch;
         if self.is_older {
             let request = AddOffsetsToTxnRequest::default()
                 .with_transactional_id(self.id.clone())

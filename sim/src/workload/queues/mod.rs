@@ -111,7 +111,8 @@ impl QueuePlan {
             let configs = configs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
             TopicPlan { name: name.to_owned(), settings, configs: configs.collect(), own_producer: None }
         };
-        let (mut settings, retention) = (TopicSettings::durable(PARTITIONS, 3), RETENTION_BYTES.to_string());
+        let mut settings = TopicSettings::durable(PARTITIONS, 3);
+        let retention = RETENTION_BYTES.to_string();
         let mut configs = vec![("segment.bytes", "4096")];
         configs.extend(self.has_delays.then_some(("delivery.delay.max.ms", "86400000")));
         match self.keeping {

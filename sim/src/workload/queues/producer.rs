@@ -94,7 +94,8 @@ impl Source<'_> {
         let producer = builder.delivery_timeout(DELIVERY_TIMEOUT).build()?;
         producer.init_transactions().await?;
         while !stop.is_set() {
-            let (open, transaction) = (producer.begin().await?, self.world.recorder.new_call());
+            let open = producer.begin().await?;
+            let transaction = self.world.recorder.new_call();
             for job in self.draw(Some(transaction)) {
                 let handle = open.send_with_handle(announce(&self.journal, &job)).await?;
                 spawn_local(confirm(self.journal.clone(), job, handle));

@@ -94,7 +94,8 @@ impl Transport {
 
     /// Returns the outcome of each decision.
     pub async fn acknowledge(&mut self, group: &str, decisions: &[(Handle, Decision)]) -> Vec<Outcome<()>> {
-        let (mut receipts, mut offsets) = (Vec::new(), std::collections::BTreeMap::new());
+        let mut receipts = Vec::new();
+        let mut offsets = std::collections::BTreeMap::new();
         for (handle, decision) in decisions.iter().cloned() {
             match handle {
                 Handle::Receipt(receipt) => receipts.push((receipt, decision)),

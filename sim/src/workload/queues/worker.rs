@@ -95,14 +95,15 @@ impl Worker<'_> {
     async fn take_turn(&mut self, transport: &mut Transport, tasks: &mut Vec<Task>) {
         let until_due = tasks.iter().map(|task| task.due.saturating_duration_since(Instant::now()));
         let wait = until_due.fold(self.settings.wait, Duration::min);
-        let (most, asked_us) =
-            (one_of(&mut self.rng, &[1, 3, 10, 2 * LOCKS_MAX]), self.journal.recorder.now_us());
+        let most = one_of(&mut self.rng, &[1, 3, 10, 2 * LOCKS_MAX]);
+        let asked_us = self.journal.recorder.now_us();
         let received = transport.receive(self.group.name, most, wait).await;
         if let Err(error) = &received {
             self.journal.note(error);
             sleep(RETRY).await;
         }
-        let (mishaps, mut prompt) = (self.mishaps(), Vec::new());
+        let mishaps = self.mishaps();
+        let mut prompt = Vec::new();
         for (delivery, handle) in received.unwrap_or_default() {
             let task =
                 Task { call: self.received(&delivery, asked_us), delivery, handle, due: Instant::now() };
@@ -131,7 +132,8 @@ impl Worker<'_> {
         if tasks.is_empty() {
             return tasks;
         }
-        let (mut decisions, mut again) = (Vec::new(), Vec::new());
+        let mut decisions = Vec::new();
+        let mut again = Vec::new();
         for task in &tasks {
             let decision =
                 if self.rng.random_bool(renewals) { Decision::Renew } else { self.decide(&task.delivery) };
@@ -161,7 +163,8 @@ impl Worker<'_> {
             let Ok(jobs) = timeout(self.settings.wait, next).await else { continue };
             for job in jobs? {
                 let delivery = delivery_of(job.receipt(), job.record().value.as_deref(), job.deliveries());
-                let (call, mishaps) = (self.received(&delivery, asked_us), self.mishaps());
+                let call = self.received(&delivery, asked_us);
+                let mishaps = self.mishaps();
                 let work = if self.rng.random_bool(mishaps.stall) { self.stall() } else { Duration::ZERO };
                 let decision = (!self.rng.random_bool(mishaps.forget)).then(|| self.decide(&delivery));
                 tokio::task::spawn_local(finish(self.journal.clone(), call, job, work, decision));
@@ -171,7 +174,9 @@ impl Worker<'_> {
     }
 
     fn received(&self, delivery: &Delivery, asked_us: u64) -> u64 {
-        let (call, group, protocol) = (self.journal.recorder.new_call(), self.group.name, self.protocol);
+        let call = self.journal.recorder.new_call();
+        let group = self.group.name;
+        let protocol = self.protocol;
         self.journal.step(QueueStep::Received {
             call,
             group,

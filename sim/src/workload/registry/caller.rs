@@ -55,7 +55,8 @@ impl Caller {
             let client = world.sdk(address).request_timeout(DEADLINE).operation_timeout(DEADLINE);
             client.build().expect("the options are usable").schemas()
         });
-        let (nodes, rng) = (nodes.collect(), RefCell::new(world.seed.fork("caller").rng()));
+        let nodes = nodes.collect();
+        let rng = RefCell::new(world.seed.fork("caller").rng());
         Caller { session: world.recorder.new_session(), world, recent, nodes, rng }
     }
 

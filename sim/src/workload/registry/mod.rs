@@ -75,7 +75,9 @@ impl RegistryPlan {
         let recent = Recent::default();
         let mut client = |writes: bool| -> ClientSoftware {
             let pause = pace.pause(Duration::from_millis(rng.random_range(150..450)));
-            let (bootstrap, recent, stop) = (bootstrap.to_owned(), recent.clone(), stop.clone());
+            let bootstrap = bootstrap.to_owned();
+            let recent = recent.clone();
+            let stop = stop.clone();
             software(async move |world| {
                 let caller = Caller::new(world, &bootstrap, recent.clone());
                 match writes {

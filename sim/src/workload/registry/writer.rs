@@ -67,7 +67,8 @@ impl Sender {
 
     /// Sends a record whose key has this id, or none. Its outcome is recorded when it is known.
     async fn send(&self, caller: &Caller, id: Option<u32>, rng: &mut StdRng) {
-        let (session, attempt) = (self.session, caller.world.recorder.new_attempt());
+        let session = self.session;
+        let attempt = caller.world.recorder.new_attempt();
         let partition = rng.random_range(0..PARTITIONS);
         let key = id.map_or(b"no id".to_vec(), |id| [&[0][..], &id.to_be_bytes()].concat());
         let record = Record::to(TOPIC).partition(partition).key(key).value(value_of(attempt, 40));
@@ -83,7 +84,8 @@ impl Sender {
             key: None,
         });
         let sent = self.producer.send(record).await;
-        let (world, caller_session) = (caller.world.clone(), caller.session);
+        let world = caller.world.clone();
+        let caller_session = caller.session;
         tokio::task::spawn_local(async move {
             let delivered = async { sent?.await }.await;
             let reply = match &delivered {

@@ -18,7 +18,8 @@ pub async fn copy(world: ClientWorld, flow: Flow, common: &Common) {
     let mut rng = world.seed.fork("copier").rng();
     let kind = if flow == Flow::Sdk { Kind::Sdk } else { Kind::Kafka { rack: String::new() } };
     let mut reader = Reader::new(&world, &kind, partitions_of(&[ORDERS]), common);
-    let (mut producers, mut has_positions) = (Producers::new(&world, flow, false, common), false);
+    let mut producers = Producers::new(&world, flow, false, common);
+    let mut has_positions = false;
     while producers.ready().await {
         sleep(common.pause.mul_f64(rng.random_range(0.0..2.0))).await;
         has_positions = has_positions || reader.rewind().await;
@@ -33,7 +34,8 @@ pub async fn copy(world: ClientWorld, flow: Flow, common: &Common) {
             }
         }
         if !writes.is_empty() {
-            let (offsets, consumer) = (reader.positions().clone(), reader.consumer());
+            let offsets = reader.positions().clone();
+            let consumer = reader.consumer();
             let script = Script { offsets, consumer, ..Script::draw(&mut rng, writes, common.mishaps) };
             has_positions = producers.run(&script).await;
         }

@@ -51,7 +51,8 @@ pub struct TransactionJournal<'a> {
 impl TransactionJournal<'_> {
     /// Records that an item is sent. Returns its attempt, key and value.
     pub fn write(&self, tp: &Tp, item: Item) -> (Attempt, Vec<u8>, Vec<u8>) {
-        let (Item { key, value_bytes, copy_of }, transaction) = (item, self.transaction);
+        let Item { key, value_bytes, copy_of } = item;
+        let transaction = self.transaction;
         let attempt = self.journal.world.recorder.new_attempt();
         self.journal.step(Step::Write { transaction, attempt, tp: tp.clone(), key, copy_of });
         (attempt, format!("key-{key}").into_bytes(), value_of(attempt, value_bytes))
@@ -60,7 +61,9 @@ impl TransactionJournal<'_> {
     /// Records the copier's offsets. For I14 they are a commit that lasts until the transaction ends.
     pub fn offsets(&self, offsets: &BTreeMap<Tp, i64>) {
         self.has_offsets.set(true);
-        let (session, commit, offsets) = (self.journal.session, self.transaction.0, offsets.clone());
+        let session = self.journal.session;
+        let commit = self.transaction.0;
+        let offsets = offsets.clone();
         self.journal.record(EventKind::Commit {
             session,
             commit,
@@ -76,7 +79,8 @@ impl TransactionJournal<'_> {
 
     /// Runs the request that commits or aborts, and returns its outcome.
     pub async fn end(self, commit: bool, request: impl Future<Output = Outcome<()>>) -> Outcome<()> {
-        let (journal, transaction) = (self.journal, self.transaction);
+        let journal = self.journal;
+        let transaction = self.transaction;
         journal.step(Step::Ends { transaction, commit });
         let outcome = request.await;
         journal.step(Step::Ended { transaction, commit, outcome: outcome.clone() });

@@ -131,7 +131,8 @@ impl TransactionPlan {
         let mut rng = seed.fork("plan").rng();
         let flows: &[Flow] = if kafka { &[Flow::Older, Flow::Version2, Flow::Sdk] } else { &[Flow::Sdk] };
         let mut flow = || *flows.choose(&mut rng).expect("it is not empty");
-        let (writers, copier) = (vec![flow(), flow()], Some(flow()));
+        let writers = vec![flow(), flow()];
+        let copier = Some(flow());
         // Each mishap is missing from some seeds, because one may hide the bugs of another.
         let mut share = |most: f64| most * [0.0, 0.3, 1.0, 1.0].choose(&mut rng).expect("it is not empty");
         let mishaps = Mishaps {
@@ -205,7 +206,8 @@ impl TransactionPlan {
     pub fn clients(&self, world: &World, pace: Pace, stop: &Signal) -> Vec<(String, ClientSoftware)> {
         let mut clients = self.readers(READER, true, world, pace, stop);
         for (number, flow) in self.writers.iter().copied().enumerate() {
-            let (common, new_ids) = (self.common(world, pace, stop), self.new_ids);
+            let common = self.common(world, pace, stop);
+            let new_ids = self.new_ids;
             let code = async move |world| writer::write(world, flow, new_ids, &common).await;
             clients.push((format!("{NAME}writer-{number}"), software(code)));
         }

@@ -67,7 +67,8 @@ async fn run_with_sdk(
     script: &Script,
     before_end: impl Future<Output = ()>,
 ) -> Result<ScriptResult, Error> {
-    let (transaction, steps) = (producer.begin().await?, journal.begin());
+    let transaction = producer.begin().await?;
+    let steps = journal.begin();
     // After an error the script goes on, because the SDK must refuse the commit by itself.
     for write in &script.writes {
         for item in &write.items {
@@ -160,7 +161,8 @@ impl<'a> Producers<'a> {
             return zombie.run(script, async {}).await == ScriptResult::Committed;
         }
         let Some((id, mut producer)) = self.current.take() else { return false };
-        let (mut rival, stall) = (None, self.common.timeout.mul_f64(self.rng.random_range(0.9..1.5)));
+        let mut rival = None;
+        let stall = self.common.timeout.mul_f64(self.rng.random_range(0.9..1.5));
         let before_end = async {
             match script.interlude {
                 Some(Interlude::Rival) => {

@@ -109,7 +109,8 @@ impl Reader {
 
     /// Waits briefly for records. After an error about its position it continues where the cluster says.
     pub async fn poll(&mut self) -> Polled {
-        let (mut polled, mut resets) = (Polled::new(), Vec::new());
+        let mut polled = Polled::new();
+        let mut resets = Vec::new();
         match &mut self.source {
             Source::Sdk(consumer) => match consumer.poll(100, Duration::from_millis(500)).await {
                 Ok(records) => {
@@ -134,7 +135,8 @@ impl Reader {
                 Source::Sdk(consumer) => consumer.position(&named(tp)),
                 Source::Kafka(reader) => reader.position(tp),
             };
-            let (to, records) = (position.unwrap_or(*from), polled.get(tp).cloned().unwrap_or_default());
+            let to = position.unwrap_or(*from);
+            let records = polled.get(tp).cloned().unwrap_or_default();
             if to != *from || !records.is_empty() {
                 self.journal.step(Step::Read { tp: tp.clone(), range: *from..to, records });
                 *from = to;
@@ -158,7 +160,8 @@ impl Reader {
 
 /// Reads all partitions until the run stops. If `seeks`, it now and then goes back, often into a transaction.
 pub async fn follow(world: ClientWorld, kind: &Kind, seeks: bool, common: &Common) {
-    let (mut rng, all) = (world.seed.fork("reader").rng(), partitions());
+    let mut rng = world.seed.fork("reader").rng();
+    let all = partitions();
     let mut reader = Reader::new(&world, kind, all.clone(), common);
     while !common.stop.is_set() {
         reader.poll().await;

@@ -9,8 +9,8 @@ use rand::seq::IndexedRandom;
 
 pub async fn write(world: ClientWorld, flow: Flow, new_ids: bool, common: &Common) {
     let mut rng = world.seed.fork("writer").rng();
-    let (mut producers, partitions) =
-        (Producers::new(&world, flow, new_ids, common), partitions_of(&[ORDERS, BALANCES]));
+    let mut producers = Producers::new(&world, flow, new_ids, common);
+    let partitions = partitions_of(&[ORDERS, BALANCES]);
     while producers.ready().await {
         let count = if rng.random_bool(0.03) { 0 } else { rng.random_range(1..=4) };
         let writes = (0..count).map(|_| Write {

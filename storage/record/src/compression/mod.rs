@@ -129,7 +129,8 @@ impl Compression {
         out: &mut Vec<u8>,
         limit: usize,
     ) -> Result<(), BatchError> {
-        let (codec, limit) = (self.codec()?, output_limit(input, limit));
+        let codec = self.codec()?;
+        let limit = output_limit(input, limit);
         if codec.decompress_at_once(input, out, limit)? {
             return Ok(());
         }

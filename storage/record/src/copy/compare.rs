@@ -98,7 +98,8 @@ pub fn compare_records(
             .filter(move |it| (start..end).contains(&it.offset))
             .peekable()
     };
-    let (mut ours, mut theirs) = (others(here), others(there));
+    let mut ours = others(here);
+    let mut theirs = others(there);
     let mut found = Comparison { start, end, equal: 0, last_equal: None, passed_over: 0, difference: None };
     while found.difference.is_none() {
         let order = match (ours.peek(), theirs.peek()) {

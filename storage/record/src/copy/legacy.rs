@@ -53,11 +53,13 @@ impl Message {
             return Err(BatchError::TooLarge { size: entry.len(), max: MESSAGE_BYTES_MAX });
         }
         let mut fields = entry.slice(LENGTH_PREFIX_BYTES..);
-        let (stored, computed) = (fields.get_u32(), legacy_crc(&entry[at::MAGIC..]));
+        let stored = fields.get_u32();
+        let computed = legacy_crc(&entry[at::MAGIC..]);
         if stored != computed {
             return Err(BatchError::BadChecksum { stored, computed });
         }
-        let (magic, attributes) = (fields.get_u8(), i16::from(fields.get_u8()));
+        let magic = fields.get_u8();
+        let attributes = i16::from(fields.get_u8());
         if magic > 1 {
             return Err(BatchError::UnsupportedMagic { magic: magic.cast_signed() });
         }

@@ -286,7 +286,8 @@ fn a_comparison_names_the_first_difference() {
         builder.set_base_offset(Offset(2)).append(timestamp_ms, key, Some(value), headers);
         [plain(&[0, 1]), builder.build(), plain(&[3])]
     };
-    let (here, strict) = ([plain(&[0, 1]), plain(&[2]), plain(&[3])], ComparisonRules::default());
+    let here = [plain(&[0, 1]), plain(&[2]), plain(&[3])];
+    let strict = ComparisonRules::default();
     for (there, kind) in [
         (other(1_002, Some(b""), &value(2), &[]), DifferenceKind::Key),
         (other(1_002, None, b"", &[]), DifferenceKind::Value),

@@ -109,7 +109,8 @@ impl Disk for SimDisk {
         let source = state.look_up_name(from).map_err(refuse)?;
         let target = state.look_up_name(to).map_err(refuse)?;
         let inode = state.look_up(from).map_err(refuse)?;
-        let (from_names, to_names) = (components(from)?, components(to)?);
+        let from_names = components(from)?;
+        let to_names = components(to)?;
         if from_names == to_names {
             return Ok(());
         }
@@ -169,8 +170,8 @@ impl Disk for SimDisk {
         }
         let mut state = self.state.lock();
         let refuse = |error: io::Error| failed("remove directory", path, error);
-        let (inode, name) =
-            (state.look_up_dir(path).map_err(refuse)?, state.look_up_name(path).map_err(refuse)?);
+        let inode = state.look_up_dir(path).map_err(refuse)?;
+        let name = state.look_up_name(path).map_err(refuse)?;
         state.mutate(SimOp::Remove, path, |state| {
             state.names.remove(name);
             state.unlink(inode);

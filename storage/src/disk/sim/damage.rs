@@ -28,7 +28,8 @@ impl SimDisk {
     pub fn erase(&self, path: &Path) -> io::Result<()> {
         self.damage(path, |_| {})?;
         let mut state = self.state.lock();
-        let (name, inode) = (state.look_up_name(path)?, state.look_up(path)?);
+        let name = state.look_up_name(path)?;
+        let inode = state.look_up(path)?;
         let directory = name.0;
         state.names.remove(name);
         state.names.sync_dirs(|synced| synced == directory);
@@ -38,7 +39,8 @@ impl SimDisk {
 
     /// Replaces all content by that of an earlier [fork](SimDisk::fork). Faults, capacity and counters stay.
     pub fn restore(&self, snapshot: &SimDisk) {
-        let (old, mut state) = (snapshot.state.lock(), self.state.lock());
+        let old = snapshot.state.lock();
+        let mut state = self.state.lock();
         (state.nodes, state.names, state.used) = (old.nodes.clone(), old.names.clone(), old.used);
         state.counters.flips += 1;
         state.end_life();

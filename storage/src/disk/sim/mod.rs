@@ -57,7 +57,8 @@ impl SimDisk {
     /// Returns another disk with the same durable and unsynced content and the same capacity, whose future
     /// another seed decides. Handles, locks, faults and counters are not copied.
     pub fn fork(&self, seed: u64) -> SimDisk {
-        let (old, mut state) = (self.state.lock(), State::new(seed));
+        let old = self.state.lock();
+        let mut state = State::new(seed);
         state.nodes = old.nodes.clone();
         state.names = old.names.clone();
         state.next_inode = old.next_inode;
@@ -281,7 +282,8 @@ impl SimDisk {
 
     /// Lists all files with their lengths, ordered by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
-        let (state, mut files) = (self.state.lock(), Vec::new());
+        let state = self.state.lock();
+        let mut files = Vec::new();
         state
             .walk(false, ROOT, Path::new("/"), &mut |path, file, _| files.push((path, file.current().len())));
         files
@@ -290,7 +292,8 @@ impl SimDisk {
     /// Returns the file with the newest write, among those whose path contains this, and the end of that
     /// write.
     pub fn last_write(&self, path_contains: &str) -> Option<(PathBuf, u64)> {
-        let (state, mut newest) = (self.state.lock(), None);
+        let state = self.state.lock();
+        let mut newest = None;
         state.walk(false, ROOT, Path::new("/"), &mut |path, file, _| {
             if path.to_string_lossy().contains(path_contains) {
                 newest = newest.take().max(Some((file.last_write, path)));
@@ -301,7 +304,8 @@ impl SimDisk {
 
     /// Lists the files, with their lengths, that would exist if all unsynced changes were lost.
     pub fn durable_files(&self) -> Vec<(PathBuf, u64)> {
-        let (state, mut files) = (self.state.lock(), Vec::new());
+        let state = self.state.lock();
+        let mut files = Vec::new();
         state.walk(true, ROOT, Path::new("/"), &mut |path, file, _| files.push((path, file.durable().len())));
         files
     }
@@ -309,7 +313,8 @@ impl SimDisk {
     /// Returns what a file would contain if all unsynced changes were lost; `None` if it would not exist.
     pub fn read_durable(&self, path: &Path) -> Option<Vec<u8>> {
         let wanted = Path::new("/").join(path);
-        let (state, mut content) = (self.state.lock(), None);
+        let state = self.state.lock();
+        let mut content = None;
         state.walk(true, ROOT, Path::new("/"), &mut |path, file, _| {
             if path == wanted {
                 let mut bytes = vec![0; file.durable().len() as usize];
@@ -323,11 +328,13 @@ impl SimDisk {
     /// Describes each file in one line: path, length, durable length, and whether its data or its directory
     /// is unsynced.
     pub fn dump(&self) -> String {
-        let (state, mut text) = (self.state.lock(), String::new());
+        let state = self.state.lock();
+        let mut text = String::new();
         state.walk(false, ROOT, Path::new("/"), &mut |path, file, dir| {
             let data = if file.is_synced() { "" } else { " data-unsynced" };
             let name = if state.names.is_synced(dir) { "" } else { " directory-unsynced" };
-            let (len, durable) = (file.current().len(), file.durable().len());
+            let len = file.current().len();
+            let durable = file.durable().len();
             writeln!(text, "{} {len} {durable}{data}{name}", path.display()).expect("a String takes it");
         });
         text

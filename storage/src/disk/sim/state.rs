@@ -223,7 +223,8 @@ impl State {
         if self.mounts.is_empty() {
             return None;
         }
-        let (wanted, mut found) = (self.filesystem(path), BTreeSet::new());
+        let wanted = self.filesystem(path);
+        let mut found = BTreeSet::new();
         let mut unvisited = vec![(PathBuf::from("/"), ROOT)];
         while let Some((path, inode)) = unvisited.pop() {
             if self.filesystem(&path) == wanted {

@@ -34,13 +34,15 @@ impl Judge<'_, '_> {
     }
 
     pub(super) fn combinations(&mut self, old: &Combined, new: &Combined) {
-        let (old_count, new_count) = (old.members.len(), new.members.len());
+        let old_count = old.members.len();
+        let new_count = new.members.len();
         let is_comparable = old.criterion == new.criterion
             || new.criterion == Criterion::Any
             || (old_count == 1 && (new_count == 1 || new.criterion == Criterion::One))
             || (new_count == 1 && old.criterion == Criterion::All);
         if !is_comparable {
-            let (old, new) = (old.criterion.keyword(), new.criterion.keyword());
+            let old = old.criterion.keyword();
+            let new = new.criterion.keyword();
             let text = format_args!("the writer's parts combine as {old}, the reader's as {new}");
             return self.refuse(Place::Here, "COMBINED_TYPE_CHANGED", text);
         }
@@ -65,7 +67,8 @@ impl Judge<'_, '_> {
             let single = |partners: &[Option<usize>]| -> Vec<usize> {
                 (0..partners.len()).filter(|index| partners[*index].is_none()).take(8).collect()
             };
-            let (writers, readers) = (single(&matching.of_writer), single(&matching.of_reader));
+            let writers = single(&matching.of_writer);
+            let readers = single(&matching.of_reader);
             let candidates = writers.iter().flat_map(|writer| {
                 readers.iter().map(move |reader| (*reader, (old.members[*writer].1, new.members[*reader].1)))
             });
@@ -82,7 +85,8 @@ impl Judge<'_, '_> {
         if self.judgement.findings.is_none() {
             return;
         }
-        let (old, new) = (self.writer, self.reader);
+        let old = self.writer;
+        let new = self.reader;
         let mut relatives = candidates.filter(|(_, (writer, reader))| {
             discriminant(old.shape(*writer)) == discriminant(new.shape(*reader))
         });

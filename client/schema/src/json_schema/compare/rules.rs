@@ -18,8 +18,10 @@ const EXCLUSIVE: Limits =
 
 impl Judge<'_, '_> {
     pub(super) fn shapes(&mut self) {
-        let (writer, reader) = (self.writer, self.reader);
-        let (old, new) = (&writer.nodes[self.pair.writer], &reader.nodes[self.pair.reader]);
+        let writer = self.writer;
+        let reader = self.reader;
+        let old = &writer.nodes[self.pair.writer];
+        let new = &reader.nodes[self.pair.reader];
         match (&old.shape, &new.shape) {
             (Shape::Nothing, _)
             | (_, Shape::Anything)

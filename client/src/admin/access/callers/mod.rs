@@ -93,7 +93,8 @@ impl CallerCheck<'_> {
             .access("check access".to_owned(), Effect::ReadOnly, |mut wire| {
                 let request = request.clone();
                 Box::pin(async move {
-                    let (login, rules) = (request.login_required, request.rules_apply);
+                    let login = request.login_required;
+                    let rules = request.rules_apply;
                     let mut response = wire.check_access(request).await?;
                     let answer = response.get_mut();
                     // A node of an older release decides in any case, and allows everything if it has no rules.

@@ -101,7 +101,8 @@ impl Draft {
                 "leaving temporarily (member epoch -2) requires a group.instance.id",
             ));
         }
-        let (id, away) = (id.clone(), ConsumerMember { away: true, ..ConsumerMember::clone(member) });
+        let id = id.clone();
+        let away = ConsumerMember { away: true, ..ConsumerMember::clone(member) };
         self.group.members.insert(id, Arc::new(away));
         Ok(())
     }

@@ -25,7 +25,8 @@ pub fn compare<K: Ord + Clone, V: PartialEq + Clone>(
     let remove = noted.iter().filter(|key| !there.contains_key(key)).cloned().collect();
     let mut changes = Changes { note: Vec::new(), put: Vec::new(), remove };
     for (key, value) in there {
-        let (own, is_noted) = (here(key), noted.contains(key));
+        let own = here(key);
+        let is_noted = noted.contains(key);
         let is_equal = own.as_ref() == Some(value);
         if !is_noted && (own.is_none() || adopts && is_equal) {
             changes.note.push(key.clone());

@@ -155,8 +155,8 @@ pub fn follow(
         let may_delete = link.follow_deletes && linked.state == LinkState::Copying;
         return mark(Deleted).or(may_delete.then_some(Following::Delete));
     };
-    let (partitions, was_gone) =
-        (topic.partitions as usize, matches!(linked.mark, Some(Deleted | Recreated)));
+    let partitions = topic.partitions as usize;
+    let was_gone = matches!(linked.mark, Some(Deleted | Recreated));
     match (linked.remote_id, there.id) {
         (Some(known), Some(id)) if known != id => return mark(Recreated),
         // The mark came from an outdated view.

@@ -72,7 +72,8 @@ fn a_copy_is_created_only_of_an_origin_and_never_over_another_topic() {
 #[test]
 fn a_copy_grows_and_stops_with_the_topic_there() {
     let step = |id, mark, there| follow(&link(), &topic(), &linked(id, LinkState::Copying, mark), there);
-    let (deleted, recreated) = (Some(TopicMark::Deleted), Some(TopicMark::Recreated));
+    let deleted = Some(TopicMark::Deleted);
+    let recreated = Some(TopicMark::Recreated);
     assert_eq!(step(Some(ONE), None, there(Some(ONE), 3)), Some(Following::Grow(3)));
     assert_eq!(step(Some(ONE), None, there(Some(ONE), 1)), None);
     assert_eq!(step(Some(ONE), None, there(Some(TWO), 3)), Some(Following::Mark(recreated.clone())));
@@ -184,14 +185,17 @@ fn only_copied_items_are_replaced_and_removed() {
     let here = BTreeMap::from([("copied", 0), ("own", 0), ("equal", 4), ("gone", 5), ("local", 6)]);
     let noted = BTreeSet::from(["copied", "gone"]);
     let changes = access::compare(&there, |key| here.get(key).copied(), &noted, false);
-    let (note, put, remove) = (vec!["new"], vec![("copied", 2), ("new", 1)], vec!["gone"]);
+    let note = vec!["new"];
+    let put = vec![("copied", 2), ("new", 1)];
+    let remove = vec!["gone"];
     assert_eq!(changes, access::Changes { note, put, remove });
     assert_eq!(access::compare(&there, |key| here.get(key).copied(), &noted, true).note, ["equal", "new"]);
 }
 
 #[test]
 fn the_fence_there_is_not_copied_and_rules_stop_coming_at_the_cutover() {
-    let (link, mut image) = (link(), Image::default());
+    let link = link();
+    let mut image = Image::default();
     let fence = Acl {
         resource: ResourceType::Topic,
         pattern: PatternType::Literal,
@@ -226,7 +230,8 @@ fn rules_do_not_come_again_when_the_old_topics_are_deleted() {
 #[test]
 fn a_stored_role_gives_way_only_if_the_other_cluster_has_the_same() {
     use LinkRole::{Mirror, Primary};
-    let (mut links, mirror) = (Links::default(), Link { kind: LinkKind::Strandline, ..link() });
+    let mut links = Links::default();
+    let mirror = Link { kind: LinkKind::Strandline, ..link() };
     links.set_note(&mirror.name, &LinkNote::Role(Primary), true);
     links.by_name.insert_mut(mirror.name.clone(), mirror.into());
     assert_eq!(settled_role(&links, "old", Some((Some(Primary), 0))), Some(Primary), "before a rejoin");

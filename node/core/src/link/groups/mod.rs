@@ -91,7 +91,8 @@ impl OffsetCopy {
                 copy.lacks_offset |= image.partition(tp).is_some() && image.position(group, tp).is_none();
                 continue;
             };
-            let (position, here) = (position.at_most(common_end(image, tp)), image.position(group, tp));
+            let position = position.at_most(common_end(image, tp));
+            let here = image.position(group, tp);
             if here.is_none_or(|here| Position::of(here) != position || adopts && !here.origin.is_copied()) {
                 copy.changes.insert(tp, (position, here.map(|here| here.offset)));
             }

@@ -35,7 +35,8 @@ impl Here {
     fn at(version: MetadataVersion, kind: LinkKind) -> Self {
         let link = Link::new("old", kind, "there", vec!["old:9092".into()]);
         let mut here = Here { image: Image::default(), link: link.clone(), group: "g".into() };
-        let (id, cluster_id) = (BrokerId(1), Uuid::nil());
+        let id = BrokerId(1);
+        let cluster_id = Uuid::nil();
         here.apply(Command::FormCluster { cluster_id, now_ms: 0, metadata_version: version });
         here.apply(Command::RegisterBroker {
             id,
@@ -74,7 +75,9 @@ impl Here {
         let mut copy = OffsetCopy::plan(&self.image, &self.link, &self.group, &there);
         let asked: Vec<_> = copy.advancing().collect();
         copy.limit(|tp| end.filter(|_| asked.contains(&tp)).map(Offset));
-        let (link, group, seen) = (self.link.name.clone(), self.group.clone(), self.image.index);
+        let link = self.link.name.clone();
+        let group = self.group.clone();
+        let seen = self.image.index;
         self.apply(Command::CopyOffsets { link, group, offsets: copy.offsets(0), seen });
         copy.is_complete
     }
@@ -97,7 +100,8 @@ impl Here {
     fn open(&mut self, way_back: bool) {
         let open = LinkedTopic::new(&self.link, None, LinkState::Open, 0);
         let open = LinkedTopic { way_back, opened_at: vec![Offset(10)], ..open };
-        let (link, seen) = (self.link.name.clone(), self.image.index);
+        let link = self.link.name.clone();
+        let seen = self.image.index;
         self.apply(Command::SetLinkTopics {
             link,
             changes: vec![LinkTopicChange::new(ORDERS, Some(open))],
@@ -120,14 +124,16 @@ impl Here {
     }
 
     fn set_side(&mut self, is_here: bool) {
-        let (link, moved) = (self.link.name.clone(), vec![self.group.clone()]);
+        let link = self.link.name.clone();
+        let moved = vec![self.group.clone()];
         let (here, there) = if is_here { (moved, Vec::new()) } else { (Vec::new(), moved) };
         self.apply(Command::SetLinkGroups { link, here, there });
     }
 
     /// Plays steps in partition 0, which begins at 50 on both sides. Returns the offsets here and there.
     fn play(&mut self, steps: &[Step]) -> (i64, i64) {
-        let (mut there, mut has_members_there) = (50, false);
+        let mut there = 50;
+        let mut has_members_there = false;
         self.copy(&[("orders", 0, Some(there))], Some(999));
         self.note(arrival_notes(&self.image, &self.link, &self.group));
         self.set_side(true);
@@ -158,7 +164,8 @@ impl Here {
         if merge.has_left {
             self.set_side(false);
         }
-        let (link, group) = (self.link.name.clone(), self.group.clone());
+        let link = self.link.name.clone();
+        let group = self.group.clone();
         if !self.image.links.runs_here(&link, &group) {
             self.apply(Command::CopyOffsets { link, group, offsets: copy.offsets(0), seen: copy.seen });
         }
@@ -231,7 +238,8 @@ fn a_mirror_sends_offsets_only_for_a_group_that_came_to_its_closed_side() {
     let mut here = Here::new(LinkKind::Strandline);
     here.commit(0, 30);
     assert_eq!(here.sent(), []);
-    let (link, group) = (here.link.name.clone(), here.group.clone());
+    let link = here.link.name.clone();
+    let group = here.group.clone();
     here.apply(Command::SetLinkGroups { link, here: vec![group], there: Vec::new() });
     assert_eq!(here.sent(), [(0, 30)]);
     here.open(true);
@@ -245,7 +253,9 @@ fn a_former_primary_sends_no_offset_from_before_it_rejoined() {
     here.open(true);
     here.commit(0, 30);
     let copying = LinkedTopic::new(&here.link, None, LinkState::Copying, 0);
-    let (link, group, seen) = (here.link.name.clone(), here.group.clone(), here.image.index);
+    let link = here.link.name.clone();
+    let group = here.group.clone();
+    let seen = here.image.index;
     let changes = vec![LinkTopicChange::new(ORDERS, Some(copying))];
     here.apply(Command::SetLinkTopics { link: link.clone(), changes, seen });
     here.apply(Command::SetLinkGroups { link, here: vec![group], there: Vec::new() });
@@ -271,7 +281,8 @@ fn a_copy_says_when_it_leaves_a_partition_without_its_offset() {
 
 #[test]
 fn both_sides_end_at_the_newest_commit() {
-    let (start, stop) = (MembersThere(true), MembersThere(false));
+    let start = MembersThere(true);
+    let stop = MembersThere(false);
     let cases: [(&[Step], i64); 11] = [
         (&[CommitHere(60)], 60),
         (&[CommitThere(90)], 90),
@@ -329,7 +340,8 @@ fn release(snapshots: &mut Snapshots, here: &Here, end: Option<i64>) -> Option<i
 
 #[test]
 fn offsets_follow_a_copy_that_is_always_behind_and_never_pass_it() {
-    let (here, mut snapshots) = (Here::new(LinkKind::Strandline), Snapshots::default());
+    let here = Here::new(LinkKind::Strandline);
+    let mut snapshots = Snapshots::default();
     for now in 1..200 {
         snapshots.push(snapshot(now, Some(now)));
         let copied = (now - 30).max(0);
@@ -340,7 +352,8 @@ fn offsets_follow_a_copy_that_is_always_behind_and_never_pass_it() {
 
 #[test]
 fn an_unknown_end_holds_offsets_back_unless_a_switch_leaves_its_topic_out() {
-    let (mut here, mut snapshots) = (Here::new(LinkKind::Strandline), Snapshots::default());
+    let mut here = Here::new(LinkKind::Strandline);
+    let mut snapshots = Snapshots::default();
     snapshots.push(snapshot(5, None));
     assert_eq!(release(&mut snapshots, &here, Some(99)), None);
     snapshots.push(snapshot(6, Some(1)));

@@ -99,7 +99,8 @@ impl Shape {
                 gap_end = record.offset;
                 break;
             }
-            let (key, value) = (record.key.as_deref(), record.value.as_deref());
+            let key = record.key.as_deref();
+            let value = record.value.as_deref();
             let bytes = builder.size_if_appended(record.timestamp_ms, key, value, &record.headers);
             if !builder.is_empty() && (is_single || bytes > self.merged_bytes()) {
                 break;

@@ -74,7 +74,8 @@ impl Survey {
         let lowest =
             if end >= opened_at { opened_at } else { end.plus(-LOOK_BACK_AFTER_LOSS).max(Offset::ZERO) };
         let start = equal_to.unwrap_or(end.plus(-1).max(lowest));
-        let (floor, has_looked_back) = (equal_to.unwrap_or(lowest), equal_to.is_none());
+        let floor = equal_to.unwrap_or(lowest);
+        let has_looked_back = equal_to.is_none();
         Survey {
             writer,
             opened_at,

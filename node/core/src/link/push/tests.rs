@@ -46,7 +46,8 @@ impl Log {
     }
 
     fn marker(self) -> Self {
-        let (outcome, number) = (TransactionOutcome::Aborted, TransactionNumber(0));
+        let outcome = TransactionOutcome::Aborted;
+        let number = TransactionNumber(0);
         self.push(&Marker { producer: ProducerId(9), epoch: ProducerEpoch(0), outcome, number }.to_batch(1))
     }
 
@@ -68,10 +69,12 @@ impl Log {
 
 /// Surveys as a new leader of a topic that opened at offset 1. Also returns the lowest offset that was read.
 fn survey(here: &Log, there: &Log, is_compacted: bool) -> (Result<Surveyed, Divergence>, Offset) {
-    let (mut survey, mut lowest) = (Survey::new(WRITER.id, Offset(1), None, there.end()), there.end());
+    let mut survey = Survey::new(WRITER.id, Offset(1), None, there.end());
+    let mut lowest = there.end();
     while let Some(from) = survey.wanted() {
         lowest = lowest.min(from);
-        let ((fetched, committed), (_, own)) = (there.read(from, 2), here.read(from, 1));
+        let (fetched, committed) = there.read(from, 2);
+        let (_, own) = here.read(from, 1);
         let own =
             if own.is_empty() { OwnLog::Ended } else { OwnLog::Records { batches: &own, is_compacted } };
         if let Err(divergence) = survey.take(&fetched, &committed, own) {
@@ -87,7 +90,9 @@ fn opened() -> Log {
 
 /// Copies `here` piece by piece. Returns the copy and the headers of the batches that were sent.
 fn copy(here: &Log, shape: Shape) -> (Log, Vec<BatchHeader>) {
-    let (mut there, mut sequencer, mut sent) = (Log::default(), Sequencer::new(WRITER), Vec::new());
+    let mut there = Log::default();
+    let mut sequencer = Sequencer::new(WRITER);
+    let mut sent = Vec::new();
     while let Some(piece) =
         shape.next(&here.read(there.end(), usize::MAX).1, sequencer.stamp(), sequencer.begins())
     {
@@ -166,7 +171,8 @@ fn nothing_is_read_of_a_topic_that_has_just_opened() {
 
 #[test]
 fn a_stray_is_found_before_and_after_the_last_batch() {
-    let (here, begun) = (opened().client("abbb"), opened().link(0, "a"));
+    let here = opened().client("abbb");
+    let begun = opened().link(0, "a");
     let stray = |offset| Err(Divergence { offset: Offset(offset), strays: 1 });
     assert_eq!(survey(&here, &begun.clone().client("x"), false).0, stray(2));
     assert_eq!(survey(&here, &begun.client("x").link(1, "b"), false).0, stray(2));
@@ -175,7 +181,8 @@ fn a_stray_is_found_before_and_after_the_last_batch() {
 
 #[test]
 fn the_copy_continues_after_a_stray_that_was_added_at_its_offset() {
-    let (here, there) = (opened().client("axb"), opened().link(0, "a").client("x"));
+    let here = opened().client("axb");
+    let there = opened().link(0, "a").client("x");
     assert_eq!(survey(&here, &there, false).0.unwrap().next, Some(stamp(0, 1)));
 }
 

@@ -190,7 +190,8 @@ mod tests {
 
     #[test]
     fn the_demand_of_one_node_holds_until_it_takes_it_back_or_is_long_gone() {
-        let (mut held, now) = (Held::default(), Instant::now());
+        let mut held = Held::default();
+        let now = Instant::now();
         assert_eq!(held.update(&[Answer::Missing], now), None);
         assert_eq!(held.update(&[OPEN, Answer::Missing, Answer::Missing], now), Some(NOTHING), "no majority");
         assert_eq!(held.update(&[OPEN, SECURED, OPEN], now), Some(BOTH));
@@ -202,7 +203,8 @@ mod tests {
 
     #[test]
     fn a_refused_login_counts_only_if_no_node_accepts_it() {
-        let (mut held, now) = (Held::default(), Instant::now());
+        let mut held = Held::default();
+        let now = Instant::now();
         let refused = || Answer::Refused("wrong password".to_owned());
         assert_eq!(held.update(&[OPEN, refused()], now), Some(NOTHING));
         assert_eq!(held.update(&[Answer::Missing, refused()], now), Some(LOGIN));

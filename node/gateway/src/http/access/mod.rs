@@ -206,7 +206,8 @@ async fn check_request(app: AppState, via: Via, mut request: Request, next: Next
             Err(rejection) => Err(Problem::invalid(rejection.body_text())),
         },
     };
-    let (path, headers) = (request.uri().path(), request.headers());
+    let path = request.uri().path();
+    let headers = request.headers();
     let wants_page = rule == Rule::Page && !registry::is_addressed(path, headers);
     match answer {
         Ok(principal) => caller.principal = principal,
@@ -280,7 +281,8 @@ impl Caller {
     async fn admit(&self, rule: Rule, mut questions: Vec<AccessQuestion>) -> Result<Arc<str>, Problem> {
         if self.nodes_decide && rule == Rule::Topics(AclOperation::Write) && questions.is_empty() {
             // The body names the topics. It is not worth reading if the caller may write to none.
-            let (operation, resource) = (AclOperation::Write, AclResource::Topic);
+            let operation = AclOperation::Write;
+            let resource = AclResource::Topic;
             questions.push(AccessQuestion { operation, resource, name: ANY_TOPIC.to_owned() });
         }
         self.check(questions).await
@@ -503,7 +505,8 @@ pub(crate) fn fingerprint_with_caller(text: &str) -> Fingerprint {
 
 /// The schema registry, with the rights of the caller instead of the gateway's.
 pub(crate) fn schemas(app: &App) -> Schemas {
-    let (mut schemas, admin) = (app.own_client.schemas(), app.own_client.admin());
+    let mut schemas = app.own_client.schemas();
+    let admin = app.own_client.admin();
     // The own node answers without the network, even while other nodes hang.
     if let (Some(_), [own]) = (&app.host.node, &*admin.bootstrap_addresses()) {
         schemas = schemas.preferring(own.clone());

@@ -131,7 +131,8 @@ mod tests {
             [Purpose::Application, Purpose::Administration, Purpose::Access]
                 .map(|purpose| check_without_login(&method, &headers(all), || purpose).is_ok())
         };
-        let (foreign, json) = (("origin", "http://wiki.example"), ("content-type", "application/json"));
+        let foreign = ("origin", "http://wiki.example");
+        let json = ("content-type", "application/json");
         let login = ("authorization", "Basic YTpi");
         assert_eq!(allows(Method::POST, &[]), [true; 3], "curl");
         assert_eq!(allows(Method::POST, &[("origin", "http://node-1:8080")]), [true; 3]);

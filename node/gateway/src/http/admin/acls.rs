@@ -52,7 +52,8 @@ fn permission(allow: bool) -> String {
 impl From<AclRule> for AccessRule {
     fn from(rule: AclRule) -> Self {
         let AclRule { resource, name, prefixed, principal, host, operation, allow } = rule;
-        let (operation, resource) = (operation.to_string(), resource.to_string());
+        let operation = operation.to_string();
+        let resource = resource.to_string();
         AccessRule { principal, host, permission: permission(allow), operation, resource, name, prefixed }
     }
 }
@@ -60,7 +61,8 @@ impl From<AclRule> for AccessRule {
 impl From<SubjectRule> for AccessRule {
     fn from(rule: SubjectRule) -> Self {
         let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
-        let (operation, resource) = (operation.to_string(), SUBJECT.to_owned());
+        let operation = operation.to_string();
+        let resource = SUBJECT.to_owned();
         AccessRule { principal, host, permission: permission(allow), operation, resource, name, prefixed }
     }
 }
@@ -101,7 +103,8 @@ impl AccessRules {
         if !(1..=MAX_RULES).contains(&self.rules.len()) {
             return Err(Problem::invalid(format!("a request must have 1 to {MAX_RULES} rules")));
         }
-        let (mut general, mut subjects) = (Vec::new(), Vec::new());
+        let mut general = Vec::new();
+        let mut subjects = Vec::new();
         for rule in &self.rules {
             let invalid = |why: &str| Problem::invalid(format!("rule '{rule}': {why}"));
             let AccessRule { principal, host, mut name, prefixed, .. } = rule.clone();

@@ -86,7 +86,8 @@ pub(super) async fn show(
         let allowed = allowed.iter().filter(|question| question.resource == resource);
         allowed.map(|question| question.operation.to_string()).collect()
     };
-    let (principal, demands) = (access::principal(), access::demands());
+    let principal = access::principal();
+    let demands = access::demands();
     let me = Me {
         principal: (!principal.is_empty()).then(|| principal.to_string()),
         login_required: demands.login,

@@ -48,7 +48,8 @@ pub(super) async fn show(
     _request: ReadRequest,
 ) -> Result<Json<NodeConfiguration>, Problem> {
     // The nodes' reports need Describe, which the caller may lack. It gets only the configuration from them.
-    let (own, admin) = (app.own_client.admin(), app.client().admin());
+    let own = app.own_client.admin();
+    let admin = app.client().admin();
     let (nodes, settings) = tokio::try_join!(own.describe_nodes(), admin.node_settings())?;
     let found = nodes.into_iter().find(|status| status.id == node).ok_or_else(|| {
         Problem::new(StatusCode::NOT_FOUND, "unknown-node", format!("the cluster has no node {node}"))

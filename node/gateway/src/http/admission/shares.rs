@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn each_user_leaves_room_for_the_next() {
-        let (shares, mut taken) = (Shares::default(), Vec::new());
+        let shares = Shares::default();
+        let mut taken = Vec::new();
         for (user, total) in [("a", 205), ("b", 246), ("c", 254)] {
             while let Some(share) = shares.take(&(user.into(), true), 1, 256 - taken.len()) {
                 taken.push(share);

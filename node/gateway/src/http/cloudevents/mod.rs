@@ -107,7 +107,8 @@ impl<'de> Visitor<'de> for Members {
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut members: A) -> Result<Members, A::Error> {
-        let (mut data, mut data_base64) = (false, false);
+        let mut data = false;
+        let mut data_base64 = false;
         while let Some(name) = members.next_key::<String>()? {
             let _: IgnoredAny = members.next_value()?;
             match name.as_str() {

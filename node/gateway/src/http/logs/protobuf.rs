@@ -129,7 +129,9 @@ pub(super) fn to_json(export: &[u8], most: usize) -> Result<String> {
 
 /// Returns the `ExportLogsServiceResponse` for the same answer in JSON.
 pub(super) fn response(document: &Value) -> Vec<u8> {
-    let (partial, mut inner, mut out) = (&document["partialSuccess"], Vec::new(), Vec::new());
+    let partial = &document["partialSuccess"];
+    let mut inner = Vec::new();
+    let mut out = Vec::new();
     if let Some(rejected) = partial["rejectedLogRecords"].as_i64() {
         encoding::int64::encode(1, &rejected, &mut inner);
         encoding::string::encode(
@@ -164,7 +166,8 @@ impl Writer {
         // One pass for each field, because the items of a list need not follow each other.
         for &(number, name, kind) in message.fields() {
             let is_list = matches!(kind, Kind::Many(_) | Kind::Texts);
-            let (mut rest, mut is_present) = (bytes, false);
+            let mut rest = bytes;
+            let mut is_present = false;
             while let Some((wire_type, value)) = next_value(&mut rest, number)? {
                 if wire_type != kind.wire_type() || (is_present && !is_list) {
                     return Err(format!("{name} has another type, or is repeated").into());

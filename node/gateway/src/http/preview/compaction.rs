@@ -15,7 +15,9 @@ pub(super) async fn superseded(client: &Client, starts: &Offsets, ends: &Offsets
     let scan = async {
         let options = ReadOptions { max_records: 10_000, ..ReadOptions::default() };
         for (tp, start) in starts {
-            let (mut next, end, mut keys) = (*start, *ends.get(tp)?, BTreeSet::new());
+            let mut next = *start;
+            let end = *ends.get(tp)?;
+            let mut keys = BTreeSet::new();
             while next < end {
                 let page = client.read(tp, OffsetSpec::Offset(next), options).await.ok()?;
                 if page.next_offset <= next || keys.len() > MAX_KEYS {

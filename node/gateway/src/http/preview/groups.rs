@@ -56,8 +56,11 @@ impl PartitionReset {
     fn new(tp: &TopicPartition, committed: Option<i64>, offset: i64, (start, end): (i64, i64)) -> Self {
         // Records outside of the log are neither skipped nor read.
         let [from, to] = [committed.unwrap_or(offset), offset].map(|offset| offset.min(end).max(start));
-        let (skipped, read_again, lag) = ((to - from).max(0), (from - to).max(0), (end - to).max(0));
-        let (topic, partition) = (tp.topic.to_string(), tp.partition);
+        let skipped = (to - from).max(0);
+        let read_again = (from - to).max(0);
+        let lag = (end - to).max(0);
+        let topic = tp.topic.to_string();
+        let partition = tp.partition;
         PartitionReset { topic, partition, committed, offset, skipped, read_again, lag }
     }
 }
@@ -67,9 +70,11 @@ impl Reset {
         let committed = admin.group_offsets(group).await?;
         let mut notes =
             Vec::from_iter(admin.describe_group(group).await.ok().and_then(|it| busy(it.members.len())));
-        let (mut partitions, mut passed) = (Vec::new(), 0);
+        let mut partitions = Vec::new();
+        let mut passed = 0;
         for (tp, offset) in targets {
-            let (start, end) = (log.starts[tp], log.ends[tp]);
+            let start = log.starts[tp];
+            let end = log.ends[tp];
             let committed = committed.get(tp).map(|at| at.position.offset);
             if committed.is_none() {
                 passed += (end.min(*offset) - start).max(0);
@@ -160,9 +165,11 @@ pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Resul
             let all: Vec<TopicPartition> = committed.keys().cloned().collect();
             let seen = visible(admin, AclResource::Topic, all, |tp| tp.topic.to_string()).await?;
             let (log, _) = Log::around(admin, &seen, OffsetSpec::Earliest).await.ok()?;
-            let (mut read, mut unread) = (0, 0);
+            let mut read = 0;
+            let mut unread = 0;
             for tp in &seen {
-                let (start, end) = (log.starts[tp], log.ends[tp]);
+                let start = log.starts[tp];
+                let end = log.ends[tp];
                 let next = committed[tp].position.offset.min(end).max(start);
                 (read, unread) = (read + next - start, unread + end - next);
             }

@@ -143,7 +143,8 @@ impl Purge {
     /// Deletes the records. Returns their number, and the error that ended the work early.
     pub async fn run(&self) -> (i64, Option<Error>) {
         let cuts: Vec<_> = self.cuts.iter().collect();
-        let (mut deleted, mut failure) = (0, None);
+        let mut deleted = 0;
+        let mut failure = None;
         for some in cuts.chunks(CONCURRENCY) {
             let requests: Vec<_> =
                 some.iter().map(|(tp, cut)| self.admin.delete_records(tp, Some(**cut))).collect();

@@ -58,7 +58,8 @@ fn missing_condition(values: Values<'_>, key: &str) -> Option<&'static str> {
 /// The way in which other settings limit the effect of a key.
 fn limitation(values: Values<'_>, key: &str, replicas: Option<usize>) -> Option<String> {
     let own = values.limit(key);
-    let (segment_ms, segment_bytes) = (values.limit("segment.ms"), values.limit("segment.bytes"));
+    let segment_ms = values.limit("segment.ms");
+    let segment_bytes = values.limit("segment.bytes");
     Some(match key {
         "retention.ms" if own? < values.max_age_ms()? => {
             format!("is extended by delivery.delay.max.ms, so records stay for {}", duration(values.max_age_ms()?))

@@ -97,7 +97,8 @@ impl Cut {
         let sizes = usage::sizes(admin, topic).await?;
         let cuts = sizes.into_iter().map(|(tp, tier)| {
             let Cut::Size(limit) = self else { return Some((tp, tier.local_start)) };
-            let (start, end) = (*log.starts.get(&tp)?, *log.ends.get(&tp)?);
+            let start = *log.starts.get(&tp)?;
+            let end = *log.ends.get(&tp)?;
             let bytes = total_bytes(topic, &tier);
             let share = bytes.saturating_sub(limit.unsigned_abs()) as f64 / bytes.max(1) as f64;
             Some((tp, start + ((end - start) as f64 * share).ceil() as i64))
@@ -132,7 +133,9 @@ pub fn change_settings<'a>(
     named: &'a [String],
 ) -> BoxFuture<'a, Preview> {
     Box::pin(async move {
-        let (admin, before, after) = (client.admin(), Values(&change.before), Values(&change.after));
+        let admin = client.admin();
+        let before = Values(&change.before);
+        let after = Values(&change.after);
         let topic = match usage::may(&admin, AclOperation::Describe, &change.topic).await {
             true => admin.describe_topic(&change.topic).await.ok(),
             false => None,
@@ -176,7 +179,8 @@ async fn add_losses(
     rules: &[Cut],
     compacts: bool,
 ) {
-    let (admin, now_ms) = (client.admin(), client.now_ms());
+    let admin = client.admin();
+    let now_ms = client.now_ms();
     let log = match topic {
         Some(topic) => Log::of(&admin, topic).await,
         None => None,
@@ -187,7 +191,9 @@ async fn add_losses(
         (preview.deleted, preview.groups_complete) = (None, false);
         return;
     };
-    let (all, mut cuts, mut is_known) = (Some(log.records()), log.starts.clone(), true);
+    let all = Some(log.records());
+    let mut cuts = log.starts.clone();
+    let mut is_known = true;
     let sizes = usage::sizes(&admin, topic).await;
     let bytes = sizes.map(|all| all.values().map(|tier| total_bytes(topic, tier)).sum::<u64>());
     for rule in rules {

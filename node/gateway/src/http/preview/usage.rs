@@ -128,7 +128,8 @@ pub(crate) async fn sizes(
         return None;
     }
     let brokers = timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers;
-    let (topics, mut sizes) = (std::slice::from_ref(topic), BTreeMap::<_, TierDescription>::new());
+    let topics = std::slice::from_ref(topic);
+    let mut sizes = BTreeMap::<_, TierDescription>::new();
     if topic.is_tiered() {
         sizes = admin.describe_tiers(&brokers, topics, WITHIN).await;
     } else {
@@ -151,7 +152,8 @@ pub(crate) fn readers<'a>(
             consumers(admin, topic, log, cuts),
             timeout(WITHIN, queues(admin, topic, log.zip(cuts)))
         );
-        let ((mut groups, has_all), queues) = (groups.unwrap_or_default(), queues.ok().flatten());
+        let (mut groups, has_all) = groups.unwrap_or_default();
+        let queues = queues.ok().flatten();
         // Whether groups were hidden from the caller is not for it to know.
         let is_complete = has_all && queues.is_some() && sees_cluster(admin).await;
         groups.extend(queues.unwrap_or_default());
@@ -223,7 +225,7 @@ async fn consumer(
     let unread = |log: &Log, to: &Offsets| -> i64 {
         committed.iter().map(|(tp, at)| log.unread(tp, at.position.offset, to)).sum()
     };
-    let (lag, lost) =
-        (log.map(|log| unread(log, &log.ends)), log.zip(cuts).map(|(log, cuts)| unread(log, cuts)));
+    let lag = log.map(|log| unread(log, &log.ends));
+    let lost = log.zip(cuts).map(|(log, cuts)| unread(log, cuts));
     Ok(reads.then_some(TopicReader { group: listed.group, state: listed.state, lag, lost }))
 }

@@ -80,7 +80,8 @@ pub(super) async fn receive(
     body: Body,
 ) -> Result<Response, Problem> {
     refuse_parameters_in(body, app.config.request_timeout).await?;
-    let (max, wait) = (at_most("max", params.max.unwrap_or(1), MAX_RECORDS)?, wait(params.wait_ms)?);
+    let max = at_most("max", params.max.unwrap_or(1), MAX_RECORDS)?;
+    let wait = wait(params.wait_ms)?;
     queue.check(&app).await?;
     let memory = app.admission.reservation(&permit);
     let max_bytes = page_bytes(&app, &memory);
@@ -90,9 +91,11 @@ pub(super) async fn receive(
     }
     let deadline = Instant::now() + wait + app.config.request_timeout;
     // As for `/consume`, the first attempt holds no memory. No lock runs while the request waits for some.
-    let (client, mut taken) = (app.client(), None);
+    let client = app.client();
+    let mut taken = None;
     let body = loop {
-        let (reader, name) = (app.decompression.reader(&client), &queue);
+        let reader = app.decompression.reader(&client);
+        let name = &queue;
         let read =
             reader.read(move |client| async move { client.receive(&name.topic, &name.group, options).await });
         let records = read.await.map_err(decompression::problem)?;
@@ -134,7 +137,8 @@ async fn encode(
     max_bytes: usize,
 ) -> Result<(usize, Encoded), Problem> {
     let mut decoder = decode.then(|| Decoder::new(app));
-    let (mut fitting, mut bytes) = (Vec::new(), 0);
+    let mut fitting = Vec::new();
+    let mut bytes = 0;
     for locked in records {
         // The leader has counted compressed bytes.
         if bytes >= max_bytes || decoder.as_ref().is_some_and(Decoder::is_full) {
@@ -176,7 +180,8 @@ impl Drop for Unsent<'_> {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let outcomes = self.records.drain(..).map(|locked| (locked.receipt, Outcome::Return)).collect();
-            let (client, queue) = (self.client.clone(), self.queue.clone());
+            let client = self.client.clone();
+            let queue = self.queue.clone();
             // If this fails, the locks expire.
             runtime.spawn(async move { client.acknowledge(&queue.topic, &queue.group, outcomes).await });
         }

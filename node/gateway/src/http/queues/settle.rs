@@ -73,7 +73,8 @@ pub(super) async fn settle(
         (ActionName::Accept, None) => JobAction::Accept,
         (ActionName::Run, None) => JobAction::Run,
     };
-    let (admin, tp) = (app.client().admin(), TopicPartition::new(queue.topic.as_str(), partition));
+    let admin = app.client().admin();
+    let tp = TopicPartition::new(queue.topic.as_str(), partition);
     let before = if dry_run {
         admin.preview_settle_job(&queue.group, &tp, offset, action).await
     } else {

@@ -180,7 +180,8 @@ pub(crate) async fn find(
     app: &App,
     wanted: &(dyn Fn(&str, &str) -> bool + Sync),
 ) -> Result<QueueList, Problem> {
-    let (admin, mut queues) = (app.client().admin(), Vec::new());
+    let admin = app.client().admin();
+    let mut queues = Vec::new();
     for listed in admin.list_queues().await? {
         let topics = listed.topics.into_iter().filter(|topic| wanted(topic, &listed.group));
         queues.extend(topics.map(|topic| QueueSummary { topic, group: listed.group.clone(), status: None }));
@@ -232,7 +233,8 @@ pub(super) async fn describe(
         holds: one.status.iter().flat_map(|status| &status.holds).map(HoldOfQueue::from).collect(),
         jobs: one.status.iter().flat_map(|status| &status.jobs).map(JobOfQueue::from).collect(),
     });
-    let (status, partitions) = (figures(&read), partitions.collect());
+    let status = figures(&read);
+    let partitions = partitions.collect();
     let members = group.members.into_iter().map(|member| MemberOfQueue {
         member_id: member.member_id,
         client_id: member.client_id,
@@ -242,7 +244,8 @@ pub(super) async fn describe(
 }
 
 async fn settings(app: &App, group: &str) -> Result<Option<Vec<SettingOfQueue>>, Problem> {
-    let (operation, resource) = (AclOperation::DescribeConfigs, AclResource::Group);
+    let operation = AclOperation::DescribeConfigs;
+    let resource = AclResource::Group;
     if access::allowed(vec![AccessQuestion { operation, resource, name: group.to_owned() }]).await?.is_empty()
     {
         return Ok(None);

@@ -125,7 +125,9 @@ pub(super) fn schema(schema: RegisteredSchema, audience: Audience) -> Value {
 
 /// The document of a subject's version.
 pub(super) fn version(version: RegisteredSchema, audience: Audience) -> Value {
-    let (subject, number, id) = (version.subject.clone(), version.version, version.id);
+    let subject = version.subject.clone();
+    let number = version.version;
+    let id = version.id;
     let mut document = schema(version, audience);
     document["subject"] = subject.into();
     document["version"] = number.into();

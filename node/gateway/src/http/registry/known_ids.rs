@@ -94,7 +94,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_memory_of_answers_is_bounded() {
-        let (known, body) = (KnownIds::default(), "x".repeat(BYTES_MAX / 4));
+        let known = KnownIds::default();
+        let body = "x".repeat(BYTES_MAX / 4);
         (0..10).for_each(|request| known.insert(1, question(request), &body));
         assert_eq!((0..10).filter_map(|request| known.get(1, &question(request))).count(), 3);
     }

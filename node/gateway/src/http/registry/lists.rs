@@ -25,7 +25,8 @@ fn narrowed(call: &Call, filter: SchemaFilter) -> Result<SchemaFilter> {
 }
 
 pub(super) async fn subjects(call: Call) -> Result<Value> {
-    let (prefix, window) = (call.parameters.subject_prefix(ALL_CONTEXTS), call.parameters.window()?);
+    let prefix = call.parameters.subject_prefix(ALL_CONTEXTS);
+    let window = call.parameters.window()?;
     let filter = SchemaFilter::prefix(&prefix).deleted(deleted(&call)?);
     if !prefix.starts_with(ALL_CONTEXTS) || call.registry.contexts("").await?.len() == 1 {
         return Ok(call.registry.subjects(window.on(filter)).await?.into());
@@ -45,8 +46,8 @@ pub(super) async fn versions(call: Call) -> Result<Value> {
 }
 
 pub(super) async fn referrers(call: Call) -> Result<Value> {
-    let (version, window) =
-        (call.parameters.version()?.unwrap_or(Version::Latest), call.parameters.window()?);
+    let version = call.parameters.version()?.unwrap_or(Version::Latest);
+    let window = call.parameters.window()?;
     let filter = SchemaFilter::referring_to(&call.parameters.subject()?, version).deleted(deleted(&call)?);
     let rows = call.registry.versions(filter).await?;
     Ok(window.of(distinct_ids(&rows)).map(|(_, id)| id).collect())
@@ -54,7 +55,8 @@ pub(super) async fn referrers(call: Call) -> Result<Value> {
 
 /// Returns the body, which is written row by row because it may be large.
 pub(super) async fn schemas(call: Call) -> Result<String> {
-    let (parameters, window) = (&call.parameters, call.parameters.window()?);
+    let parameters = &call.parameters;
+    let window = call.parameters.window()?;
     let filter = SchemaFilter::prefix(&parameters.subject_prefix(""))
         .deleted(deleted(&call)?)
         .latest_only(parameters.flag("latestOnly")?)
@@ -110,7 +112,7 @@ fn distinct_ids(rows: &[RegisteredSchema]) -> BTreeSet<(&str, u32)> {
 }
 
 pub(super) async fn contexts(call: Call) -> Result<Value> {
-    let (prefix, window) =
-        (call.parameters.text("contextPrefix").unwrap_or_default(), call.parameters.window()?);
+    let prefix = call.parameters.text("contextPrefix").unwrap_or_default();
+    let window = call.parameters.window()?;
     Ok(window.of(call.registry.contexts(prefix).await?).collect())
 }

@@ -60,7 +60,8 @@ pub(super) async fn register(mut call: Call) -> Result<Value> {
 }
 
 pub(super) async fn check(mut call: Call) -> Result<Value> {
-    let (subject, version) = (call.parameters.subject()?, call.parameters.version()?);
+    let subject = call.parameters.subject()?;
+    let version = call.parameters.version()?;
     let is_verbose = call.parameters.flag("verbose")?;
     let content = documents::content(&mut call.body)?;
     let problems = match call.registry.check(&subject, &content, version, normalize(&call)?).await {
@@ -97,7 +98,8 @@ pub(super) async fn read_id(mut call: Call, known: &KnownIds) -> Result<String> 
 
 /// Whether `scope` is this subject or its context.
 fn is_in_scope(subject: &str, scope: &str) -> bool {
-    let ((context, name), (scope_context, scope_name)) = (split_subject(subject), split_subject(scope));
+    let (context, name) = split_subject(subject);
+    let (scope_context, scope_name) = split_subject(scope);
     context == scope_context && (scope_name.is_empty() || scope_name == name)
 }
 
@@ -136,7 +138,8 @@ async fn find(call: &mut Call, operation: Operation) -> Result<FoundSchema> {
             SchemaQuery::content(&parameters.subject()?, &content).normalize(normalize(call)?)
         }
         Operation::WithMetadata => {
-            let (keys, values) = (parameters.all("key"), parameters.all("value"));
+            let keys = parameters.all("key");
+            let values = parameters.all("value");
             if keys.len() != values.len() {
                 return Err(RegistryError::invalid("each parameter key needs one parameter value"));
             }
@@ -161,7 +164,8 @@ fn qualify_references(schema: &mut RegisteredSchema) {
 }
 
 pub(super) async fn delete(call: Call) -> Result<Value> {
-    let (subject, version) = (call.parameters.subject()?, call.parameters.version()?);
+    let subject = call.parameters.subject()?;
+    let version = call.parameters.version()?;
     let versions = call.registry.delete(&subject, version, call.parameters.flag("permanent")?).await?;
     Ok(if version.is_some() { json!(versions.first()) } else { json!(versions) })
 }

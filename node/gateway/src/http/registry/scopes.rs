@@ -41,7 +41,8 @@ fn lacks(code: u32, name: &str, what: &str) -> RegistryError {
 }
 
 pub(super) async fn settings(call: Call) -> Result<Value> {
-    let (name, inherited) = (call.parameters.scope(), call.parameters.flag("defaultToGlobal")?);
+    let name = call.parameters.scope();
+    let inherited = call.parameters.flag("defaultToGlobal")?;
     let mut scope = call.registry.scope(&name).await?;
     if inherited {
         scope.settings = None;
@@ -85,7 +86,9 @@ fn members_of(settings: ScopeSettings, level_name: &str) -> Map<String, Value> {
 
 /// Answers with the scope's own settings and the removed ones. `null` or an empty string removes a setting.
 pub(super) async fn set_settings(mut call: Call) -> Result<Value> {
-    let (mut settings, mut unset, mut changed) = (ScopeSettings::default(), Vec::new(), Map::new());
+    let mut settings = ScopeSettings::default();
+    let mut unset = Vec::new();
+    let mut changed = Map::new();
     for (name, field) in SETTINGS {
         let Some(value) = call.body.remove(name) else { continue };
         changed.insert(name.to_owned(), value.clone());
@@ -136,7 +139,8 @@ fn set(settings: &mut ScopeSettings, name: &str, value: Value) -> Result<()> {
 }
 
 pub(super) async fn mode(call: Call) -> Result<Value> {
-    let (name, inherited) = (call.parameters.scope(), call.parameters.flag("defaultToGlobal")?);
+    let name = call.parameters.scope();
+    let inherited = call.parameters.flag("defaultToGlobal")?;
     let scope = call.registry.scope(&name).await?;
     let mode = if inherited || is_default_context(&name) { Some(scope.mode_in_force) } else { scope.mode };
     Ok(json!({"mode": mode.ok_or_else(|| lacks(NO_MODE, &name, "mode"))?.as_str()}))
@@ -144,7 +148,8 @@ pub(super) async fn mode(call: Call) -> Result<Value> {
 
 /// `"mode":null` removes the mode.
 pub(super) async fn set_mode(mut call: Call) -> Result<Value> {
-    let (name, force) = (call.parameters.scope(), call.parameters.flag("force")?);
+    let name = call.parameters.scope();
+    let force = call.parameters.flag("force")?;
     match call.body.remove("mode") {
         None => Err(RegistryError::new(INVALID_MODE, "the body has no member mode")),
         Some(Value::Null) => remove_any_mode(&call, &name).await.map(|_| json!({"mode": null})),

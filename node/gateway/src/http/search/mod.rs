@@ -176,7 +176,8 @@ pub(super) async fn search(
     })?;
     let answer = run(&app, &name, &request, has_quota).await?;
     app.meters.read(answer.records.len());
-    let (body, scanned) = (json(&answer), Scanned(answer.bytes));
+    let body = json(&answer);
+    let scanned = Scanned(answer.bytes);
     drop(answer);
     let memory = app.admission.reservation(&permit);
     let part = timeout(app.config.request_timeout, memory.take(body.len(), Position::Behind)).await;

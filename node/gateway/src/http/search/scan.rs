@@ -267,7 +267,9 @@ impl Scan {
 
     /// Reads a window from its start until `max_bytes`, or until a large record: the next read could wait for its memory.
     async fn read(&mut self, reader: &Reader, window: Range<i64>, max_bytes: u64) -> Result<Read, String> {
-        let (mut position, mut records, mut bytes) = (window.start, Vec::new(), 0);
+        let mut position = window.start;
+        let mut records = Vec::new();
+        let mut bytes = 0;
         let mut max_wait = Duration::ZERO;
         let mut has_large = false;
         while position < window.end && bytes <= max_bytes && !has_large {
@@ -278,7 +280,8 @@ impl Scan {
                 max_bytes: expected.clamp(MIN_FETCH_BYTES, MAX_FETCH_BYTES) as u32,
                 max_wait,
             };
-            let (tp, from) = (&self.tp, OffsetSpec::Offset(position));
+            let tp = &self.tp;
+            let from = OffsetSpec::Offset(position);
             let read = reader.read(move |client| async move { client.read(tp, from, options).await });
             let page = match read.await {
                 Ok(page) => page,

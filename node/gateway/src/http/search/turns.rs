@@ -20,7 +20,8 @@ impl Turns {
     /// Waits for a turn. `principal` is empty where callers have no names.
     pub(super) async fn take(&self, principal: Arc<str>) -> [OwnedSemaphorePermit; 2] {
         let own = {
-            let (most, mut users) = (self.most - usize::from(!principal.is_empty()), self.by_user.lock());
+            let most = self.most - usize::from(!principal.is_empty());
+            let mut users = self.by_user.lock();
             users.retain(|_, turns| Arc::strong_count(turns) > 1);
             users.entry(principal).or_insert_with(|| Arc::new(Semaphore::new(most))).clone()
         };

@@ -154,7 +154,9 @@ impl Decoder {
         Ok(match embeddable(decoded.json) {
             Ok(json) => {
                 self.bytes += json.get().len() + decoded.message.as_ref().map_or(0, String::len);
-                let (id, guid, message) = (decoded.id, decoded.guid, decoded.message);
+                let id = decoded.id;
+                let guid = decoded.guid;
+                let message = decoded.message;
                 DecodedPart::Json(json, UsedSchema { id, guid, message, in_header: header.is_some() })
             }
             Err(why) => self.failed(why),

@@ -188,7 +188,8 @@ impl ClusterView {
             events.extend(of_topics(&self.topics, &topics));
         }
         self.ends.retain(|tp, _| {
-            let (old, new) = (self.topics.get(&tp.topic), topics.get(&tp.topic));
+            let old = self.topics.get(&tp.topic);
+            let new = topics.get(&tp.topic);
             old.zip(new).is_some_and(|(old, new)| old.id == new.id)
         });
         self.rates.retain(|topic, _| topics.contains_key(topic));

@@ -239,7 +239,8 @@ impl PostgresStore {
                 is_opening: true,
                 chores: Chores::default(),
             };
-            let (mut progress, mut size) = (upgrade::Progress::default(), upgrade::STEP);
+            let mut progress = upgrade::Progress::default();
+            let mut size = upgrade::STEP;
             loop {
                 match store.run(Work::Exclusive, move |sql| upgrade::step(sql, progress, size)).await {
                     Ok(Some(next)) => (progress, size) = (next, (size + size / 8).min(upgrade::STEP)),

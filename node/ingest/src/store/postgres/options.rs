@@ -50,7 +50,9 @@ pub fn parse(text: &str) -> Result<(Config, TlsOptions), StoreError> {
         }
     }
     let mut tls = TlsOptions { is_optional: true, ..TlsOptions::default() };
-    let (mut mode, mut certificate, mut key) = (None, None, None);
+    let mut mode = None;
+    let mut certificate = None;
+    let mut key = None;
     for (name, value) in options {
         let number =
             || value.trim().parse::<u32>().map_err(|_| invalid(format!("{name} must be a whole number")));
@@ -168,7 +170,8 @@ fn keywords(text: &str) -> Option<Pairs> {
         if chars.peek().is_none() {
             return Some(pairs);
         }
-        let (mut name, mut value) = (String::new(), String::new());
+        let mut name = String::new();
+        let mut value = String::new();
         while let Some(c) = chars.next_if(|c| !c.is_whitespace() && *c != '=') {
             name.push(c);
         }

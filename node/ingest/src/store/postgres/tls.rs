@@ -271,7 +271,8 @@ impl ServerCertVerifier for Verifier {
         if trusted.certificates.iter().any(|certificate| certificate == leaf) {
             verify_time(leaf, now)?;
         } else {
-            let (parsed, authorities) = (ParsedCertificate::try_from(leaf)?, &trusted.authorities);
+            let parsed = ParsedCertificate::try_from(leaf)?;
+            let authorities = &trusted.authorities;
             verify_server_cert_signed_by_trust_anchor(&parsed, authorities, chain, now, self.algorithms.all)?;
         }
         if self.verifies_name {
@@ -313,8 +314,8 @@ fn verify_time(certificate: &CertificateDer<'_>, now: UnixTime) -> Result<(), ru
     let since_epoch = |time: x509_parser::time::ASN1Time| {
         UnixTime::since_unix_epoch(Duration::from_secs(time.timestamp().try_into().unwrap_or(0)))
     };
-    let (not_before, not_after) =
-        (since_epoch(parsed.validity().not_before), since_epoch(parsed.validity().not_after));
+    let not_before = since_epoch(parsed.validity().not_before);
+    let not_after = since_epoch(parsed.validity().not_after);
     match now {
         time if time < not_before => Err(CertificateError::NotValidYetContext { time, not_before }.into()),
         time if time > not_after => Err(CertificateError::ExpiredContext { time, not_after }.into()),

@@ -53,7 +53,9 @@ impl Open {
         let Some(first) = rows.first() else { return Ok(()) };
         let columns: Vec<Vec<&Value<'_>>> =
             (0..first.len()).map(|at| rows.iter().map(|row| &row[at]).collect()).collect();
-        let (mut arrays, mut names, mut parameters) = (Vec::new(), Vec::new(), Vec::<Parameter<'_>>::new());
+        let mut arrays = Vec::new();
+        let mut names = Vec::new();
+        let mut parameters = Vec::<Parameter<'_>>::new();
         for ((value, column), number) in first.iter().zip(&columns).zip(1..) {
             let cast = if matches!(value, Value::Decimal(_)) { "::numeric[]" } else { "" };
             arrays.push(format!("${number}{cast}"));

@@ -50,7 +50,8 @@ impl<'a> Cells<'a> {
     pub(super) fn read(&mut self) -> Option<Cell<'a>> {
         self.key = self.key.checked_add(u32::try_from(self.sums.number()?).ok()?)?;
         let optional = |reader: &mut Option<Reader<'a>>| reader.as_mut().map_or(Some(&[][..]), Reader::bytes);
-        let (clients, sketch) = (optional(&mut self.clients)?, optional(&mut self.sketches)?);
+        let clients = optional(&mut self.clients)?;
+        let sketch = optional(&mut self.sketches)?;
         Some(Cell { key: self.key, sums: self.sums.bytes()?, clients, sketch })
     }
 }

@@ -2,7 +2,8 @@
 
 /// Powers of ten, for the trailing zeros of an amount.
 const POWERS: [i128; 32] = {
-    let (mut powers, mut at) = ([1; 32], 1);
+    let mut powers = [1; 32];
+    let mut at = 1;
     while at < powers.len() {
         powers[at] = powers[at - 1] * 10;
         at += 1;
@@ -39,7 +40,8 @@ const MAX_SHORT_ZEROS: u8 = 18;
 /// Appends an amount: one byte with its number of trailing zeros, and the other digits as a signed number or,
 /// with [`WIDE`], as 16 bytes.
 pub(super) fn put_units(out: &mut Vec<u8>, units: i128) {
-    let (mut digits, mut zeros) = (units, 0);
+    let mut digits = units;
+    let mut zeros = 0;
     for step in [16, 8, 4, 2, 1] {
         // A multiple of 10ⁿ is a multiple of 2ⁿ, which is cheaper to test.
         if digits.trailing_zeros() >= u32::from(step) {
@@ -79,7 +81,8 @@ impl<'a> Reader<'a> {
 
     #[inline]
     pub(super) fn number(&mut self) -> Option<u64> {
-        let (mut number, mut shift) = (0, 0);
+        let mut number = 0;
+        let mut shift = 0;
         while shift < u64::BITS {
             let (byte, rest) = self.0.split_first()?;
             self.0 = rest;

@@ -48,7 +48,8 @@ pub(in crate::store) fn append<'a>(
     sql: &dyn Sql,
     events: &BTreeMap<&'a Tenant, Vec<(i64, &Event)>>,
 ) -> Result<BTreeMap<&'a Tenant, Backlog>, StoreError> {
-    let (mut packed, mut appended) = (Vec::new(), BTreeMap::new());
+    let mut packed = Vec::new();
+    let mut appended = BTreeMap::new();
     for (tenant, events) in events {
         let rows = events.chunks(ROW_EVENTS);
         appended.insert(*tenant, Backlog { rows: rows.len() as i64, events: events.len() as i64 });
@@ -64,7 +65,8 @@ pub(in crate::store) fn append<'a>(
 
 fn pack(events: &[(i64, &Event)]) -> Result<Vec<u8>, StoreError> {
     let mut lists: [(HashMap<&str, u64>, Vec<u8>); 2] = Default::default();
-    let (mut body, mut previous_ms) = (Vec::new(), 0);
+    let mut body = Vec::new();
+    let mut previous_ms = 0;
     for (time_ms, event) in events {
         for ((indexes, list), name) in lists.iter_mut().zip([&event.client, &event.metric]) {
             let next = indexes.len() as u64;
@@ -148,7 +150,8 @@ impl<'a> Samples<'a> {
                 time_ms = time_ms.wrapping_add(reader.signed()?);
                 let units = reader.units()?;
                 if client.is_wanted && metric.is_wanted && (filter.time)(time_ms) {
-                    let (client, metric) = (client.index(&mut self.clients), metric.index(&mut self.metrics));
+                    let client = client.index(&mut self.clients);
+                    let metric = metric.index(&mut self.metrics);
                     self.all.push(Sample { units, time_ms, client, metric });
                 }
             }

@@ -76,7 +76,8 @@ impl Groups {
     /// All groups that have events, or `only` these.
     pub(super) fn new(shape: Shape, only: Option<&[Key]>) -> Result<Self, StoreError> {
         let (sums, clients, sketches) = Default::default();
-        let (firsts, compactor) = (HashMap::new(), Compactor::new());
+        let firsts = HashMap::new();
+        let compactor = Compactor::new();
         let mut groups = Groups { shape, firsts, is_closed: false, sums, clients, sketches, compactor };
         for (client, metric) in only.unwrap_or_default() {
             groups.open((*client, *metric))?;
@@ -102,7 +103,8 @@ impl Groups {
     }
 
     fn open(&mut self, key: Key) -> Result<usize, StoreError> {
-        let (first, end) = (self.sums.len(), self.sums.len() + self.shape.intervals);
+        let first = self.sums.len();
+        let end = self.sums.len() + self.shape.intervals;
         if self.firsts.len() >= self.shape.max_groups {
             return Err(StoreError::TooManyGroups);
         }

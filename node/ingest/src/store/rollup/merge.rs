@@ -41,7 +41,8 @@ pub(in crate::store) fn merge(sql: &dyn Sql, tenant: &Tenant, step: usize) -> Re
     let mut rows = collect(sql, select, &values![tenant], |row| Ok((row.int(0)?, row.int(1)?)))?;
     rows.sort_unstable();
     // Rows are deleted by their numbers, because others with lower numbers may be committed meanwhile.
-    let (mut keys, mut change) = (Vec::new(), Backlog::default());
+    let mut keys = Vec::new();
+    let mut change = Backlog::default();
     for (number, events) in rows {
         keys.push(values![number]);
         change = change.plus(Backlog { rows: -1, events: events.saturating_neg() });
@@ -110,7 +111,8 @@ impl<'a> Merger<'a> {
     /// Adds all samples to the rows of one view and level.
     fn add_to(&mut self, sql: &dyn Sql, tenant: &Tenant, view: View, level: Level) -> Result<(), StoreError> {
         let place = |(sample, index): (&Sample, u32)| {
-            let (start_ms, (part, lane)) = (level.block_of(sample.time_ms), view.place(sample.metric));
+            let start_ms = level.block_of(sample.time_ms);
+            let (part, lane) = view.place(sample.metric);
             let period = ((sample.time_ms - start_ms) / level.length_ms()) as u32;
             Placed {
                 row: (view.client(sample.client), start_ms, part.into()),

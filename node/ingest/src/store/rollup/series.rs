@@ -86,7 +86,8 @@ impl<'a> Reading<'a> {
         let state = tenants::state(sql, &query.tenant)?;
         refuse_expired(sql, query, &state, &intervals.cut)?;
         let mut samples = Samples::new(&query.tenant, &state);
-        let (client, metric) = (query.client.as_deref(), query.metric.as_deref());
+        let client = query.client.as_deref();
+        let metric = query.metric.as_deref();
         let whole = intervals.joined();
         let is_whole = |time_ms: i64| {
             let next = whole.partition_point(|segment| segment.time.end <= time_ms);
@@ -141,7 +142,8 @@ impl<'a> Reading<'a> {
                 level.block_of(time.start)..level.block_of(time.end - 1) + level.block_ms()
             };
             for blocks in join(segments.iter().map(blocks)) {
-                let (first, last) = (part.unwrap_or(0), part.unwrap_or(i64::MAX));
+                let first = part.unwrap_or(0);
+                let last = part.unwrap_or(i64::MAX);
                 let key = values![&self.query.tenant, level as i64, blocks.start, blocks.end, first, last];
                 match &clients {
                     Some(clients) => {
@@ -228,7 +230,8 @@ fn read_cut_minutes(
     cut: &[Range<i64>],
     samples: &mut Samples<'_>,
 ) -> Result<(), StoreError> {
-    let (mut conditions, mut names) = (String::new(), Vec::new());
+    let mut conditions = String::new();
+    let mut names = Vec::new();
     for (column, name) in [("client", &query.client), ("metric", &query.metric)] {
         if let Some(name) = name {
             conditions += &format!(" AND {column} = ${}", 4 + names.len());
@@ -248,7 +251,8 @@ fn read_cut_minutes(
             )));
         }
         let units = row.amount(3)?.and_then(|amount| amount.units()).ok_or_else(damaged)?;
-        let (client, metric) = (samples.clients.index(row.text(1)?), samples.metrics.index(row.text(2)?));
+        let client = samples.clients.index(row.text(1)?);
+        let metric = samples.metrics.index(row.text(2)?);
         samples.all.push(Sample { units, time_ms: row.int(0)?, client, metric });
         Ok(())
     })

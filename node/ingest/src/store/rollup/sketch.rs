@@ -49,11 +49,13 @@ impl Sketch {
         }
         // Without the factor, 0.07 × 100 would be rounded up to 8.
         let rank = (q * self.count as f64 * (1.0 - 2.0 * f64::EPSILON)).ceil() as u64;
-        let (min, max) = (self.min as f64 / ONE, self.max as f64 / ONE);
+        let min = self.min as f64 / ONE;
+        let max = self.max as f64 / ONE;
         if rank <= 1 || rank >= self.count {
             return Some(if rank <= 1 { min } else { max });
         }
-        let (mut reader, mut seen) = (Reader(&self.entries), 0u64);
+        let mut reader = Reader(&self.entries);
+        let mut seen = 0u64;
         loop {
             let (bin, count) = entry(&mut reader)?;
             seen = seen.saturating_add(count);
@@ -114,7 +116,9 @@ impl Compactor {
 
     /// Rewrites entries so that each bin appears once, ascending. `None` if they are damaged.
     pub(super) fn compact(&mut self, entries: &mut Vec<u8>) -> Option<()> {
-        let (mut reader, mut first, mut end) = (Reader(entries), self.used.len(), 0);
+        let mut reader = Reader(entries);
+        let mut first = self.used.len();
+        let mut end = 0;
         while !reader.is_empty() {
             let (bin, count) = entry(&mut reader)?;
             let (bin, word) = (usize::from(bin), usize::from(bin) / 64);
@@ -150,7 +154,8 @@ mod tests {
                 1..300,
             ),
         ) {
-            let (mut entries, mut sums) = (Vec::new(), Sums::EMPTY);
+            let mut entries = Vec::new();
+            let mut sums = Sums::EMPTY;
             for units in &amounts {
                 put_entry(&mut entries, bin(*units), 1);
                 sums.add(&Sums::one(*units));

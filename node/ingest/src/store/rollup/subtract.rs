@@ -49,7 +49,8 @@ pub(in crate::store) fn subtract(
     }
     merge(sql, tenant, MERGE_STEP)?;
     let state = tenants::state(sql, tenant)?;
-    let (mut subtracted, mut is_removed) = (BTreeSet::new(), Vec::new());
+    let mut subtracted = BTreeSet::new();
+    let mut is_removed = Vec::new();
     if state.backlog.rows > 0 {
         return Ok(Some(subtracted));
     }
@@ -64,7 +65,8 @@ pub(in crate::store) fn subtract(
         let before = samples.all.len();
         sql.query(&select, &values![tenant, start_ms, start_ms + Level::Minute.length_ms()], &mut |row| {
             let units = row.amount(3)?.and_then(|amount| amount.units()).ok_or_else(damaged)?;
-            let (client, metric) = (samples.clients.index(row.text(1)?), samples.metrics.index(row.text(2)?));
+            let client = samples.clients.index(row.text(1)?);
+            let metric = samples.metrics.index(row.text(2)?);
             samples.all.push(Sample { units, time_ms: row.int(0)?, client, metric });
             let id = row.id(4)?;
             is_removed.push(ids.contains(&id) && subtracted.insert(id));
@@ -121,7 +123,8 @@ impl Recount<'_> {
     }
 
     fn add_cells(&mut self, below: Level) -> Result<(), StoreError> {
-        let (level, mut rows) = (self.level, BTreeSet::new());
+        let level = self.level;
+        let mut rows = BTreeSet::new();
         for ((client, block_ms, part), cell) in self.cells.keys() {
             let start_ms = block_ms + i64::from(cell / LANES) * level.length_ms();
             let blocks =
@@ -130,8 +133,9 @@ impl Recount<'_> {
         }
         let keys: Vec<_> = rows.into_iter().map(|row| key(self.tenant, below, row)).collect();
         self.sql.query_each(SELECT, &keys, &mut |row| {
-            let (client, start_ms, part) =
-                (row.int(0)?, row.int(1)?, u32::try_from(row.int(2)?).map_err(|_| damaged())?);
+            let client = row.int(0)?;
+            let start_ms = row.int(1)?;
+            let part = u32::try_from(row.int(2)?).map_err(|_| damaged())?;
             let mut cells = Cells::new(row.bytes(3)?, row.bytes(4)?, row.bytes(5)?);
             while !cells.is_empty() {
                 let cell = cells.read().ok_or_else(damaged)?;
@@ -150,9 +154,11 @@ impl Recount<'_> {
     /// Replaces the cells. Those without events are left out, and so are rows without cells.
     fn write(self) -> Result<(), StoreError> {
         let Recount { sql, tenant, level, cells } = self;
-        let (mut compactor, mut encoded) = (Compactor::new(), BTreeMap::new());
+        let mut compactor = Compactor::new();
+        let mut encoded = BTreeMap::new();
         for (address, mut tally) in cells {
-            let (mut sums, mut clients) = (Vec::new(), Vec::new());
+            let mut sums = Vec::new();
+            let mut clients = Vec::new();
             if tally.sums.count > 0 {
                 tally.sums.encode(&mut sums);
                 tally.clients.drain_into(&mut clients);
@@ -163,7 +169,8 @@ impl Recount<'_> {
         let rows: BTreeSet<_> = encoded.keys().map(|(row, _)| *row).collect();
         let keys: Vec<_> = rows.into_iter().map(|row| key(tenant, level, row)).collect();
         let rows = collect_each(sql, SELECT, &keys, |row| {
-            let (place, mut packed) = ((row.int(0)?, row.int(1)?, row.int(2)?), Packed::default());
+            let place = (row.int(0)?, row.int(1)?, row.int(2)?);
+            let mut packed = Packed::default();
             let mut cells = Cells::new(row.bytes(3)?, row.bytes(4)?, row.bytes(5)?);
             while !cells.is_empty() {
                 let cell = cells.read().ok_or_else(damaged)?;
@@ -177,7 +184,8 @@ impl Recount<'_> {
             }
             Ok((place, packed))
         })?;
-        let (mut emptied, mut changed) = (Vec::new(), Vec::new());
+        let mut emptied = Vec::new();
+        let mut changed = Vec::new();
         for (place, packed) in &rows {
             let mut row = key(tenant, level, *place);
             if packed.sums.is_empty() {

@@ -73,7 +73,8 @@ impl Sums {
     #[inline]
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut reader = Reader(bytes);
-        let (count, low) = (reader.number()?, reader.units()?);
+        let count = reader.number()?;
+        let low = reader.units()?;
         if count == 1 {
             return Some(Sums::one(low));
         }
@@ -107,7 +108,8 @@ mod tests {
     fn sums_beyond_128_bits_are_exact() {
         for text in ["999999999999999999.999999999999999999", "-999999999999999999.5"] {
             let amount = Amount::from_event(text).unwrap();
-            let (mut sums, mut exact) = (Sums::EMPTY, Amount::zero());
+            let mut sums = Sums::EMPTY;
+            let mut exact = Amount::zero();
             for _ in 0..2000 {
                 sums.add(&Sums::one(amount.units().unwrap()));
                 exact.add(&amount);

@@ -115,7 +115,9 @@ impl Outbox {
 
     /// Writes records in order, and returns when they are durable and in memory.
     pub(super) async fn write(&self, records: impl IntoIterator<Item = Record>) -> Result<(), Error> {
-        let (producer, mut sent, mut last) = (self.producer()?, Vec::new(), None);
+        let producer = self.producer()?;
+        let mut sent = Vec::new();
+        let mut last = None;
         for record in records {
             sent.push(producer.send(record).await?);
         }

@@ -270,7 +270,8 @@ impl Outbox {
     #[inline(never)]
     pub fn retry<'a>(&'a self, selection: Selection<'a>) -> BoxFuture<'a, Result<usize, Error>> {
         Box::pin(async move {
-            let (dead, now_ms) = (self.dead(selection), self.client.now_ms());
+            let dead = self.dead(selection);
+            let now_ms = self.client.now_ms();
             let records = dead.iter().map(|(id, message)| {
                 let again =
                     Undelivered { attempts: 0, changed_ms: now_ms, due_ms: Some(0), ..message.clone() };

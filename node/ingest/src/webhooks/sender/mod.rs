@@ -74,7 +74,8 @@ pub(super) struct Sender {
 impl Sender {
     /// Prepares the calls of a webhook. The error says why this gateway's file does not let it make any.
     pub(super) fn new(rule: &WebhookRule, config: &WebhooksConfig, lookup: Lookup) -> Result<Sender, String> {
-        let (url, allowed) = (rule.address()?, config.allow_list()?);
+        let url = rule.address()?;
+        let allowed = config.allow_list()?;
         allowed.check_url(&url)?;
         let signer = config.signer(&rule.secret)?;
         let timeout = Duration::from_millis(config.timeout_ms);
@@ -170,8 +171,9 @@ struct GuardedResolver {
 
 impl Resolve for GuardedResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (allowed, port, resolved) =
-            (self.allowed.clone(), self.port, (self.lookup)(name.as_str().into()));
+        let allowed = self.allowed.clone();
+        let port = self.port;
+        let resolved = (self.lookup)(name.as_str().into());
         Box::pin(async move { Ok(Box::new(allowed.select(&resolved.await?, port)?.into_iter()) as Addrs) })
     }
 }

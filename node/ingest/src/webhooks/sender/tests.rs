@@ -42,7 +42,8 @@ impl Receiver {
     fn serve(listener: TcpListener, answer: Answer, tls: Option<TlsAcceptor>) -> Receiver {
         let address = listener.local_addr().unwrap();
         let receiver = Receiver { address, connections: Arc::default(), requests: Arc::default() };
-        let (connections, requests) = (receiver.connections.clone(), receiver.requests.clone());
+        let connections = receiver.connections.clone();
+        let requests = receiver.requests.clone();
         tokio::spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
                 connections.fetch_add(1, Ordering::SeqCst);
@@ -89,7 +90,8 @@ async fn respond(
 }
 
 fn rule(url: &str) -> WebhookRule {
-    let (name, on) = ("test".to_owned(), vec![Trigger::Rejected]);
+    let name = "test".to_owned();
+    let on = vec![Trigger::Rejected];
     WebhookRule { secret: name.clone(), name, url: url.into(), tenant: None, on, threshold: None }
 }
 

@@ -195,7 +195,8 @@ pub async fn delete(call: &Call, request: &DeleteAclsRequest) -> DeleteAclsRespo
         Ok(()) => writable(call).await,
         Err(failure) => Err(failure),
     };
-    let (mut all, mut repeated) = (BTreeSet::new(), 0);
+    let mut all = BTreeSet::new();
+    let mut repeated = 0;
     let matching = |filter: &DeleteAclsFilter| -> Result<Vec<Acl>, Failure> {
         let image = newest.as_ref().map_err(Clone::clone)?;
         let DeleteAclsFilter {

@@ -85,7 +85,8 @@ fn new_topic(topic: &CreatableTopic, validate_only: bool) -> Result<NewTopic, Se
         settings.insert(config.name.to_string(), supported_value(&config.name, value));
     }
     let assignments = assignments(&topic.assignments)?;
-    let (partitions, replication) = (topic.num_partitions, i32::from(topic.replication_factor));
+    let partitions = topic.num_partitions;
+    let replication = i32::from(topic.replication_factor);
     if assignments.is_some() && (partitions != DEFAULT || replication != DEFAULT) {
         return Err(ServeError::InvalidRequest(
             "give either an assignment or the numbers of partitions and replicas, not both".to_owned(),

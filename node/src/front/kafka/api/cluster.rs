@@ -83,7 +83,8 @@ pub async fn metadata(call: &Call, request: MetadataRequest) -> MetadataResponse
             .collect(),
     };
     // Clients ask only the listed brokers for metadata, so a node that is cut off stays out unless they need it.
-    let (own, is_left_behind) = (wire_id(call.context().id), known.left_behind.is_some());
+    let own = wire_id(call.context().id);
+    let is_left_behind = known.left_behind.is_some();
     let is_hidden =
         is_left_behind && !topics.iter().flat_map(|topic| &topic.partitions).any(|p| p.leader_id == own);
     let listed = || live_nodes(call, &image).filter(|node| !(is_hidden && node.id == own));

@@ -97,7 +97,8 @@ pub async fn commit(call: &Call, request: OffsetCommitRequest) -> OffsetCommitRe
         });
         checked.push((topic.name.clone(), partitions.collect()));
     }
-    let (member, instance) = (&*request.member_id, request.group_instance_id.as_deref());
+    let member = &*request.member_id;
+    let instance = request.group_instance_id.as_deref();
     let is_late = || {
         !member.is_empty()
             && call.front.late_commits.is_late(
@@ -308,7 +309,8 @@ pub async fn delete(call: &Call, request: OffsetDeleteRequest) -> OffsetDeleteRe
         Subscription::Topics(topics) => topics.contains(&topic),
         Subscription::Unknown => are_consumers,
     };
-    let (mut known, mut topics) = (Vec::new(), Vec::new());
+    let mut known = Vec::new();
+    let mut topics = Vec::new();
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let allowed = change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error));
         let partitions = topic.partitions.iter().map(|partition| {

@@ -148,7 +148,8 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
                 })
             }
         };
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let kind = resource.resource_type;
+        let name = &resource.resource_name;
         let (code, message) = match named.count((kind, name.clone())) {
             Ok(()) => apply(call, kind, name, change, request.validate_only).await,
             Err(error) => refused(&error),
@@ -184,7 +185,8 @@ pub async fn incremental_alter(
             None => Err(ServeError::UnknownTopic(resource.resource_name.to_string())),
             Some(topic) => changes(topic, &operations),
         };
-        let (kind, name) = (resource.resource_type, &resource.resource_name);
+        let kind = resource.resource_type;
+        let name = &resource.resource_name;
         let (code, message) = match named.count((kind, name.clone())) {
             Ok(()) => apply(call, kind, name, change, request.validate_only).await,
             Err(error) => refused(&error),

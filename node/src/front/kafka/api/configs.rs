@@ -107,7 +107,9 @@ pub async fn describe(call: &Call, request: DescribeConfigsRequest) -> DescribeC
         documentation: call.version >= 3 && request.include_documentation,
     };
     let asker = request.unknown_tagged_fields.get(&tags::TAG);
-    let (image, mut results, mut unknown_groups) = (call.context().image(), Vec::new(), 0);
+    let image = call.context().image();
+    let mut results = Vec::new();
+    let mut unknown_groups = 0;
     for resource in bounded_resources(request.resources) {
         let wanted = |name: &str| {
             let keys = resource.configuration_keys.as_ref();
@@ -226,7 +228,8 @@ fn broker_synonyms(name: &str, image: &Image, config: &NodeConfig) -> Vec<Descri
         .filter_map(|(node, source)| Some(synonym(name, image.node_configs.get(&node)?.get(name)?, source)));
     let mut synonyms: Vec<_> = changed.collect();
     if let Some(key) = crate::config::key(name) {
-        let (own, default) = (key.get(config), key.default());
+        let own = key.get(config);
+        let default = key.default();
         if !own.is_empty() && default.as_ref() != Some(&own) {
             synonyms.push(synonym(name, &own, STATIC_BROKER_CONFIG));
         }

@@ -217,7 +217,8 @@ fn record(partitions: &mut FetchSet, read: &[Read]) {
 
 /// Reads whenever something changes, until there is enough data for a response.
 async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> (Vec<Read>, Reservation) {
-    let (context, partitions) = (call.context(), &mut *begun.partitions);
+    let context = call.context();
+    let partitions = &mut *begun.partitions;
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
     let min_bytes = usize::try_from(request.min_bytes).unwrap_or(0);
     let mut wait = FetchWait::with_waiter(&call.service, max_wait, partitions.waiter().clone());
@@ -275,9 +276,11 @@ async fn read_all(
         Read::new(due[at], answer.unwrap_or_else(|failed| failed), end, request)
     };
     let most = |at: usize| usize::try_from(due[at].wanted.max_bytes).unwrap_or(0);
-    let (mut total, mut all) = (0, Vec::with_capacity(due.len()));
+    let mut total = 0;
+    let mut all = Vec::with_capacity(due.len());
     while all.len() < due.len() {
-        let (next, room) = (all.len(), limit.saturating_sub(total));
+        let next = all.len();
+        let room = limit.saturating_sub(total);
         let together = next..due.len().min(next + READS_AT_ONCE);
         if total > 0 && together.clone().map(most).fold(0, usize::saturating_add) <= room {
             all.extend(join_all(together.map(|at| read(at, (room, false)))).await);

@@ -349,7 +349,8 @@ mod tests {
                 true => assert_eq!(topic.topic_id, id),
                 false => assert_eq!(&**topic.topic, "t"),
             }
-            let (first, second) = (&topic.partitions[0], &topic.partitions[1]);
+            let first = &topic.partitions[0];
+            let second = &topic.partitions[1];
             assert_eq!((first.partition_index, first.error_code, first.high_watermark), (1, 0, 12));
             assert_eq!(first.last_stable_offset, 10);
             assert_eq!(first.log_start_offset, if version >= 5 { 3 } else { -1 });

@@ -15,7 +15,8 @@ pub async fn describe_configs(call: &Call, request: DescribeConfigsRequest) -> D
     let Some(question) = request.unknown_tagged_fields.get(&STATE_TAG) else {
         return configs::describe(call, request).await;
     };
-    let (context, response) = (call.context(), DescribeConfigsResponse::default());
+    let context = call.context();
+    let response = DescribeConfigsResponse::default();
     let confirmed = async {
         call.may(ALTER_ACCESS, Resource::Cluster)?;
         context.metadata.linearize().await

@@ -38,16 +38,21 @@ const LATEST_TIERED: i64 = -5;
 
 pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffsetsResponse {
     // The other cluster of a link asks with this field before it cuts its copy.
-    let (tag, mut newest) = (request.unknown_tagged_fields.get(&CONFIRM_TAG), None);
-    let (mut topics, mut named) = (Vec::with_capacity(request.topics.len()), Repeats::default());
+    let tag = request.unknown_tagged_fields.get(&CONFIRM_TAG);
+    let mut newest = None;
+    let mut topics = Vec::with_capacity(request.topics.len());
+    let mut named = Repeats::default();
     for topic in request.topics.into_iter().filter(|topic| !topic.partitions.is_empty()) {
         let replicas = call.replicas(Describe, TopicRef::Name(&topic.name));
         let tag = tag.filter(|_| replicas.is_ok());
         if tag.is_some() && newest.is_none() {
             newest = Some(Box::pin(call.service.newest_image()).await);
         }
-        let (replicas, name, newest) = (&replicas, &topic.name, newest.as_ref());
-        let (all, isolation) = (&topic.partitions, isolation_of(request.isolation_level));
+        let replicas = &replicas;
+        let name = &topic.name;
+        let newest = newest.as_ref();
+        let all = &topic.partitions;
+        let isolation = isolation_of(request.isolation_level);
         let is_surplus: &Vec<bool> = &all
             .iter()
             .map(|asked| replicas.is_ok() && named.count((asked.partition_index, name.clone())).is_err())
@@ -59,7 +64,8 @@ pub async fn list_offsets(call: &Call, request: ListOffsetsRequest) -> ListOffse
                 None => None,
                 Some((_, Err(error))) => Some(code(error)),
                 Some((tag, Ok(image))) => {
-                    let (number, epoch) = (asked.partition_index, asked.current_leader_epoch);
+                    let number = asked.partition_index;
+                    let epoch = asked.current_leader_epoch;
                     confirm(image, tag, name, number, epoch).err().map(|error| error.code())
                 }
             };

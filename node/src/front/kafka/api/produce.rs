@@ -131,8 +131,9 @@ async fn begin(
     };
     let refused = refused.or(over_quota.as_ref().map(code));
     let image = call.context().image();
-    let (mut places, mut begun, mut results) =
-        (Vec::new(), Vec::new(), Vec::<Option<PartitionOutcome>>::new());
+    let mut places = Vec::new();
+    let mut begun = Vec::new();
+    let mut results = Vec::<Option<PartitionOutcome>>::new();
     for topic in request.topic_data {
         let known = topic_of(&image, &topic.name, topic.topic_id);
         let name = known.map_or(&**topic.name, |topic| &*topic.name);

@@ -66,7 +66,8 @@ pub fn once<T, K: Ord>(entries: Vec<T>, key: impl Fn(&T) -> K) -> Vec<T> {
 
 /// Like [`once`], and lets `merge` add each later entry to the first one.
 pub fn merged<T, K: Ord>(entries: Vec<T>, key: impl Fn(&T) -> K, merge: impl Fn(&mut T, T)) -> Vec<T> {
-    let (mut places, mut kept) = (BTreeMap::<K, usize>::new(), Vec::new());
+    let mut places = BTreeMap::<K, usize>::new();
+    let mut kept = Vec::new();
     for entry in entries {
         match places.entry(key(&entry)) {
             Entry::Occupied(place) => merge(&mut kept[*place.get()], entry),

@@ -110,7 +110,8 @@ fn upsertion(upsertion: &ScramCredentialUpsertion) -> Result<CredentialChange, F
     let mechanism = mechanism(upsertion.mechanism)?;
     let iterations = u32::try_from(upsertion.iterations).unwrap_or(0);
     if upsertion.salted_password.len() != mechanism.key_bytes() {
-        let (name, length) = (mechanism.name(), mechanism.key_bytes());
+        let name = mechanism.name();
+        let length = mechanism.key_bytes();
         return Err(unacceptable(format!("a salted password of {name} has {length} bytes")));
     }
     let credential = credential_of_salted(mechanism, &upsertion.salted_password, &upsertion.salt, iterations);

@@ -74,8 +74,10 @@ async fn matching(
     let states: BTreeSet<&str> = request.state_filters.iter().map(|state| state.as_str()).collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().map(|id| id.0).collect();
     let all = call.list_transactions().await?;
-    let (context, mut found) = (call.context(), Vec::new());
-    let (image, now_ms) = (context.image(), context.clock.wall_ms());
+    let context = call.context();
+    let mut found = Vec::new();
+    let image = context.image();
+    let now_ms = context.clock.wall_ms();
     let is_old = |started_ms: i64| now_ms.saturating_sub(started_ms) > request.duration_filter;
     for one in all {
         if group::coordinator(&image, &one.id) == Some(context.id)
@@ -128,7 +130,8 @@ fn described(description: &TransactionDescription) -> describe_transactions_resp
 
 /// Serves `kafka-transactions abort`. Nodes send no markers to each other.
 pub async fn write_markers(call: &Call, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
-    let (deadline, mut named) = (Instant::now() + ABORT_DEADLINE, Repeats::default());
+    let deadline = Instant::now() + ABORT_DEADLINE;
+    let mut named = Repeats::default();
     let mut markers = Vec::with_capacity(request.markers.len());
     for marker in request
         .markers

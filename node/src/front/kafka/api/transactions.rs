@@ -54,7 +54,8 @@ fn sender<'a>(call: &Call, id: &'a str, identity: ProducerIdentity) -> Transacti
 /// the client would otherwise never look for its coordinator again.
 fn check_served_here(call: &Call, id: &str) -> Result<(), ServeError> {
     call.may_transact(id)?;
-    let (image, own) = (call.context().image(), call.context().id);
+    let image = call.context().image();
+    let own = call.context().id;
     if image.is_slow(own)
         && let Some(other) = call.service.groups.coordinator_in(&image, id).filter(|node| *node != own)
     {
@@ -139,7 +140,8 @@ pub async fn add_partitions(
     call: &Call,
     request: AddPartitionsToTxnRequest,
 ) -> Result<AddPartitionsToTxnResponse, Refusal> {
-    let (id, topics): (&str, _) = (&request.v3_and_below_transactional_id, request.v3_and_below_topics);
+    let id: &str = &request.v3_and_below_transactional_id;
+    let topics = request.v3_and_below_topics;
     let mut found = Vec::new();
     let added = async {
         check_served_here(call, id)?;
@@ -178,7 +180,8 @@ pub async fn add_offsets(
     request: &AddOffsetsToTxnRequest,
 ) -> Result<AddOffsetsToTxnResponse, Refusal> {
     let answer = |code| Ok(AddOffsetsToTxnResponse::default().with_error_code(code));
-    let (id, group): (&str, &str) = (&request.transactional_id, &request.group_id);
+    let id: &str = &request.transactional_id;
+    let group: &str = &request.group_id;
     if let Err(error) = check_served_here(call, id).and_then(|()| call.may(Read, Resource::Group(group))) {
         return answer(code(&error));
     }
@@ -201,9 +204,11 @@ pub async fn add_offsets(
 }
 
 pub async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest) -> TxnOffsetCommitResponse {
-    let (id, group): (&str, &str) = (&request.transactional_id, &request.group_id);
+    let id: &str = &request.transactional_id;
+    let group: &str = &request.group_id;
     let change = call.may_transact(id).and_then(|()| call.begin_commit(group)).map_err(|error| code(&error));
-    let (mut offsets, mut refusals) = (Vec::new(), Vec::new());
+    let mut offsets = Vec::new();
+    let mut refusals = Vec::new();
     for topic in &request.topics {
         let allowed = change.as_ref().map_err(|code| *code).and_then(|change| {
             Ok((change, change.topic(TopicRef::Name(&topic.name)).map_err(|error| code(&error))?))
@@ -221,7 +226,8 @@ pub async fn commit_offsets(call: &Call, request: &TxnOffsetCommitRequest) -> Tx
     let added = match &change {
         Ok(change) if !offsets.is_empty() => {
             let sender = sender(call, id, identity(request.producer_id, request.producer_epoch));
-            let (member, instance) = (&*request.member_id, request.group_instance_id.as_deref());
+            let member = &*request.member_id;
+            let instance = request.group_instance_id.as_deref();
             let owner = OffsetOwner { member, instance, generation: request.generation_id };
             match check_on_time(call, sender, group) {
                 Ok(()) => call.add_transaction_offsets(sender, change, owner, offsets).await.map(drop),

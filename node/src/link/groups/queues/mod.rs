@@ -142,7 +142,8 @@ pub fn differences<'a>(
         if !links.arrivals.has_groups(&links.context.image(), link) {
             return Ok(Vec::new());
         }
-        let (mut before, mut gate) = (compare(links, &link.name, only).await?, Gate::default());
+        let mut before = compare(links, &link.name, only).await?;
+        let mut gate = Gate::default();
         let mut found = Vec::new();
         for pause in [Duration::ZERO, PAUSE] {
             if before.groups.is_empty() {

@@ -59,7 +59,8 @@ impl<'a> Plan<'a> {
         gate: &'b mut Gate<ShareCopy>,
     ) -> BoxFuture<'b, BTreeMap<Arc<str>, String>> {
         Box::pin(async move {
-            let (mut copies, mut partitions) = (BTreeMap::<_, there::Positions>::new(), BTreeSet::new());
+            let mut copies = BTreeMap::<_, there::Positions>::new();
+            let mut partitions = BTreeSet::new();
             for (group, plan) in &self.groups {
                 for (tp, step) in &plan.steps {
                     if let Step::Copy(position) = step {
@@ -75,7 +76,8 @@ impl<'a> Plan<'a> {
                     failures.extend(groups.into_iter().map(|group| (group, why.to_string())));
                 }
             }
-            let (ends, groups) = (self.exchange.ends_here(partitions).await, Vec::from_iter(&self.groups));
+            let ends = self.exchange.ends_here(partitions).await;
+            let groups = Vec::from_iter(&self.groups);
             for part in groups.chunks(GROUPS_AT_ONCE) {
                 let mut calls = Vec::new();
                 for (group, plan) in part {
@@ -137,7 +139,8 @@ impl<'a> Plan<'a> {
             outcome = copied.map_err(|why| format!("its settings cannot be copied: {why}"));
         }
         while !here.is_empty() {
-            let (mut changes, mut ranges) = (Vec::new(), 0);
+            let mut changes = Vec::new();
+            let mut ranges = 0;
             while ranges < RANGES_PER_COMMAND
                 && let Some(change) = here.pop()
             {
@@ -190,7 +193,8 @@ impl<'a> Plan<'a> {
 
     /// Raises the start offsets in Kafka, at most to the ends of its logs.
     async fn send(&self, group: &str, plan: &GroupPlan) -> Result<(), Unequal> {
-        let (mut partitions, mut offsets) = (Vec::new(), Vec::new());
+        let mut partitions = Vec::new();
+        let mut offsets = Vec::new();
         for (tp, step) in &plan.steps {
             if let Step::Send { start, there } = *step {
                 partitions.push(*tp);
@@ -200,8 +204,9 @@ impl<'a> Plan<'a> {
         if partitions.is_empty() {
             return Ok(());
         }
-        let (ends, mut starts, mut outcome) =
-            (self.exchange.ends_there(&partitions).await, Vec::new(), Ok(()));
+        let ends = self.exchange.ends_there(&partitions).await;
+        let mut starts = Vec::new();
+        let mut outcome = Ok(());
         for ((tp, start, there), end) in offsets.into_iter().zip(ends) {
             match end.map(|end| start.min(end)) {
                 Ok(start) => starts.extend((Some(start) > there).then_some((tp, start))),

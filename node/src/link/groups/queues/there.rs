@@ -73,7 +73,8 @@ fn counterpart(exchange: &Exchange<'_>, name: &str, id: Uuid, number: i32) -> Op
 
 async fn read_primary(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
     let invalid = |why: String| ServeError::OtherCluster(format!("its share groups are not valid: {why}"));
-    let (mut there, mut after) = (QueuesThere::default(), None);
+    let mut there = QueuesThere::default();
+    let mut after = None;
     for _ in 0..PAGES_MAX {
         let question = Question::Queues { only: only.map(Arc::from), after };
         // A release that does not know the question has no share groups.
@@ -111,7 +112,9 @@ fn for_copy(position: SharePosition, configs: Option<&TopicConfigs>) -> SharePos
 }
 
 async fn read_kafka(exchange: &Exchange<'_>, only: Option<&str>) -> Result<QueuesThere, Unequal> {
-    let (remote, mut there, mut groups) = (&exchange.remote, QueuesThere::default(), BTreeSet::new());
+    let remote = &exchange.remote;
+    let mut there = QueuesThere::default();
+    let mut groups = BTreeSet::new();
     let brokers = in_time(remote.metadata(Some(&[]))).await?.brokers;
     let request = ListGroupsRequest::default().with_types_filter(vec![text(SHARE)]);
     let calls: Vec<_> =

@@ -111,7 +111,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                     if self.buffer.len() < LENGTHS {
                         return Ok(None);
                     }
-                    let (head, body) = (self.buffer.get_u32() as usize, self.buffer.get_u32() as usize);
+                    let head = self.buffer.get_u32() as usize;
+                    let body = self.buffer.get_u32() as usize;
                     if head > self.limits.head || body > self.limits.body {
                         return Err(invalid(format!(
                             "a frame of {head} and {body} bytes, at most {} and {} are taken",

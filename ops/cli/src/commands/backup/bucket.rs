@@ -62,7 +62,8 @@ pub(super) async fn restore(
     let report = restore_from_bucket(client, bucket, options, &display(out, || watch.may_change())).await?;
     let mut missing: Vec<Value> = Vec::new();
     for range @ MissingRange { partition: tp, offsets, why } in &report.missing {
-        let (start, end) = (offsets.start, offsets.end);
+        let start = offsets.start;
+        let end = offsets.end;
         out.remark(&format!("warning: {range}"));
         missing.push(json!({
             "topic": &*tp.topic, "partition": tp.partition, "start": start, "end": end, "reason": why,

@@ -72,7 +72,8 @@ pub async fn create(
     patience: Duration,
     out: Output,
 ) -> Result<(), Failure> {
-    let (directory, options) = (LocalDirectory(&args.directory), args.parts.options(args.no_remote));
+    let directory = LocalDirectory(&args.directory);
+    let options = args.parts.options(args.no_remote);
     let report =
         strandline_backup::create(client, &directory, &options, patience, &display(out, || {})).await?;
     report.warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
@@ -122,7 +123,8 @@ pub async fn restore(
         let store = store.expect("clap requires it without a directory");
         return bucket::restore(&store, &options, client, out, watch).await;
     };
-    let (directory, options) = (LocalDirectory(path), args.parts.options(false));
+    let directory = LocalDirectory(path);
+    let options = args.parts.options(false);
     let progress = &display(out, || watch.may_change());
     let report = match &store {
         Some(store) => {
@@ -188,12 +190,12 @@ fn summary(Report { manifest, warnings, .. }: &Report, directory: &Path) -> (Val
     let partitions = || manifest.topics.iter().flat_map(|topic| &topic.partitions);
     let records: u64 = partitions().map(|partition| partition.records).sum();
     let bytes: u64 = partitions().map(|partition| partition.bytes).sum();
-    let (topics, groups, quotas) = (manifest.topics.len(), manifest.groups.len(), manifest.quotas.len());
-    let (users, rules, settings) = (
-        manifest.access.users.len(),
-        manifest.access.rules.len() + manifest.access.subject_rules.len(),
-        manifest.settings.len(),
-    );
+    let topics = manifest.topics.len();
+    let groups = manifest.groups.len();
+    let quotas = manifest.quotas.len();
+    let users = manifest.access.users.len();
+    let rules = manifest.access.rules.len() + manifest.access.subject_rules.len();
+    let settings = manifest.settings.len();
     let schemas = manifest.schemas.as_ref().map_or(0, |schemas| schemas.versions);
     let queues = manifest.queues.len();
     let document = json!({

@@ -71,7 +71,8 @@ impl Reading {
         out: Output,
     ) -> Result<(), Failure> {
         let bar = out.progress(None);
-        let (mut drawn, mut before) = (begun, 0);
+        let mut drawn = begun;
+        let mut before = 0;
         while !self.ends.is_empty() && begun.elapsed() < duration {
             let asked = Instant::now();
             let records = consumer.poll(RECORDS_AT_ONCE, POLL_TIMEOUT).await?;

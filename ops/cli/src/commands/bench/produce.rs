@@ -208,7 +208,8 @@ pub async fn time(
     mut samples: mpsc::UnboundedReceiver<(Instant, DeliveryHandle)>,
     shared: Arc<Shared>,
 ) -> (Times, Option<Error>) {
-    let (mut times, mut first_error) = (Times::new(), None);
+    let mut times = Times::new();
+    let mut first_error = None;
     let mut waiting = FuturesUnordered::new();
     let mut open = true;
     while open || !waiting.is_empty() {
@@ -237,7 +238,8 @@ fn draw(
     duration: Duration,
 ) -> indicatif::ProgressBar {
     let bar = out.progress(None);
-    let (drawn, shared) = (bar.clone(), shared.clone());
+    let drawn = bar.clone();
+    let shared = shared.clone();
     tokio::spawn(async move {
         let mut before = 0;
         let mut at = begun;

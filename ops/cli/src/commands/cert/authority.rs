@@ -348,7 +348,8 @@ mod tests {
         let authority = Authority::create(&dir.path().join("ca"), "test", 10).unwrap();
         let issued = authority.issue(&Request::client("alice", 5), false).unwrap();
         let file = |name: &str| dir.path().join(name);
-        let (certificate, key) = (file("tls.crt"), file("tls.key"));
+        let certificate = file("tls.crt");
+        let key = file("tls.key");
         std::fs::copy(&issued, &certificate).unwrap();
         std::fs::copy(key_of(&issued), &key).unwrap();
         assert_eq!(authority.renew(&certificate, None).unwrap(), certificate);

@@ -120,7 +120,8 @@ async fn plan(args: &DrainArgs, admin: &Admin, out: Output) -> Result<(), Failur
         summary += &warn_of_hidden(&status, &topics, node);
         return show_plan(out, &moves, &summary);
     }
-    let (leaders, replicas) = (count(led, "leader"), count(moves.len(), "replica"));
+    let leaders = count(led, "leader");
+    let replicas = count(moves.len(), "replica");
     let mut summary = format!("would hand over {leaders} and move {replicas}");
     let losing = losing_replicas(admin, &moves).await?;
     if losing > 0 {
@@ -192,7 +193,8 @@ pub fn names(partitions: &[TopicPartition]) -> String {
 async fn follow(args: &DrainArgs, admin: &Admin, out: Output) -> Result<(), Failure> {
     let node = args.node;
     let mut steps = Steps::new(out);
-    let (mut last, mut unchanged) = (None, 0);
+    let mut last = None;
+    let mut unchanged = 0;
     loop {
         let progress = admin.drain_progress(node).await?;
         let done = progress.leads == 0 && (args.leaders_only || progress.replicas_left == 0);

@@ -145,7 +145,8 @@ async fn execute(
 
 async fn upgrade(admin: &Admin, dry_run: bool, out: Output) -> Result<(), Failure> {
     let versions = if dry_run { admin.metadata_versions().await? } else { admin.upgrade().await? };
-    let (used, possible) = (versions.used, versions.possible);
+    let used = versions.used;
+    let possible = versions.possible;
     let document = json!({ "used": if dry_run { used } else { possible }, "possible": possible });
     out.show(&document, || match (used < possible, dry_run) {
         (false, _) => {

@@ -327,7 +327,8 @@ fn page(own: &Copy, compared: &[Copy], others: &[OtherNode]) -> String {
 fn given_up(own: &Copy, others: &[OtherNode], partitions: &Partitions) -> String {
     let ids: Vec<String> =
         others.iter().filter(|other| other.votes).map(|other| other.id.to_string()).collect();
-    let (id, since) = (own.node.id, time_of_ms(own.written_ms));
+    let id = own.node.id;
+    let since = time_of_ms(own.written_ms);
     let votes = match ids.is_empty() {
         true => String::new(),
         false => format!(

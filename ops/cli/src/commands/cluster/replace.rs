@@ -118,7 +118,8 @@ pub async fn run(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
 /// A warning about partitions that cannot give up the replicas on the `lost` nodes yet; otherwise empty. A replica that is
 /// eligible to lead stays while too few are in sync and others may still come back.
 fn warn_of_waiting(topics: &[TopicDescription], lost: &[u64]) -> String {
-    let (mut waiting, mut awaited) = (Vec::new(), BTreeSet::new());
+    let mut waiting = Vec::new();
+    let mut awaited = BTreeSet::new();
     for topic in topics {
         for now in topic.partitions.iter().filter(|now| now.elr.iter().any(|id| lost.contains(id))) {
             let absent = || now.replicas.iter().filter(|id| !lost.contains(id) && !now.isr.contains(id));

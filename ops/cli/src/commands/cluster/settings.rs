@@ -148,7 +148,8 @@ async fn show_losses(changes: &[TopicChange], client: &Client, out: Output) -> R
     let asked: Vec<_> = changes.iter().map(|change| change_settings(client, change, &[])).collect();
     let previews: Vec<_> = futures::stream::iter(asked).buffered(CONCURRENCY).collect().await;
     let deleted: Option<i64> = previews.iter().map(|found| found.deleted).sum();
-    let (mut topics, mut text) = (Vec::new(), String::new());
+    let mut topics = Vec::new();
+    let mut text = String::new();
     for (change, found) in changes.iter().zip(&previews) {
         topics.push(preview::document(found, json!({ "name": change.topic })));
         text += &format!("topic {}\n{}\n\n", change.topic, preview::page(found));

@@ -365,7 +365,8 @@ mod tests {
 
     #[test]
     fn the_status_lists_each_node_with_its_leaders_and_replicas() {
-        let (status, details) = (status(), Details::default());
+        let status = status();
+        let details = Details::default();
         let text = page(&status, &details);
         assert!(text.contains("metadata leader   1\n") && text.contains("learners          -\n"), "{text}");
         let rows: Vec<Vec<&str>> =

@@ -51,7 +51,8 @@ pub async fn offsets(
     let mut starts = ends.offsets().clone();
     let earliest: Vec<_> = starts.keys().map(|tp| (tp.clone(), OffsetSpec::Earliest)).collect();
     let earliest = client.admin().list_offsets(earliest).await?;
-    let (mut tails, mut window) = (Tails::new(), count as i64);
+    let mut tails = Tails::new();
+    let mut window = count as i64;
     loop {
         let mut windows = BTreeMap::new();
         for (tp, start) in &mut starts {

@@ -96,7 +96,8 @@ impl<W: Write> Writer<W> {
                     Decoding::Decoded(json, _) => Some(Bytes::copy_from_slice(json.get().as_bytes())),
                     Decoding::Unchanged | Decoding::Failed(_) => stored.clone(),
                 };
-                let (key, value) = (shown(&record.key, key), shown(&record.value, value));
+                let key = shown(&record.key, key);
+                let value = shown(&record.value, value);
                 format.write(&ConsumerRecord { key, value, ..record.clone() }, &mut self.buffer);
             }
             (None, _) => {

@@ -228,7 +228,8 @@ fn named_listener(given: &Given, port: Port, number: u16) -> Option<Endpoint> {
 fn check_ranges(args: &DevArgs) -> Result<(), Failure> {
     let last = args.nodes - 1;
     for (i, port) in Port::ALL.into_iter().enumerate() {
-        let (name, first) = (port.name(), port.first(args));
+        let name = port.name();
+        let first = port.first(args);
         if first.checked_add(last).is_none() {
             let message =
                 format!("--{name}-port {first} leaves no room for {} consecutive ports", args.nodes);

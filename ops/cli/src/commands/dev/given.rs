@@ -146,7 +146,8 @@ fn flag_of(key: &str) -> String {
 
 /// Splits arguments into flags, each with its words: `--flag value`, `--flag=value` or a word that stands alone.
 fn flags(arguments: &[String]) -> Vec<(&str, &[String])> {
-    let (mut found, mut rest) = (Vec::new(), arguments);
+    let mut found = Vec::new();
+    let mut rest = arguments;
     while let Some(first) = rest.first() {
         let has_value = first.starts_with("--")
             && !first.contains('=')

@@ -175,7 +175,8 @@ impl Plan {
         });
         let of_faults =
             self.faults.iter().map(|route| (&route.listen, "faults", "the route for faults".to_owned()));
-        let (mut taken, mut held) = (Vec::new(), Vec::new());
+        let mut taken = Vec::new();
+        let mut held = Vec::new();
         for (address, name, owner) in of_nodes.chain(of_faults) {
             match TcpListener::bind(address.to_string()) {
                 Ok(listener) => held.push(listener),
@@ -207,7 +208,8 @@ impl Plan {
             ("--data-dir".to_owned(), node.dir.display().to_string()),
         ];
         for port in Port::ALL.into_iter().filter(|port| !node.endpoint(*port).is_named) {
-            let (endpoint, advertise) = (node.endpoint(port), format!("--advertise-{}", port.name()));
+            let endpoint = node.endpoint(port);
+            let advertise = format!("--advertise-{}", port.name());
             own.push((format!("--listen-{}", port.name()), endpoint.of_process().to_string()));
             if endpoint.advertised != *endpoint.of_process() || self.given.get(&advertise).is_some() {
                 own.push((advertise, node.address(port)));

@@ -106,7 +106,8 @@ fn admin_of(node: &NodePlan, security: Option<&Security>) -> Admin {
 /// outside of a container.
 pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder {
     let direct = |node: &NodePlan| (node.address(Port::Grpc), node.endpoint(Port::Grpc).direct().to_string());
-    let (direct, connect): (BTreeMap<_, _>, _) = (nodes.iter().map(direct).collect(), tcp_connector());
+    let direct: BTreeMap<_, _> = nodes.iter().map(direct).collect();
+    let connect = tcp_connector();
     security
         .and_then(|security| security.client().ok())
         .unwrap_or_else(Client::builder)

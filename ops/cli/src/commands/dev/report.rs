@@ -51,7 +51,8 @@ pub fn ready(
     pid: impl Fn(u64) -> Option<u32>,
     after: Duration,
 ) -> Result<(), Failure> {
-    let (bootstrap, seconds) = (address_list(members, Port::Grpc), after.as_secs_f64());
+    let bootstrap = address_list(members, Port::Grpc);
+    let seconds = after.as_secs_f64();
     let document = json!({
         "event": "ready", "seconds": seconds, "bootstrap": bootstrap, "kafka": address_list(members, Port::Kafka),
         "http": members.first().map(|node| http_url(plan, node)), "faults": faults_url(plan),
@@ -60,7 +61,8 @@ pub fn ready(
         "nodes": members.iter().map(|node| describe(node, pid(node.id))).collect::<Vec<_>>(),
     });
     out.show(&document, || {
-        let (count, s) = (members.len(), if members.len() == 1 { "" } else { "s" });
+        let count = members.len();
+        let s = if members.len() == 1 { "" } else { "s" };
         format!("ready after {seconds:.2} s: {count} node{s}, --bootstrap {bootstrap} (Ctrl-C stops)")
     })
 }

@@ -161,8 +161,10 @@ impl Security {
             std::fs::read_to_string(&authority).map_err(|error| Failure::file("use", &authority, &error))?;
         let ca = dir.join("ca.pem");
         write(&ca, &pem, false)?;
-        let (ca, password) = (ca.display(), self.password(user)?);
-        let (kafka, grpc) = (address_list(nodes, Port::Kafka), address_list(nodes, Port::Grpc));
+        let ca = ca.display();
+        let password = self.password(user)?;
+        let kafka = address_list(nodes, Port::Kafka);
+        let grpc = address_list(nodes, Port::Grpc);
         let http = nodes.first().map(|node| node.address(Port::Http)).unwrap_or_default();
         let java = format!(
             "# Kafka clients in Java: kafka-topics.sh --command-config {dir}/java.properties …\n\
@@ -222,10 +224,8 @@ impl Security {
             return Ok(());
         }
         let admin = client.request_timeout(Duration::from_secs(5)).build()?.admin();
-        let (passwords, deadline) = (
-            [(ADMIN, self.password(ADMIN)?), (LIMITED, self.password(LIMITED)?)],
-            tokio::time::Instant::now() + USERS_WITHIN,
-        );
+        let passwords = [(ADMIN, self.password(ADMIN)?), (LIMITED, self.password(LIMITED)?)];
+        let deadline = tokio::time::Instant::now() + USERS_WITHIN;
         let rules = [AclResource::Topic, AclResource::Group, AclResource::TransactionalId]
             .map(|resource| AclRule::allow(LIMITED, AclOperation::All, resource, PREFIX));
         loop {
@@ -290,7 +290,8 @@ mod tests {
         let node = |port: u16| NodePlan::for_tests(1, port);
         security.prepare(&[node(7070)]).unwrap();
         let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
-        let (password, certificate) = (read("security/admin.password"), read("security/node-1.pem"));
+        let password = read("security/admin.password");
+        let certificate = read("security/node-1.pem");
         security.prepare(&[node(8070)]).unwrap();
         assert_eq!(
             (read("security/admin.password"), read("security/node-1.pem")),

@@ -113,7 +113,8 @@ impl Supervisor {
 
     /// Starts a node with its proxies, and returns its pid.
     fn spawn(&mut self, node: usize) -> Result<u32, Failure> {
-        let (plan, sender) = (&self.plan.nodes[node], self.sender.clone());
+        let plan = &self.plan.nodes[node];
+        let sender = self.sender.clone();
         let proxies = proxy::listen(plan, &self.network)?;
         let process = NodeProcess::spawn(plan, &self.plan, move |pid, status| {
             // Fails only if the supervisor is gone.
@@ -214,7 +215,8 @@ impl Supervisor {
 
     fn died(&mut self, node: usize, pid: u32, status: ExitStatus) -> Result<(), Failure> {
         let plan = &self.plan.nodes[node];
-        let (id, process) = (plan.id, self.nodes[node].process.take().expect("a node dies once"));
+        let id = plan.id;
+        let process = self.nodes[node].process.take().expect("a node dies once");
         plan.remove_pid(pid);
         self.network.change(id, |condition| (condition.pid, condition.frozen) = (None, false));
         if status.code() == Some(Exit::Removed as i32) {
@@ -229,7 +231,8 @@ impl Supervisor {
             && let Some(code) = status.code()
         {
             let exit = if code == Exit::Usage as i32 { Exit::Usage } else { Exit::Failure };
-            let (tail, log) = (plan.log_tail(process.log_from, LOG_LINES_SHOWN), plan.log());
+            let tail = plan.log_tail(process.log_from, LOG_LINES_SHOWN);
+            let log = plan.log();
             let what = format!("node {id} did not start ({status}); {} ends with:\n{tail}", log.display());
             return Err(Failure::new(exit, what.trim_end()));
         }

@@ -168,7 +168,8 @@ async fn list(archive: &Archive, tenant: Option<Tenant>, limit: usize, out: Outp
 async fn verify(archive: &Archive, out: Output) -> Result<(), Failure> {
     archive.check().await?;
     let chunks = archive.chunks().await?;
-    let (mut damaged, mut records): (Vec<Value>, u64) = (Vec::new(), 0);
+    let mut damaged: Vec<Value> = Vec::new();
+    let mut records: u64 = 0;
     for chunk in &chunks {
         match archive.verify(chunk).await {
             Ok(()) => records = records.saturating_add(chunk.records),

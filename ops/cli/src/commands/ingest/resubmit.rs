@@ -66,7 +66,8 @@ pub async fn run(args: ResubmitArgs, global: &Global, out: Output) -> Result<(),
         to_ms: args.to.map(|(_, next)| next),
     };
     let mut scan = Scan::begin(connect(global).await?, selection).await.map_err(failure)?;
-    let (mut counts, mut shown) = (Counts::default(), Vec::new());
+    let mut counts = Counts::default();
+    let mut shown = Vec::new();
     let mut add = |id: EventId, outcome: Outcome| {
         counts.add(&outcome);
         match outcome {

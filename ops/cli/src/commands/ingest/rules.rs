@@ -276,8 +276,8 @@ fn describe_report(report: &Report) -> String {
             Effect::NewlyRejected => "newly rejected",
             Effect::NewlyAccepted => "newly accepted",
         };
-        let (before, after) =
-            (differing(&example.before, &example.after), differing(&example.after, &example.before));
+        let before = differing(&example.before, &example.after);
+        let after = differing(&example.after, &example.before);
         let original = shown(&example.original);
         text = format!("{}\n\n{effect}: {original}\n  now:  {before}\n  then: {after}", text.trim_end());
     }

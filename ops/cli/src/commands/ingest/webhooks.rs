@@ -96,7 +96,8 @@ pub struct Choice {
 
 impl Choice {
     fn selection<'a>(&'a self, rules: &'a [WebhookRule]) -> Result<Selection<'a>, Failure> {
-        let (tenant, id) = (self.tenant.as_ref(), self.id.as_deref());
+        let tenant = self.tenant.as_ref();
+        let id = self.id.as_deref();
         Ok(Selection { webhook: &find(rules, &self.name)?.name, tenant, id })
     }
 

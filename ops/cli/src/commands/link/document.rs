@@ -5,7 +5,8 @@ use std::time::Duration;
 use strandline_client::links::{LinkGroup, LinkPartition, LinkStatus, LinkTopic, NameFilter};
 
 pub(super) fn link(status: &LinkStatus) -> Value {
-    let (settings, counters) = (&status.settings, &status.counters);
+    let settings = &status.settings;
+    let counters = &status.counters;
     let filter = |names: &NameFilter| json!({ "include": names.include, "exclude": names.exclude });
     json!({
         "link": settings.name, "kind": settings.kind.to_string(), "bootstrap": settings.bootstrap,

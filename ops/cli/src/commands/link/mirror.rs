@@ -292,7 +292,8 @@ async fn switch(session: &Session, args: SwitchArgs, global: &Global) -> Result<
         refused if refused.exit == crate::exit::Exit::Refused => refused,
         failure => failure.hint(REPEAT_SWITCH),
     })?;
-    let (topics, aborted) = (switched.topics, switched.aborted);
+    let topics = switched.topics;
+    let aborted = switched.aborted;
     session.out.show(&json!({ "link": link, "topics": topics, "state": "open", "aborted": aborted }), || {
         let aborted =
             status::lines("aborted transaction", aborted.iter().map(|id| id.escape_debug().to_string()));

@@ -208,7 +208,8 @@ impl SkipArgs {
 impl FinishArgs {
     async fn run(self, session: &Session) -> Result<(), Failure> {
         let status = session.find_own(&self.name).await?;
-        let (link, topics) = (&status.settings.name, names(&status, &[])?);
+        let link = &status.settings.name;
+        let topics = names(&status, &[])?;
         if self.dry_run {
             let lacking = session.lacks(link, &[], Duration::ZERO, |lack| !lack.there).await?;
             let copies = status

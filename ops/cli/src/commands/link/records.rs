@@ -109,7 +109,8 @@ impl StraysArgs {
         if self.add {
             return add_strays(session, link, &partitions).await.and(complete);
         }
-        let (mut writer, mut count) = (writer(self.format, session.out)?, 0);
+        let mut writer = writer(self.format, session.out)?;
+        let mut count = 0;
         for partition in &partitions {
             let mut offset = None;
             loop {
@@ -127,7 +128,8 @@ impl StraysArgs {
 }
 
 async fn add_strays(session: &Session, link: &str, partitions: &[TopicPartition]) -> Result<(), Failure> {
-    let (mut added, mut total) = (Vec::new(), 0_u64);
+    let mut added = Vec::new();
+    let mut total = 0_u64;
     for tp in partitions {
         let records = session.links.add_strays(link, tp).await.map_err(|error| {
             Failure::from(error).context(format_args!("after adding {}", plural(total, "record")))

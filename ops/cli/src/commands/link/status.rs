@@ -149,7 +149,8 @@ fn page(status: &LinkStatus, with_partitions: bool) -> String {
 }
 
 fn summary(status: &LinkStatus) -> String {
-    let (settings, counters) = (&status.settings, &status.counters);
+    let settings = &status.settings;
+    let counters = &status.counters;
     let bytes = |count: u64| human_bytes(count as f64);
     let mut copied = format!("{} from there", bytes(counters.bytes_in));
     if counters.bytes_out > 0 {

@@ -20,7 +20,8 @@ pub(super) async fn run(file: &Path, dry_run: bool, global: &Global, out: Output
     let users = read(file)?;
     let admin = connect(global).await?.admin();
     let existing: BTreeSet<String> = admin.list_users().await?.into_iter().map(|user| user.name).collect();
-    let (mut results, mut refusals) = (Vec::new(), Vec::new());
+    let mut results = Vec::new();
+    let mut refusals = Vec::new();
     for user in &users {
         let result = match existing.contains(&user.name) {
             true => "exists",

@@ -66,7 +66,9 @@ impl VerifyArgs {
             })
         });
         let mut results = compare.buffer_unordered(CONCURRENCY);
-        let (mut done, mut records, mut first) = (0_u64, 0_u64, None);
+        let mut done = 0_u64;
+        let mut records = 0_u64;
+        let mut first = None;
         while first.is_none()
             && let Some((partition, verified)) = results.try_next().await?
         {
@@ -86,7 +88,8 @@ impl VerifyArgs {
             "difference": difference, "lacks": lacks::document(&lacking), "deleted": lacks::document(&deleted),
         });
         session.out.show(&document, || {
-            let (records, size) = (plural(records, "record"), human_bytes(bytes.get() as f64));
+            let records = plural(records, "record");
+            let size = human_bytes(bytes.get() as f64);
             let result = if first.is_none() && lacking.is_empty() { "no difference" } else { "they differ" };
             let notes = status::lines("note", deleted.iter().map(|lack| lack.message.clone()));
             format!("{notes}compared {records} ({size}) in {}: {result}", plural(done, "partition"))

@@ -121,7 +121,9 @@ pub(super) async fn for_first_pass(
     link: &str,
     no_wait: bool,
 ) -> Result<LinkStatus, Failure> {
-    let (mut copied, mut count, mut grown) = (Copied::default(), 0, Instant::now());
+    let mut copied = Copied::default();
+    let mut count = 0;
+    let mut grown = Instant::now();
     poll(session, link, |status, elapsed| {
         if status.topics.len() != count {
             (count, grown) = (status.topics.len(), Instant::now());
@@ -211,9 +213,11 @@ async fn poll(
     link: &str,
     mut is_done: impl FnMut(&LinkStatus, Duration) -> Result<bool, Failure>,
 ) -> Result<LinkStatus, Failure> {
-    let (began, name) = (Instant::now(), LinkName { link: Some(link.to_owned()) });
+    let began = Instant::now();
+    let name = LinkName { link: Some(link.to_owned()) };
     let line = session.out.progress(None).with_finish(indicatif::ProgressFinish::AndClear);
-    let (mut said, mut next_remark) = (None, began + crate::commands::SAY_AFTER);
+    let mut said = None;
+    let mut next_remark = began + crate::commands::SAY_AFTER;
     loop {
         let elapsed = began.elapsed();
         match session.find(&name).await {

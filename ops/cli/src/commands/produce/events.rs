@@ -276,9 +276,11 @@ fn read_objects(
     mut send: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<Option<(u64, u64)>> {
     let mut blocks = Blocks::new(input);
-    let (mut lines_above, mut damaged) = (0, None);
+    let mut lines_above = 0;
+    let mut damaged = None;
     while let Some(block) = blocks.next()? {
-        let (mut at, mut rest) = (0, None);
+        let mut at = 0;
+        let mut rest = None;
         for line in block.split_inclusive(|byte| *byte == b'\n') {
             match content_of(line) {
                 Line::Whole => {}
@@ -347,7 +349,8 @@ fn first_byte(input: &mut impl BufRead) -> io::Result<Option<u8>> {
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
             other => other?,
         };
-        let (length, found) = (read.len(), read.iter().position(|byte| !b" \r\n".contains(byte)));
+        let length = read.len();
+        let found = read.iter().position(|byte| !b" \r\n".contains(byte));
         let first = found.map(|at| read[at]);
         input.consume(found.unwrap_or(length));
         if first.is_some() || length == 0 {

@@ -310,7 +310,8 @@ async fn send_all(
     sent: &mut Vec<(DeliveryHandle, usize)>,
     out: Output,
 ) -> Result<(), Failure> {
-    let (args, kind) = (maker.args, maker.kind);
+    let args = maker.args;
+    let kind = maker.kind;
     let splitter = Splitter::new(args.key_separator.as_deref());
     let mut number = 0_u64;
     let mut retention = maker.retention.as_ref();
@@ -391,8 +392,11 @@ fn summary(
     out: Output,
 ) -> Result<(), Failure> {
     let seconds = elapsed.as_secs_f64().max(1e-9);
-    let (records, bytes) = (counts.acknowledged(), counts.bytes());
-    let (repeated, failed, unknown) = (counts.repeated(), counts.failed(), counts.unknown());
+    let records = counts.acknowledged();
+    let bytes = counts.bytes();
+    let repeated = counts.repeated();
+    let failed = counts.failed();
+    let unknown = counts.unknown();
     let first_error = counts.first_error();
     let gave_up = first_error.as_ref().is_some_and(|failure| failure.exit == Exit::Interrupted);
     let mut document = json!({

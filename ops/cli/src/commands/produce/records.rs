@@ -62,7 +62,8 @@ impl RecordMaker<'_> {
             self.destination.read(&value).map_err(invalid)?.encode(&self.codec).await.map_err(invalid)?
         } else {
             let is_tombstone = self.args.tombstones && key.is_some() && value.is_empty();
-            let (topic, value) = (self.destination.topic.clone(), (!is_tombstone).then_some(value));
+            let topic = self.destination.topic.clone();
+            let value = (!is_tombstone).then_some(value);
             Draft {
                 topic,
                 partition: None,

@@ -120,7 +120,8 @@ async fn count(
     while let Some(records) = inbox.recv().await {
         // All records of a batch get their result at once, so most results are there without waiting. The
         // counters are shared with another thread and therefore updated only once per block.
-        let (mut acknowledged, mut bytes) = (0, 0);
+        let mut acknowledged = 0;
+        let mut bytes = 0;
         for (handle, size) in records {
             let result = match handle.try_result() {
                 Some(result) => result,
@@ -152,7 +153,8 @@ pub struct Progress {
 
 pub fn show_progress(counts: &Arc<Counts>, out: Output, begun: Instant) -> Progress {
     let bar = out.progress(None);
-    let (drawn, counts) = (bar.clone(), counts.clone());
+    let drawn = bar.clone();
+    let counts = counts.clone();
     let drawing = tokio::spawn(async move {
         loop {
             tokio::time::sleep(Duration::from_millis(200)).await;

@@ -71,7 +71,9 @@ pub async fn run(
             *value = number;
         }
     }
-    let (admin, topic, group) = (client.admin(), &args.topic, &args.group);
+    let admin = client.admin();
+    let topic = &args.topic;
+    let group = &args.group;
     let read = match admin.describe_queue(group).await {
         Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
         described => described?.partitions,
@@ -137,7 +139,8 @@ async fn check_existing(admin: &Admin, args: &CreateArgs) -> Result<(), Failure>
     if args.max_delay.is_some() {
         missing_topics(admin, args, None).await?;
     }
-    let (group, configs) = (&args.group, admin.group_configs(&args.group).await?);
+    let group = &args.group;
+    let configs = admin.group_configs(&args.group).await?;
     let mut differences = Vec::new();
     for (key, wanted) in &args.configs {
         let Some(config) = configs.iter().find(|config| config.name == *key) else {
@@ -197,7 +200,8 @@ async fn missing_topics<'a>(
             .fold(topic, NewTopic::replication_factor)
             .config("cleanup.policy", "delete")
     };
-    let (topic, mut missing) = (args.topic.as_str(), BTreeMap::new());
+    let topic = args.topic.as_str();
+    let mut missing = BTreeMap::new();
     let configs = topic_configs(admin, topic).await?;
     let number = |key: &str| configs.as_ref()?.get(key)?.parse::<u64>().ok();
     let delay_ms = args.max_delay.unwrap_or_default().as_millis();
@@ -266,7 +270,8 @@ pub(super) async fn begin(
     group: &str,
     timeout: Duration,
 ) -> Result<u64, Failure> {
-    let (began, count) = (Instant::now(), client.topic(topic).await?.partitions.len());
+    let began = Instant::now();
+    let count = client.topic(topic).await?.partitions.len();
     loop {
         client.queue(topic, group).await?;
         let partitions = client.admin().describe_queue(group).await?.partitions.into_iter();

@@ -18,7 +18,8 @@ const ESTIMATE: &str =
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     let queues = admin.list_queues().await?;
     let groups: Vec<String> = queues.iter().map(|queue| queue.group.clone()).collect();
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for (queue, described) in queues.into_iter().zip(admin.describe_queues(&groups).await?) {
         let total = described.as_ref().map_or(Value::Null, |described| total(&described.partitions));
         let partitions = described.map(|described| described.partitions).unwrap_or_default();
@@ -42,7 +43,9 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         }
         configs => configs?,
     };
-    let (mut partitions, mut rows, mut notes) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut partitions = Vec::new();
+    let mut rows = Vec::new();
+    let mut notes = BTreeSet::new();
     let mut jobs = Vec::new();
     let letters = configs.iter().find(|it| it.name == DEAD_LETTER_TOPIC).and_then(|it| it.value.as_deref());
     let mut waiting = None;
@@ -57,11 +60,13 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         notes.insert(NO_TOPIC.to_owned());
     }
     for it in &queue.partitions {
-        let (tp, status) = (&it.partition, it.status.clone().unwrap_or_default());
+        let tp = &it.partition;
+        let status = it.status.clone().unwrap_or_default();
         let records = total(std::slice::from_ref(it));
         let [available, locked, backoff, delayed, dead] = cells(std::slice::from_ref(it));
-        let (topic, number, start) =
-            (tp.topic.to_string(), tp.partition.to_string(), it.start_offset.to_string());
+        let topic = tp.topic.to_string();
+        let number = tp.partition.to_string();
+        let start = it.start_offset.to_string();
         let oldest = or_dash(status.oldest_age_ms.map(|ms| human_ms(ms as f64)));
         rows.push([topic, number, start, available, locked, backoff, delayed, dead, oldest]);
         partitions.push(json!({
@@ -76,8 +81,10 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         );
         notes.extend(status.is_estimate.then(|| ESTIMATE.to_owned()));
         jobs.extend(status.jobs.iter().map(|job| {
-            let (left, member) = (job.remaining_ms.map(|ms| human_ms(ms as f64)), job.member.as_ref());
-            let (offset, deliveries) = (job.offset.to_string(), job.deliveries.to_string());
+            let left = job.remaining_ms.map(|ms| human_ms(ms as f64));
+            let member = job.member.as_ref();
+            let offset = job.offset.to_string();
+            let deliveries = job.deliveries.to_string();
             [tp.to_string(), offset, job_state(job), deliveries, or_dash(left), or_dash(member)]
         }));
         notes.extend(it.status.is_none().then(|| format!("no leader of {tp} responds")));

@@ -29,7 +29,9 @@ pub async fn reset(
     out: Output,
 ) -> Result<(), Failure> {
     check_no_members(queue)?;
-    let (saved, mut documents, mut lines) = (positions(admin, &queue.group).await?, Vec::new(), Vec::new());
+    let saved = positions(admin, &queue.group).await?;
+    let mut documents = Vec::new();
+    let mut lines = Vec::new();
     for (tp, &offset) in offsets {
         let (skipped, repeated) = saved.get(tp).map_or((0, 0), |position| effect(position, offset));
         let status = queue.partitions.iter().find(|it| it.partition == *tp).and_then(|it| it.status.as_ref());
@@ -53,7 +55,8 @@ pub async fn reset(
 /// Counts the unfinished offsets below `offset`, and the passed ones from there on.
 fn effect(position: &SharePosition, offset: i64) -> (i64, i64) {
     let next = position.cursor.next.0;
-    let (mut skipped, mut repeated) = ((offset - next).max(0), (next - offset).max(0));
+    let mut skipped = (offset - next).max(0);
+    let mut repeated = (next - offset).max(0);
     for (range, _) in position.open.iter().filter(|(_, state)| *state != OpenState::FINISHED_EARLY) {
         let middle = offset.clamp(range.start.0, range.end.0);
         skipped += middle - range.start.0;

@@ -68,7 +68,8 @@ pub async fn run(args: ReceiveArgs, client: &Client, out: Output) -> Result<(), 
         (Decision::Release, None) => Outcome::Release,
         (Decision::Return, None) => Outcome::Return,
     };
-    let (topic, group) = (&args.topic, &args.group);
+    let topic = &args.topic;
+    let group = &args.group;
     let mut writer = Writer::with_format(args.format.as_ref(), "%v", out, standard_output()?)?;
     // A wrong topic would stay in the group, and all its records would count as unfinished.
     let read = existing(&client.admin(), group).await?.partitions;
@@ -81,7 +82,8 @@ pub async fn run(args: ReceiveArgs, client: &Client, out: Output) -> Result<(), 
     // Records that go back are held until the end, or this run would get them again. It then waits only for
     // the first ones, so that their locks do not expire.
     let is_final = matches!(args.then, Decision::Accept | Decision::Reject);
-    let (mut held, mut left) = (Vec::new(), args.max_messages);
+    let mut held = Vec::new();
+    let mut left = args.max_messages;
     let written = async {
         while left > 0 {
             let wait = if held.is_empty() { args.wait } else { Duration::ZERO };

@@ -122,7 +122,8 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
     let waiting = begin(client, topic, memory, timeout).await?;
     let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
     let builder = || client.producer().auto_create_topics(false).delivery_timeout(timeout);
-    let (producer, compressing) = (builder().build()?, builder().compression(Compression::Gzip).build()?);
+    let producer = builder().build()?;
+    let compressing = builder().compression(Compression::Gzip).build()?;
     let (sent, foreign, not_sent, held) = Default::default();
     let mut redrive = Redrive {
         args: &args,
@@ -172,7 +173,8 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
 
 /// Returns the topics to which records may go.
 async fn targets(admin: &Admin, args: &RedriveArgs) -> Result<Vec<TopicDescription>, Failure> {
-    let (mut topics, mut names) = (admin.list_topics().await?, args.topics.clone());
+    let mut topics = admin.list_topics().await?;
+    let mut names = args.topics.clone();
     if names.is_empty() {
         match admin.describe_queue(&args.group).await {
             Ok(queue) => names.extend(queue.partitions.iter().map(|it| it.partition.topic.to_string())),
@@ -220,7 +222,9 @@ async fn preview(
     targets: &[TopicDescription],
     out: Output,
 ) -> Result<(), Failure> {
-    let (admin, mut by_topic, mut refused) = (client.admin(), BTreeMap::<String, u64>::new(), 0_u64);
+    let admin = client.admin();
+    let mut by_topic = BTreeMap::<String, u64>::new();
+    let mut refused = 0_u64;
     let memory = positions(&admin, &format!("{group}.redrive")).await?;
     let starts = admin.reset_targets(partitions, OffsetSpec::Earliest).await?;
     let ends = admin.reset_targets(partitions, OffsetSpec::Latest).await?;
@@ -297,7 +301,9 @@ impl Redrive<'_> {
     }
 
     async fn send_batch(&mut self, letters: Vec<LockedRecord>) -> Result<(), Failure> {
-        let (mut started, mut finished, mut ended) = (Vec::new(), Vec::new(), Ok(()));
+        let mut started = Vec::new();
+        let mut finished = Vec::new();
+        let mut ended = Ok(());
         for LockedRecord { record: letter, receipt, .. } in letters {
             let place = (letter.partition, letter.offset);
             let is_again = self.held.insert(place, receipt).is_some();
@@ -343,7 +349,8 @@ impl Redrive<'_> {
             ))
         };
         let topic = self.topics.iter().find(|topic| topic.name == tp.topic).ok_or_else(unknown)?;
-        let (id, mut copy) = (header(letter, "id"), letter.clone());
+        let id = header(letter, "id");
+        let mut copy = letter.clone();
         // Kafka's letters have no id, and do not say whether they have a copy.
         let is_bare = id.is_none() && letter.key.is_none() && letter.value.is_none();
         if let Some(why) = header(letter, "no.copy").or(is_bare.then_some("no key and no value")) {

@@ -79,7 +79,8 @@ pub async fn run(args: &CheckArgs, global: &Global, out: Output) -> Result<(), F
         Some(subject) => with_subject(args, subject, &content, global, out).await?,
         None => with_files(args, &content).await?,
     };
-    let (name, kind) = (file::name(&args.schema.file), content.kind);
+    let name = file::name(&args.schema.file);
+    let kind = content.kind;
     let document = json!({
         "compatible": problems.is_empty(), "type": kind.as_str(), "problems": problems,
         "compatibility": compared.as_ref().map(|(_, level)| level.as_str()),
@@ -173,7 +174,8 @@ fn compare(
     };
     let mut problems = Vec::new();
     for (old_name, old) in earlier {
-        let (new, old) = ((name, new), (old_name.as_str(), old));
+        let new = (name, new);
+        let old = (old_name.as_str(), old);
         for (applies, reader, writer) in [(reads_old, new, old), (is_read_by_old, old, new)] {
             let found = if applies { reader.1.problems_reading(writer.1, policy) } else { Vec::new() };
             problems.extend(
@@ -195,7 +197,8 @@ mod tests {
             |name: &str| parse(SchemaType::Avro, &format!("\"{name}\""), &[], Path::new(name)).unwrap();
         // A long reads an int, and a double reads a long.
         let earlier = ["double", "int"].map(|name| (name.to_owned(), avro(name)));
-        let (backward, forward) = ("long cannot read data of double", "int cannot read data of long");
+        let backward = "long cannot read data of double";
+        let forward = "int cannot read data of long";
         for (level, expected) in [
             (Compatibility::None, &[][..]),
             (Compatibility::Backward, &[]),

@@ -57,7 +57,8 @@ pub async fn list(args: &ListArgs, global: &Global, out: Output) -> Result<(), F
     let filter = args.prefix.as_deref().map_or_else(SchemaFilter::all, SchemaFilter::prefix);
     let filter = filter.deleted(if args.deleted { Deleted::With } else { Deleted::Without });
     let versions = connect(global).await?.schemas().versions(filter).await?;
-    let (mut documents, mut rows) = (Vec::new(), Vec::new());
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
     for all in versions.chunk_by(|a, b| a.subject == b.subject) {
         let latest = all.iter().rfind(|version| !version.deleted).unwrap_or(&all[all.len() - 1]);
         let RegisteredSchema { subject, version, id, deleted, content, .. } = latest;
@@ -65,7 +66,8 @@ pub async fn list(args: &ListArgs, global: &Global, out: Output) -> Result<(), F
             "subject": subject, "type": content.kind.as_str(), "version": version, "id": id, "deleted": deleted,
             "versions": all.iter().map(|version| version.version).collect::<Vec<_>>(),
         }));
-        let (kind, count) = (content.kind.to_string(), all.len().to_string());
+        let kind = content.kind.to_string();
+        let count = all.len().to_string();
         rows.push([subject.clone(), kind, count, version.to_string(), id.to_string(), state(latest)]);
     }
     out.show(&documents, || table(["subject", "type", "versions", "latest", "id", "state"], rows))

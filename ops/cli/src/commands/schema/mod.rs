@@ -82,7 +82,9 @@ async fn register(args: &RegisterArgs, global: &Global, out: Output) -> Result<(
             }
             Err(error) => return Err(error.into()),
         };
-    let (subject, version, id) = (&schema.subject, schema.version, schema.id);
+    let subject = &schema.subject;
+    let version = schema.version;
+    let id = schema.id;
     let document = json!({
         "subject": subject, "version": version, "id": id, "guid": schema.guid.to_string(),
         "type": schema.content.kind.as_str(), "created": created,

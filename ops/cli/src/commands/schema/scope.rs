@@ -160,7 +160,8 @@ pub async fn config(args: &ConfigArgs, global: &Global, out: Output) -> Result<(
         schemas.remove_settings(&name).await?;
         scope = schemas.scope(&name).await?;
     }
-    let (own, in_force) = (values(&scope.settings.unwrap_or_default()), values(&scope.settings_in_force));
+    let own = values(&scope.settings.unwrap_or_default());
+    let in_force = values(&scope.settings_in_force);
     let object = |values: &[(&str, Value)]| -> Map<_, _> {
         values.iter().map(|(key, value)| ((*key).to_owned(), value.clone())).collect()
     };
@@ -188,7 +189,8 @@ pub async fn mode(args: &ModeArgs, global: &Global, out: Output) -> Result<(), F
         schemas.remove_mode(&name).await?;
         scope = schemas.scope(&name).await?;
     }
-    let (own, in_force) = (scope.mode, scope.mode_in_force);
+    let own = scope.mode;
+    let in_force = scope.mode_in_force;
     let document = json!({ "scope": name, "own": own.map(Mode::as_str), "in_force": in_force.as_str() });
     out.show(&document, || match own {
         None => format!("{owner} has the mode {in_force} (inherited)"),

@@ -156,7 +156,8 @@ async fn elect_unclean(
     admin: &Admin,
     out: Output,
 ) -> Result<(), Failure> {
-    let (mut elected, mut refused) = (Vec::new(), Vec::new());
+    let mut elected = Vec::new();
+    let mut refused = Vec::new();
     for (partition, found) in choices {
         let done = match no_candidate(&partition, &found, to) {
             Some(failure) => Err(failure),

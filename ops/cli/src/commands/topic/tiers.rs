@@ -96,7 +96,8 @@ pub async fn alter(
 ) -> Result<(), Failure> {
     let is_named = |key: &str| set.contains_key(key) || unset.iter().any(|unset| unset == key);
     let is_set_to = |word| set.get(ENABLE).map(|value| value.trim().eq_ignore_ascii_case(word));
-    let (enables, disables) = (is_set_to("true") == Some(true), is_set_to("false") != Some(false));
+    let enables = is_set_to("true") == Some(true);
+    let disables = is_set_to("false") != Some(false);
     let mut document = json!({ "name": name, "set": set, "unset": unset });
     let mut text = format!("altered topic {name}");
     if is_named(ENABLE)

@@ -58,7 +58,8 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
     // A consumer belongs to the user that created it, and keeps to that user's rights.
     let consumer = ask("alice", "POST", "/v1/groups/team/consumers", r#"{"topics":["mine"]}"#, 201);
     let path = consumer["path"].as_str().expect("a path");
-    let (records, commit) = (format!("{path}/records?wait_ms=10000"), format!("{path}/offsets"));
+    let records = format!("{path}/records?wait_ms=10000");
+    let commit = format!("{path}/offsets");
     let read = ask("alice", "GET", &records, "", 200);
     assert_eq!(read["events"].as_array().map(Vec::len), Some(2), "{read}");
     ask("bob", "GET", &records, "", 403);

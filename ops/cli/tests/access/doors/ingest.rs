@@ -133,7 +133,9 @@ async fn each_route_of_the_ingest_pipeline_needs_its_right() {
     let wrong: Vec<String> = tokio::task::block_in_place(|| {
         std::thread::scope(|scope| {
             let start = |(number, rights): (usize, &&'static [Right])| {
-                let (gateway, user, rights) = (gateways[number % 2].clone(), user(number), *rights);
+                let gateway = gateways[number % 2].clone();
+                let user = user(number);
+                let rights = *rights;
                 scope.spawn(move || wrong_answers(&gateway, &user, rights))
             };
             let threads: Vec<_> = USERS.iter().enumerate().map(start).collect();

@@ -49,7 +49,8 @@ fn register(request: &Value, settings: &SrSettings) -> Result<Value> {
 }
 
 fn write(request: &Value, settings: SrSettings) -> Result<Value> {
-    let (schema, value) = (supplied(&request["schema"]), &request["value"]);
+    let schema = supplied(&request["schema"]);
+    let value = &request["value"];
     let kind = schema.schema_type.clone();
     let subject = &SubjectNameStrategy::TopicNameStrategyWithSchema(text(&request["topic"]), false, schema);
     if request["header"] == true {
@@ -90,7 +91,8 @@ impl Serialize for WithInts<'_> {
 fn read(request: &Value, settings: SrSettings) -> Result<Value> {
     let payload = STANDARD.decode(text(&request["payload"]))?;
     let header = request["header"].as_str().map(|header| STANDARD.decode(header)).transpose()?;
-    let (header, payload) = (header.as_deref(), Some(&payload[..]));
+    let header = header.as_deref();
+    let payload = Some(&payload[..]);
     let value = match supplied(&request["schema"]).schema_type {
         SchemaType::Avro => {
             Value::try_from(AvroDecoder::new(settings).decode_with_header_id(header, payload)?.value)?

@@ -20,7 +20,8 @@ pub fn flood(bootstrap: &str, request: &Value) -> Answer {
         .set("linger.ms", "5")
         .set("delivery.report.only.error", "true")
         .create()?;
-    let (topic, value) = (text(request, "topic"), vec![b'x'; number(request, "bytes") as usize]);
+    let topic = text(request, "topic");
+    let value = vec![b'x'; number(request, "bytes") as usize];
     for n in 0..number(request, "count") {
         while let Err((error, _)) = producer.send(BaseRecord::to(topic).key(&n.to_be_bytes()).payload(&value))
         {

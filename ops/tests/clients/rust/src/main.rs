@@ -163,7 +163,8 @@ fn lookup(bootstrap: &str, request: &Value) -> Answer {
 }
 
 fn configs(bootstrap: &str, request: &Value) -> Answer {
-    let (topic, key) = (text(request, "topic"), text(request, "key"));
+    let topic = text(request, "topic");
+    let key = text(request, "key");
     administer(bootstrap, async |admin| {
         let resource = ResourceSpecifier::Topic(topic);
         let change = AlterConfig::new(resource).set(key, text(request, "value"));

@@ -72,7 +72,8 @@ impl Shared {
             if let Some(Ok(record)) = polled
                 && seen.read < limit
             {
-                let (partition, offset) = (record.partition(), record.offset());
+                let partition = record.partition();
+                let offset = record.offset();
                 let key = record.key_view::<str>().transpose()?.unwrap_or_default();
                 let value = record.payload_view::<str>().transpose()?.unwrap_or_default();
                 writeln!(file, "{partition} {offset} {key} {value}")?;

@@ -52,13 +52,16 @@ pub fn run(bootstrap: &str, request: &Value) -> Answer {
         settings.create_with_context(Acknowledgements::default())?;
     let count = request["count"].as_u64().unwrap_or(0);
     let rate = request["rate"].as_f64().unwrap_or(f64::INFINITY);
-    let (began, topic, tag) = (Instant::now(), text(request, "topic"), text(request, "tag"));
+    let began = Instant::now();
+    let topic = text(request, "topic");
+    let tag = text(request, "tag");
     for number in 0..count {
         let due = began + Duration::from_secs_f64(number as f64 / rate);
         while let Some(wait) = due.checked_duration_since(Instant::now()).filter(|wait| !wait.is_zero()) {
             producer.poll(wait.min(Duration::from_millis(10)));
         }
-        let (key, value) = (format!("k{}", number % 1000), format!("{tag}-{number}"));
+        let key = format!("k{}", number % 1000);
+        let value = format!("{tag}-{number}");
         let mut record =
             BaseRecord::with_opaque_to(topic, Box::new(Instant::now())).key(&key).payload(&value);
         while let Err((error, back)) = producer.send(record) {

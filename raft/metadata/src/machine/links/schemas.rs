@@ -21,11 +21,13 @@ pub(super) fn copy(
     delta: &mut Delta,
 ) -> Applied {
     check_count(steps.len())?;
-    let (mut draft, mut notes) = (Draft::of(image), Vec::new());
+    let mut draft = Draft::of(image);
+    let mut notes = Vec::new();
     for step in steps {
         match step {
             SchemaStep::Context { name, max_id, listed, scope } => {
-                let (whole, note) = (Subject::new(name.clone(), ""), LinkNote::Context(name.clone()));
+                let whole = Subject::new(name.clone(), "");
+                let note = LinkNote::Context(name.clone());
                 whole.check_scope().map_err(Refusal::InvalidSubject)?;
                 if !image.links.has_note(link, &note) {
                     // The proposer has found no schema of this cluster's own in it.
@@ -95,7 +97,8 @@ pub(in crate::machine) fn check_own_registry(image: &Image, scope: &Subject) -> 
         return Ok(());
     }
     for link in image.links.iter().filter(|link| link.kind == LinkKind::Strandline) {
-        let (name, context) = (&link.name, &scope.context);
+        let name = &link.name;
+        let context = &scope.context;
         if image.links.role(name) != Some(LinkRole::Mirror) {
             // A switch reads the registry for the last time after it has closed the topics.
             let closed = image.links.topics_of(name).find(|(_, topic)| topic.state == LinkState::Returning);

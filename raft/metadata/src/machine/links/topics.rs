@@ -69,7 +69,9 @@ fn check_change(
     check_epochs(image, topic, &change.leader_epochs)?;
     let Some(next) = &change.next else { return Ok(()) };
     if let Some(before) = before.filter(|before| !before.state.may_become(next.state)) {
-        let (topic, from, to) = (topic.name.clone(), before.state, next.state);
+        let topic = topic.name.clone();
+        let from = before.state;
+        let to = next.state;
         return Err(LinkRejection::WrongState { topic, from, to }.into());
     }
     check_limits(next)

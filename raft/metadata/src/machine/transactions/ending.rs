@@ -116,7 +116,8 @@ fn abort_all(
     reason: EndReason,
     delta: &mut Delta,
 ) -> Result<(), Rejection> {
-    let (mut next, mut changed) = (image.clone(), Delta::default());
+    let mut next = image.clone();
+    let mut changed = Delta::default();
     for (id, producer, open) in image.transactions.open() {
         if is_affected(open) {
             abort(&mut next, id, (producer.identity.id, open.number), reason, &mut changed)?;
@@ -150,7 +151,8 @@ pub fn fence_all_producers(image: &mut Image) -> Result<(), Rejection> {
         let identity = new_identity(image)?;
         let mut producer = producer.clone();
         abort_open(image, id, &mut producer, EndReason::Fence, delta);
-        let (begun, changed) = (image.index, image.index);
+        let begun = image.index;
+        let changed = image.index;
         put(image, id, TransactionalProducer { identity, previous: None, begun, changed, ..producer }, delta);
     }
     Ok(())
@@ -189,7 +191,8 @@ fn close(
     raised_epoch: bool,
     delta: &mut Delta,
 ) -> EndedTransaction {
-    let (identity, number) = (producer.identity, producer.next_number());
+    let identity = producer.identity;
+    let number = producer.next_number();
     if let Some(open) = producer.open.take() {
         producer.extras.age_ms = 0;
         pending::settle(image, id, &open, outcome, delta);

@@ -56,7 +56,8 @@ pub(super) fn begin(
     let next = ending::next_identity(image, producer.identity)?;
     let ended = ending::abort_open(image, id, &mut producer, EndReason::Fence, delta);
     producer.extras.owner = owner;
-    let (begun, changed) = (image.index, image.index);
+    let begun = image.index;
+    let changed = image.index;
     let producer =
         TransactionalProducer { identity: next, previous: current, timeout_ms, begun, changed, ..producer };
     put(image, id, producer, delta);
@@ -130,7 +131,8 @@ pub(super) fn store_ages(
             && producer.open.as_ref().is_some_and(|open| open.number == number)
             && producer.extras.age_ms < age_ms
         {
-            let (id, mut producer) = (id.clone(), producer.clone());
+            let id = id.clone();
+            let mut producer = producer.clone();
             producer.extras.age_ms = age_ms;
             put(image, &id, producer, delta);
         }

@@ -25,7 +25,8 @@ pub fn assign(input: &AssignmentInput) -> BTreeMap<Arc<str>, Partitions> {
         if count == 0 {
             continue;
         }
-        let (each, longer) = (partitions / count, partitions % count);
+        let each = partitions / count;
+        let longer = partitions % count;
         let mut next = 0;
         for (place, member) in (0..count).zip(subscribers) {
             let end = next + each + i32::from(place < longer);

@@ -99,7 +99,8 @@ impl<'a> Balancer<'a> {
             let reached = self.reachable(from);
             let to =
                 reached.keys().copied().min_by_key(|m| (self.load[*m], *m)).expect("a member reaches itself");
-            let (high, low) = (self.load[from], self.load[to]);
+            let high = self.load[from];
+            let low = self.load[to];
             if high < low + 2 {
                 // The members reached from here cannot pass anything on to a member with two fewer either:
                 // they have at most as many partitions as this one, and reach no other members.

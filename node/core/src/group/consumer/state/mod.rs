@@ -342,7 +342,8 @@ impl ConsumerGroupState {
         };
         let expected = self.agreed.as_ref().map(|group| group.version);
         let command = Command::AlterConsumerGroup { group: self.name.clone(), expected, change };
-        let (id, retry_at) = (self.outbox.propose(command.clone()), self.retry_at(now));
+        let id = self.outbox.propose(command.clone());
+        let retry_at = self.retry_at(now);
         self.proposed = Some(PendingProposal { next: draft.group, command, id, retry_at, waiting });
     }
 

@@ -37,7 +37,9 @@ pub fn plan(
     mirror: RegistrySide<'_>,
     is_taken: &dyn Fn(&LinkNote) -> bool,
 ) -> SchemaPlan {
-    let (mut plan, mut followed, own) = (SchemaPlan::default(), BTreeSet::new(), mirror.registry);
+    let mut plan = SchemaPlan::default();
+    let mut followed = BTreeSet::new();
+    let own = mirror.registry;
     // The default context is reserved before the primary uses it.
     let names: BTreeSet<Arc<str>> =
         primary.registry.contexts().keys().cloned().chain([DEFAULT_CONTEXT.into()]).collect();
@@ -56,12 +58,15 @@ pub fn plan(
             || has.max_id < wanted.max_id
             || (has.listed, &has.scope) != (wanted.listed, &wanted.scope)
         {
-            let (max_id, listed, scope) = (wanted.max_id, wanted.listed, wanted.scope.clone());
+            let max_id = wanted.max_id;
+            let listed = wanted.listed;
+            let scope = wanted.scope.clone();
             plan.steps.push(SchemaStep::Context { name: name.clone(), max_id, listed, scope });
         }
         followed.insert(name);
     }
-    let (present, mut wanted) = (in_order(own, &followed), primary.registry.clone());
+    let present = in_order(own, &followed);
+    let mut wanted = primary.registry.clone();
     for key in &present {
         keep_if_lost(&mut wanted, primary.notes, own, key);
     }
@@ -105,7 +110,8 @@ fn keep_if_lost(
     own: &Registry,
     key: &VersionKey,
 ) -> Option<()> {
-    let (name, (version, schema)) = (&key.0.context, entry(own, key)?);
+    let name = &key.0.context;
+    let (version, schema) = entry(own, key)?;
     let skips_it = |note: &LinkNote| matches!(note, LinkNote::SkippedIds { context, first, last } if context == name && (*first..=*last).contains(&version.id));
     let is_beyond = wanted.contexts().get(name).is_none_or(|context| context.max_id < version.id);
     if wanted.schema(name, version.id).is_some() || !(is_beyond || notes.iter().any(skips_it)) {
@@ -171,7 +177,8 @@ fn in_order(registry: &Registry, contexts: &BTreeSet<Arc<str>>) -> Vec<VersionKe
     let mut stack: Vec<(VersionKey, bool)> = all.map(|key| (key, false)).collect();
     stack.reverse();
     stack.sort_by_key(|((subject, _), _)| &*subject.name == LOST_SUBJECT);
-    let (mut visited, mut order) = (BTreeSet::new(), Vec::new());
+    let mut visited = BTreeSet::new();
+    let mut order = Vec::new();
     while let Some((key, is_ready)) = stack.pop() {
         if is_ready {
             order.push(key);

@@ -41,7 +41,8 @@ fn register(image: &mut Image, subject: &str, text: u8, uses: &[&str]) {
         guid: Uuid::from_u128(text.into()),
         record_name: None,
     });
-    let (subject, new) = (Subject::parse(subject), NewVersion { schema, id: None, version: None, now_ms: 0 });
+    let subject = Subject::parse(subject);
+    let new = NewVersion { schema, id: None, version: None, now_ms: 0 };
     apply(image, Command::RegisterSchema { subject, new, seen: NO_LIMIT, max_bytes: NO_LIMIT });
 }
 
@@ -62,12 +63,13 @@ fn copy(primary: &Image, mirror: &mut Image) {
 
 #[test]
 fn a_mirror_follows_references_modes_and_deletions() {
-    let (mut primary, mut mirror) = (cluster(), cluster());
+    let mut primary = cluster();
+    let mut mirror = cluster();
     register(&mut primary, ":.other:z", 1, &[]);
     register(&mut primary, "m", 2, &[":.other:z"]);
     register(&mut primary, "a", 3, &["m"]);
-    let (scope, change) =
-        (Subject::parse("frozen"), ScopeChange::Mode { mode: Some(Mode::ReadOnly), force: false });
+    let scope = Subject::parse("frozen");
+    let change = ScopeChange::Mode { mode: Some(Mode::ReadOnly), force: false };
     apply(&mut primary, Command::AlterRegistryScope { scope, change, seen: NO_LIMIT, max_bytes: NO_LIMIT });
     copy(&primary, &mut mirror);
     assert_eq!(mirror.registry.schemas(), primary.registry.schemas());
@@ -90,7 +92,8 @@ fn a_mirror_follows_references_modes_and_deletions() {
 
 #[test]
 fn a_mirror_keeps_its_own_schemas_and_adopts_imported_ones() {
-    let (mut primary, mut mirror) = (cluster(), cluster());
+    let mut primary = cluster();
+    let mut mirror = cluster();
     register(&mut mirror, "a", 1, &[]);
     assert_eq!(compare(&primary, &mirror), SchemaPlan::default());
     register(&mut mirror, ":.imported:b", 3, &[]);
@@ -107,7 +110,8 @@ fn a_mirror_keeps_its_own_schemas_and_adopts_imported_ones() {
 
 #[test]
 fn the_last_schemas_of_a_replaced_primary_keep_their_ids_and_references() {
-    let (mut old, mut new) = (cluster(), cluster());
+    let mut old = cluster();
+    let mut new = cluster();
     copy(&old, &mut new);
     register(&mut old, "z", 1, &[]);
     register(&mut old, "a", 2, &["z"]);

@@ -97,7 +97,8 @@ fn encode_topics(
 pub async fn alter(call: &Call, request: &AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse {
     let altered = async {
         let change = call.begin_share_reset(&request.group_id).await?;
-        let (mut offsets, mut topics) = (BTreeMap::new(), Vec::new());
+        let mut offsets = BTreeMap::new();
+        let mut topics = Vec::new();
         for topic in &request.topics {
             // Without messages, which would repeat a name of any length for each partition.
             let id = change.topic(TopicRef::Name(&topic.topic_name)).map_err(|error| group_code(&error));
@@ -125,7 +126,8 @@ pub async fn delete(
 ) -> DeleteShareGroupOffsetsResponse {
     let deleted = async {
         let change = call.begin_share_deletion(&request.group_id).await?;
-        let (mut ids, mut topics) = (Vec::new(), Vec::new());
+        let mut ids = Vec::new();
+        let mut topics = Vec::new();
         for topic in once(request.topics.clone(), |topic| topic.topic_name.clone()) {
             let ((code, message), id) = split(change.topic(TopicRef::Name(&topic.topic_name)).map(Some));
             ids.extend(id);

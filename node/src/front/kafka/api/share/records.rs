@@ -139,7 +139,8 @@ fn outcomes(
     batches: &[AcknowledgementBatch],
     may_renew: bool,
 ) -> Result<Vec<(RangeInclusive<Offset>, Outcome)>, ServeError> {
-    let (mut outcomes, mut next) = (Vec::new(), 0);
+    let mut outcomes = Vec::new();
+    let mut next = 0;
     for &AcknowledgementBatch { first, last, ref types } in batches {
         let invalid = |why: &str| {
             Err(ServeError::InvalidRequest(format!("the acknowledgement of offsets {first} to {last} {why}")))

@@ -73,13 +73,18 @@ impl Decode for DescribeShareGroupOffsetsRequest {
 
 fn decode(body: &mut Bytes, version: i16, is_fetch: bool) -> Result<SessionRequest, ShapeError> {
     let mut input = Walk::flexible(body);
-    let (group, member, epoch) = (input.text()?.into(), input.text()?.into(), input.int32()?);
+    let group = input.text()?.into();
+    let member = input.text()?.into();
+    let epoch = input.int32()?;
     let mut request = SessionRequest { group, member, epoch, is_fetch, ..SessionRequest::default() };
     if is_fetch {
         let mut limit = || input.int32().map(|limit| usize::try_from(limit).unwrap_or(0));
         // A fetch ends with its first records and never exceeds its maximum, which suits both acquire modes.
-        let (wait_ms, _min_bytes, max_bytes) = (limit()?, limit()?, limit()?);
-        let (max_records, _batch_size) = (limit()?, limit()?);
+        let wait_ms = limit()?;
+        let _min_bytes = limit()?;
+        let max_bytes = limit()?;
+        let max_records = limit()?;
+        let _batch_size = limit()?;
         let takes_turns = version < RENEWALS || input.fixed()? == [RECORD_LIMIT];
         let wait = Duration::from_millis(wait_ms as u64);
         request = SessionRequest { wait, max_bytes, max_records, takes_turns, ..request };
@@ -88,7 +93,8 @@ fn decode(body: &mut Bytes, version: i16, is_fetch: bool) -> Result<SessionReque
     for_each_partition(&mut input, &mut |input, tp| {
         let batches = request.partitions.entry(tp).or_default();
         for _ in 0..input.count()? {
-            let (first, last) = (i64::from_be_bytes(input.fixed()?), i64::from_be_bytes(input.fixed()?));
+            let first = i64::from_be_bytes(input.fixed()?);
+            let last = i64::from_be_bytes(input.fixed()?);
             batches.push(AcknowledgementBatch { first, last, types: input.bytes()?.to_vec() });
             input.tags(&[])?;
         }

@@ -201,7 +201,8 @@ fn resume(
     connection: ConnectionNumber,
     shares: &Shares,
 ) {
-    let (group, member) = (&request.group, &request.member);
+    let group = &request.group;
+    let member = &request.member;
     let key = (group.clone(), member.clone());
     let is_incomplete = |session: &Session| {
         session.is_resumed && shares.led_for(group, member).iter().any(|tp| !session.partitions.contains(tp))

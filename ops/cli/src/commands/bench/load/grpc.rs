@@ -32,7 +32,8 @@ pub async fn prepare(args: &LoadArgs, events: Events, global: &Global) -> Result
     super::super::Target::prepare(&client.admin(), &topic).await?;
     let producer =
         client.producer().acks(args.acks).linger(Duration::ZERO).delivery_timeout(global.timeout).build()?;
-    let (topic, events): (Arc<str>, _) = (topic.topic.into(), Arc::new(events));
+    let topic: Arc<str> = topic.topic.into();
+    let events = Arc::new(events);
     let slot = |_| GrpcSlot {
         producer: producer.clone(),
         topic: topic.clone(),

@@ -243,7 +243,9 @@ fn errors(report: &Report, out: &mut String) -> std::fmt::Result {
 }
 
 fn parameters(report: &Report, out: &mut String) -> std::fmt::Result {
-    let (p, cpu, machine) = (&report.parameters, &report.cpu, &report.machine);
+    let p = &report.parameters;
+    let cpu = &report.cpu;
+    let machine = &report.machine;
     let each = |us: Option<f64>| us.map_or("not measured".to_owned(), |us| format!("{us:.1} µs"));
     let rows = [
         ("started", report.started_at.clone()),

@@ -97,7 +97,8 @@ impl Map {
                 (0..12).map(|n| (first + f64::from(n)) * step).collect()
             }
             (true, Scale::Log) => {
-                let (first, last) = (self.from.log10().round() as i32, self.to.log10().round() as i32);
+                let first = self.from.log10().round() as i32;
+                let last = self.to.log10().round() as i32;
                 // A short axis has room for more ticks than powers of ten.
                 let digits: &[f64] = if last - first <= 2 { &[1.0, 2.0, 5.0] } else { &[1.0] };
                 let of = |power: i32| digits.iter().map(move |digit| digit * 10_f64.powi(power));
@@ -125,7 +126,8 @@ fn bounds(values: impl Iterator<Item = f64>, axis: &Axis, from_zero: bool) -> Op
     }
     Some(match axis.scale {
         Scale::Log => {
-            let (low, high) = (low.log10().floor(), high.log10().ceil());
+            let low = low.log10().floor();
+            let high = high.log10().ceil();
             (10_f64.powf(low), 10_f64.powf(high.max(low + 1.0)))
         }
         Scale::Linear if from_zero => {
@@ -162,7 +164,8 @@ impl Chart {
         let ys = lines.iter().flat_map(|line| line.points.iter().filter_map(|(_, y)| *y));
         match (bounds(xs, &self.x, false), bounds(ys, &self.y, true)) {
             (Some((left, right)), Some((bottom, top))) => {
-                let (width, height) = (WIDTH - LEFT - RIGHT, HEIGHT - TOP - BOTTOM);
+                let width = WIDTH - LEFT - RIGHT;
+                let height = HEIGHT - TOP - BOTTOM;
                 let x = Map { scale: self.x.scale, from: left, to: right, start: LEFT, length: width };
                 let y =
                     Map { scale: self.y.scale, from: bottom, to: top, start: TOP + height, length: -height };
@@ -177,7 +180,8 @@ impl Chart {
     }
 
     fn axes(&self, out: &mut String, x: &Map, y: &Map) -> std::fmt::Result {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
+        let right = WIDTH - RIGHT;
+        let bottom = HEIGHT - BOTTOM;
         for tick in y.ticks(&self.y) {
             let at = y.place(tick);
             write!(out, "<path class=grid d='M{LEFT} {at:.1}H{right}'/>")?;
@@ -199,7 +203,8 @@ impl Chart {
                 (self.x.text)(tick)
             )?;
         }
-        let (middle, end) = ((LEFT + right) / 2.0, HEIGHT - 6.0);
+        let middle = (LEFT + right) / 2.0;
+        let end = HEIGHT - 6.0;
         write!(out, "<text class=label x={middle} y={end} text-anchor=middle>{}</text>", self.x.label)?;
         let middle = (TOP + bottom) / 2.0;
         write!(
@@ -227,7 +232,8 @@ fn draw(out: &mut String, line: &Line, x: &Map, y: &Map) -> std::fmt::Result {
     write!(out, "'/>")?;
     for (at, value) in points.iter().filter(|_| line.marked) {
         if let Some(value) = value.filter(drawn) {
-            let (x, y) = (x.place(*at), y.place(value));
+            let x = x.place(*at);
+            let y = y.place(value);
             write!(out, "<circle class={} cx={x:.1} cy={y:.1} r=3 />", line.class)?;
         }
     }
@@ -271,7 +277,10 @@ mod tests {
     fn values_lie_where_the_axes_say() {
         let points = vec![(0.0, Some(50.0)), (5.0, Some(100.0)), (10.0, Some(25.0))];
         let figure = chart(Scale::Linear, points).figure();
-        let (left, right, top, bottom) = (LEFT, WIDTH - RIGHT, TOP, HEIGHT - BOTTOM);
+        let left = LEFT;
+        let right = WIDTH - RIGHT;
+        let top = TOP;
+        let bottom = HEIGHT - BOTTOM;
         let middle = (top + bottom) / 2.0;
         assert_eq!(
             path(&figure),

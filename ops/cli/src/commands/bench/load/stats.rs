@@ -246,7 +246,8 @@ mod tests {
 
     #[test]
     fn windows_add_up_and_are_empty_after_clearing() {
-        let (mut all, mut second) = (Window::new(), Window::new());
+        let mut all = Window::new();
+        let mut second = Window::new();
         for n in 0..100 {
             second.record(ms(0), ms(0), ms(n), Answer::Acknowledged);
             second.record(ms(0), ms(n), ms(n), Answer::Refused(Some(ms(2000))));

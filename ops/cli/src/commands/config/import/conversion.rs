@@ -180,7 +180,8 @@ impl Conversion {
         }
         let settings = vec![(setting.to_owned(), value.to_owned())];
         let Some(line) = self.line(key) else {
-            let (key, outcome) = (setting.to_owned(), Some(Outcome::Added));
+            let key = setting.to_owned();
+            let outcome = Some(Outcome::Added);
             return self.added.push(Line { key, outcome, settings, note: why.to_owned(), ..Line::default() });
         };
         line.settings.extend(settings);

@@ -113,7 +113,8 @@ fn convert_key(line: &mut Line, written: &mut Written) {
 
 /// Returns the nearest allowed number for one that Kafka accepts, and that is out of the key's range.
 fn nearest(key: &Key, value: &str) -> Option<String> {
-    let ((low, high), number) = (key.range()?, value.parse::<u64>().ok()?);
+    let (low, high) = key.range()?;
+    let number = value.parse::<u64>().ok()?;
     (!(low..=high).contains(&number)).then(|| number.clamp(low, high).to_string())
 }
 

@@ -37,16 +37,15 @@ pub(super) fn convert(conversion: &mut Conversion, listeners: &Listeners) {
     }
     authorizer(conversion);
     let is_used = |uses: fn(&Listener) -> bool| clients.iter().any(uses);
-    let (has_tls, has_sasl) = (is_used(Listener::uses_tls), is_used(Listener::uses_sasl));
+    let has_tls = is_used(Listener::uses_tls);
+    let has_sasl = is_used(Listener::uses_sasl);
     for line in conversion.undecided() {
         let listener = clients.iter().find(|listener| line.key.starts_with(&listener.key("")));
         let (has_tls, has_sasl) = listener.map_or((has_tls, has_sasl), |it| (it.uses_tls(), it.uses_sasl()));
         // The name of a SASL mechanism may follow that of a listener.
         let key = &line.key[listener.map_or(0, |listener| listener.key("").len())..];
-        let (is_tls, is_sasl) = (
-            key.starts_with("ssl."),
-            key.starts_with("sasl.") || listener.is_some() && key.contains(".sasl."),
-        );
+        let is_tls = key.starts_with("ssl.");
+        let is_sasl = key.starts_with("sasl.") || listener.is_some() && key.contains(".sasl.");
         if listener.is_none() && line.key.starts_with("listener.name.") {
             line.decide(Outcome::NotNeeded, "no listener for clients has this name");
         } else if is_tls && !has_tls || is_sasl && !has_sasl {

@@ -50,7 +50,8 @@ impl Injector {
         let deadline =
             Instant::now() + Duration::from_millis(request.timeout_ms.unwrap_or(DEFAULT_TIMEOUT_MS));
         let target: Option<Target> = request.target.as_deref().map(str::parse).transpose()?;
-        let (mut node, mut name) = (None, String::new());
+        let mut node = None;
+        let mut name = String::new();
         if let Some(target) = &target {
             if request.fault == Fault::Heal && !matches!(target, Target::Node(_)) {
                 return Err(Failure::usage(format_args!(
@@ -190,7 +191,8 @@ impl Injector {
             return Ok(false);
         }
         for node in &healed {
-            let (id, admin) = (node.id, self.admin(std::slice::from_ref(node))?);
+            let id = node.id;
+            let admin = self.admin(std::slice::from_ref(node))?;
             let in_sync = retry(deadline, || self.is_in_sync(&admin, id)).await;
             in_sync.map_err(|why| late(format!("node {id} is healed, but not in sync in time: {why}")))?;
         }

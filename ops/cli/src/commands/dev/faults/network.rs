@@ -182,7 +182,8 @@ impl Network {
             state.next_write = None;
             state.responses_dropped += 1;
         });
-        let (node, protocol) = (link.node, link.port.name());
+        let node = link.node;
+        let protocol = link.port.name();
         let text = format!("dropped the response of node {node} to a write ({protocol})");
         self.printed.show(json!({ "event": "dropped", "node": node, "protocol": protocol }), text);
         true

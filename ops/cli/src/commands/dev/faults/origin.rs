@@ -37,7 +37,8 @@ pub fn find(remote: SocketAddr, local: SocketAddr, nodes: &[(u64, u32)]) -> Orig
 
 /// Finds an open socket in a table of proc_net(5), by its ports. A closed one has inode 0.
 fn inode_in(table: &str, from: SocketAddr, to: SocketAddr) -> Option<u64> {
-    let (from, to) = (format!(":{:04X}", from.port()), format!(":{:04X}", to.port()));
+    let from = format!(":{:04X}", from.port());
+    let to = format!(":{:04X}", to.port());
     table.lines().find_map(|line| {
         let mut columns = line.split_whitespace().skip(1);
         let is_it = columns.next()?.ends_with(&from) && columns.next()?.ends_with(&to);
@@ -54,7 +55,8 @@ mod tests {
     fn a_connection_belongs_to_the_process_that_has_its_socket() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (remote, local) = (client.local_addr().unwrap(), client.peer_addr().unwrap());
+        let remote = client.local_addr().unwrap();
+        let local = client.peer_addr().unwrap();
         assert_eq!(find(remote, local, &[(7, std::process::id())]), Origin::Node(7));
         assert_eq!(find(remote, local, &[]), Origin::Other);
         assert_eq!(find(local, local, &[(7, std::process::id())]), Origin::Unknown);

@@ -105,7 +105,8 @@ impl Connection {
         let mut node = self.connect().await?;
         caller.set_nodelay(true)?;
         node.set_nodelay(true)?;
-        let ((from_caller, to_caller), (from_node, to_node)) = (caller.split(), node.split());
+        let (from_caller, to_caller) = caller.split();
+        let (from_node, to_node) = node.split();
         let requests = async {
             // The node may still respond, and closes its side when it is done.
             let _ = self.forward(from_caller, to_node, Direction::ToNode).await;
@@ -120,7 +121,8 @@ impl Connection {
     /// Connects to the node, and waits for it while its process starts.
     async fn connect(&self) -> io::Result<TcpStream> {
         let pid = || self.proxy.network.condition(self.proxy.node).pid;
-        let (first, deadline) = (pid(), Instant::now() + CONNECT_WITHIN);
+        let first = pid();
+        let deadline = Instant::now() + CONNECT_WITHIN;
         loop {
             let starts = first.is_some() && pid() == first && Instant::now() < deadline;
             match tokio::time::timeout_at(deadline, TcpStream::connect(&self.proxy.address)).await? {
@@ -174,8 +176,8 @@ impl Connection {
 
     /// Follows the requests and responses, and returns whether these bytes complete the response that must be lost.
     fn loses_response(&self, bytes: &[u8], link: Link, direction: Direction) -> bool {
-        let (network, mut writes) =
-            (&self.proxy.network, self.writes.lock().unwrap_or_else(PoisonError::into_inner));
+        let network = &self.proxy.network;
+        let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
         match direction {
             Direction::ToNode => {
                 writes.requests(bytes, network.state().awaits_write(link));
@@ -211,7 +213,8 @@ impl Connection {
         let look_up = || {
             let pids: Vec<(u64, u32)> =
                 network.state().nodes.iter().filter_map(|(id, node)| Some((*id, node.pid?))).collect();
-            let (remote, local) = (self.remote, self.local);
+            let remote = self.remote;
+            let local = self.local;
             let found = tokio::task::spawn_blocking(move || origin::find(remote, local, &pids));
             async { found.await.unwrap_or(Origin::Unknown) }
         };

@@ -157,7 +157,8 @@ impl HttpClient {
     /// Repeats a GET until it has a lasting answer, or the time is over.
     async fn get(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
         let deadline = Instant::now() + self.timeout;
-        let (mut pause, mut cause) = (RETRY.0, "no response".to_owned());
+        let mut pause = RETRY.0;
+        let mut cause = "no response".to_owned();
         while let Ok(attempt) = tokio::time::timeout_at(deadline, self.attempt(path)).await {
             cause = match attempt {
                 Ok((status, body)) if matches!(status.as_u16(), 408 | 429 | 500 | 502..=504) => {

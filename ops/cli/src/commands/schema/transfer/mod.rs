@@ -138,8 +138,9 @@ pub async fn export(args: &ExportArgs, global: &Global, out: Output) -> Result<(
         return Err(Failure::usage(message).hint("name a new directory for each export"));
     }
     snapshot.write(&LocalDirectory(&args.directory)).await?;
-    let (directory, versions, subjects) =
-        (args.directory.display(), snapshot.versions.len(), snapshot.subjects());
+    let directory = args.directory.display();
+    let versions = snapshot.versions.len();
+    let subjects = snapshot.subjects();
     let document = json!({
         "directory": directory.to_string(), "versions": versions, "subjects": subjects, "warnings": Vec::from_iter(warning),
     });

@@ -16,7 +16,8 @@ struct Fake {
 
 impl Fake {
     fn new(takes: u64) -> Fake {
-        let (begun, takes) = (Instant::now(), Duration::from_millis(takes));
+        let begun = Instant::now();
+        let takes = Duration::from_millis(takes);
         Fake { begun, takes, stall: 0..0, sent: Arc::default(), answer: Answer::Acknowledged }
     }
 }

@@ -89,7 +89,9 @@ pub async fn prepare(
     global: &Global,
     out: Output,
 ) -> Result<Vec<KafkaSlot>, Failure> {
-    let (topic, limit, settings) = (topic_args(args), global.timeout, global.client_settings()?);
+    let topic = topic_args(args);
+    let limit = global.timeout;
+    let settings = global.client_settings()?;
     let tls = settings.tls()?.map(|tls| tls.connector(tcp_connector())).transpose()?;
     let mut cluster = Cluster {
         bootstrap: args.brokers.clone(),

@@ -111,7 +111,8 @@ mod tests {
     fn frames_are_found_however_the_bytes_are_split() {
         let stream = [&[9, 0, 3][..], b"abc", &[8, 0, 0], &[7, 1, 0], &[b'x'; 256]].concat();
         for size in 1..stream.len() {
-            let (mut frames, mut found) = (Frames::<3, 1, 3>::default(), Vec::new());
+            let mut frames = Frames::<3, 1, 3>::default();
+            let mut found = Vec::new();
             for chunk in stream.chunks(size) {
                 frames.push(chunk, 2, |header, body| found.push((header[0], body.to_vec())));
             }
