@@ -1,5 +1,6 @@
 # The container image, compiled from the sources: `docker build -t strandline .`
-# ops/docs/operate/containers.md explains the arguments.
+# ops/docs/reference/container-image.md explains the arguments.
+# The file must work without BuildKit, so it has no `RUN --mount`, no `COPY --chmod` and no here-documents.
 
 # A Debian with Rust and a C compiler. The image keeps only its C library, its certificates and BusyBox.
 ARG BASE=docker.io/library/rust:1.95-slim-bookworm
@@ -13,18 +14,20 @@ ARG PROGRAM=""
 ARG PROFILE=packaged
 ARG CARGO_BUILD_JOBS=default
 ARG GIT_COMMIT=""
+# Set by compose.yaml if the user has chosen an image, which a build must not replace.
+ARG DEMO_IMAGE=""
 WORKDIR /sources
 COPY . .
-# Cargo compares modification times, and the cache may be from a clone with newer files.
-RUN --mount=type=cache,id=strandline,target=/cache,sharing=locked \
-    find . -type f -exec touch {} + \
-    && program=${PROGRAM:-$(CARGO_HOME=/cache/cargo CARGO_TARGET_DIR=/cache/target ops/package/build "$PROFILE")} \
+# One step compiles and removes Cargo's files, so that no layer keeps their gigabytes.
+# A tmpfs belongs to root and takes the mode of the data directory. With 1777, any user can write to it.
+RUN program=${PROGRAM:-$(ops/package/container/compile "$PROFILE" /build)} \
     && ops/package/image-root "$program" /image \
-    && mkdir -p /data/strandline
+    && rm -rf /build \
+    && install -d -m 1777 /data/strandline
 
 FROM scratch
 COPY --from=files /image /
-# A new volume takes the owner that the data directory has in the image.
+# A new volume takes the owner and the mode that the data directory has in the image.
 COPY --from=files --chown=65532:65532 /data /var/lib
 USER 65532:65532
 ENV STRANDLINE_DATA_DIR=/var/lib/strandline PATH=/usr/bin:/bin

@@ -32,7 +32,7 @@ x-node: &node
 services:
   # Makes an authority, a certificate for all nodes, and the password of the first user.
   security:
-    image: strandline:latest
+    image: ${DEMO_IMAGE:-strandline-demo:${DEMO_PROFILE:-dev}}
     pull_policy: never
     user: "0:0"
     entrypoint: [sh, -ec]
@@ -51,6 +51,17 @@ services:
   demonstration:
     environment: *client
     volumes: ["security:/etc/strandline:ro"]
+  addresses:
+    environment:
+      MESSAGE: |-
+        Strandline is running: three nodes and the demonstration, with TLS and the user admin.
+          Dashboard      https://localhost:8080
+          Kafka clients  localhost:9092,localhost:9093,localhost:9094
+          SDK and CLI    localhost:7070,localhost:7071,localhost:7072
+          In containers  node-1:9092 (Kafka), node-1:7070 (SDK and CLI)
+          Password       docker compose exec node-1 cat /etc/strandline/admin.password
+          Authority      docker compose exec node-1 cat /etc/strandline/ca.pem
+          Logs           docker compose logs --follow
 
 volumes:
   security:

@@ -6,16 +6,30 @@
 #   other containers    node-1:9092      node-1:7070      node-1:8080
 #
 # Command line: docker compose exec node-1 strandline cluster status
+# Logs:         docker compose logs --follow
+#
+# The image is unoptimized, because that compiles soonest. DEMO_PROFILE=release builds with another profile of Cargo, and
+# DEMO_IMAGE=strandline:latest runs an image that the engine already has.
 name: strandline
 
-x-node: &node
-  image: strandline:latest
+x-container: &container
+  # A name of its own, so that nobody deploys the unoptimized binary as `strandline`.
+  image: ${DEMO_IMAGE:-strandline-demo:${DEMO_PROFILE:-dev}}
   # It is built here, and is in no registry.
   pull_policy: never
-  restart: unless-stopped
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
+  # Docker's default keeps a log until the disk is full.
+  logging:
+    driver: json-file
+    options: { max-size: 10m, max-file: "3" }
+
+x-node: &node
+  <<: *container
+  restart: unless-stopped
+  # Keeps the log out of the output of `up`, which ends with the addresses.
+  attach: false
   # Above shutdown.timeout.ms, so that a stopping node can hand over its leadership.
   stop_grace_period: 20s
   # No `ulimits`: an engine may refuse more open files than it has itself, and a node raises its limit as far as it can.
@@ -40,7 +54,13 @@ services:
   node-1:
     <<: *node
     # One service builds the image for all.
-    build: { context: ../.., dockerfile: Dockerfile }
+    build:
+      context: ../..
+      dockerfile: Dockerfile
+      args:
+        PROFILE: ${DEMO_PROFILE:-dev}
+        DEMO_IMAGE: ${DEMO_IMAGE:-}
+        CARGO_BUILD_JOBS: ${CARGO_BUILD_JOBS:-default}
     hostname: node-1
     environment:
       <<: *settings
@@ -79,15 +99,32 @@ services:
     ports: ["127.0.0.1:9094:19092", "127.0.0.1:7072:17070", "127.0.0.1:8082:18080"]
     volumes: ["node-3:/var/lib/strandline"]
   demonstration:
-    image: strandline:latest
-    pull_policy: never
+    <<: *container
     command: [demo, --rate, "30000"]
     environment:
       STRANDLINE_BOOTSTRAP: node-1:7070,node-2:7070,node-3:7070
-    read_only: true
     restart: unless-stopped
+    attach: false
     depends_on:
       node-1: { condition: service_healthy }
+  # Prints the addresses when all nodes serve. It then waits, because `up` returns when its last attached container ends.
+  addresses:
+    <<: *container
+    command: [sh, -c, 'trap "exit 0" INT TERM; echo "$$MESSAGE"; sleep 2147483647 & wait']
+    environment:
+      MESSAGE: |-
+        Strandline is running: three nodes and the demonstration.
+          Dashboard      http://localhost:8080
+          Kafka clients  localhost:9092,localhost:9093,localhost:9094
+          SDK and CLI    localhost:7070,localhost:7071,localhost:7072
+          In containers  node-1:9092 (Kafka), node-1:7070 (SDK and CLI)
+          Status         docker compose exec node-1 strandline cluster status
+          Logs           docker compose logs --follow
+    depends_on:
+      node-1: { condition: service_healthy }
+      node-2: { condition: service_healthy }
+      node-3: { condition: service_healthy }
+      demonstration: { condition: service_started }
 
 volumes:
   node-1:

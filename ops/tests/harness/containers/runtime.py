@@ -6,6 +6,7 @@ import re
 import shutil
 import signal
 import socket
+import stat
 import subprocess
 import tarfile
 import tempfile
@@ -119,12 +120,13 @@ class Options:
 
 
 def new_volume(directory: Path, image: Image, mount_point: str) -> Path:
-    """Creates a volume unless it exists. As in Docker, it takes the owner of the image's directory."""
+    """Creates a volume unless it exists. As in Docker, it takes the owner and the mode of the image's directory."""
     if not directory.exists():
         directory.mkdir(parents=True)
         with contextlib.suppress(FileNotFoundError):
-            owner = (image.root / mount_point.lstrip("/")).stat()
-            os.chown(directory, owner.st_uid, owner.st_gid)
+            original = (image.root / mount_point.lstrip("/")).stat()
+            os.chown(directory, original.st_uid, original.st_gid)
+            directory.chmod(stat.S_IMODE(original.st_mode))
     return directory
 
 
