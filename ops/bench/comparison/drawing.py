@@ -2,19 +2,21 @@
 import math
 from html import escape
 
-from comparison.results import OTHERS, SHARES, Comparison, Results, Spread
+from comparison.results import OTHERS, SHARES, Comparison, Results, Spread, Verdict, number
 
 WIDTH, ROW, TOP = 900, 28, 52
 # Where the names of the other systems, the bars and the numbers begin.
-OTHER, LEFT, RIGHT = 250, 450, 740
+OTHER, LEFT, RIGHT = 260, 470, 730
+# A bar would suggest a result where the rounds disagree too much, so such a row shows only their range.
+BAR_STYLES = {Verdict.BETTER: "bar", Verdict.WORSE: "worse", Verdict.EQUAL: "equal", Verdict.UNCLEAR: "hidden"}
 STYLE = """
-  :root { --page: #ffffff; --text: #1f2328; --faint: #59636e; --line: #d1d9e0; --bar: #54aeff; --worse: #fb8f44 }
+  :root { --page: #ffffff; --text: #1f2328; --faint: #59636e; --line: #d1d9e0; --bar: #54aeff; --worse: #fb8f44; --equal: #afb8c1 }
   @media (prefers-color-scheme: dark) {
-    :root { --page: #0d1117; --text: #f0f6fc; --faint: #9198a1; --line: #3d444d; --bar: #1f6feb; --worse: #bd561d }
+    :root { --page: #0d1117; --text: #f0f6fc; --faint: #9198a1; --line: #3d444d; --bar: #1f6feb; --worse: #bd561d; --equal: #656c76 }
   }
   text { font: 13px system-ui, sans-serif; fill: var(--text) }
   .head { font-weight: 600 } .faint { fill: var(--faint) } .middle { text-anchor: middle }
-  .page { fill: var(--page) } .bar { fill: var(--bar) } .worse { fill: var(--worse) }
+  .page { fill: var(--page) } .bar { fill: var(--bar) } .worse { fill: var(--worse) } .equal { fill: var(--equal) } .hidden { fill: none }
   .grid { stroke: var(--line) } .spread { stroke: var(--text); stroke-width: 1.5 }
 """
 
@@ -25,10 +27,6 @@ def text(x: float, y: float, words: str, style: str = "") -> str:
 
 def line(x1: float, y1: float, x2: float, y2: float, style: str) -> str:
     return f'<line x1="{x1:.1f}" y1="{y1:.1f}" x2="{x2:.1f}" y2="{y2:.1f}" class="{style}"/>'
-
-
-def short(value: float) -> str:
-    return f"{value:.{1 if value < 10 else 0}f}"
 
 
 class Chart:
@@ -45,15 +43,14 @@ class Chart:
             low, high, value = math.log(low), math.log(high), math.log(value)
         return LEFT + (value - low) / (high - low) * (RIGHT - LEFT)
 
-    def row(self, each: Comparison, value: Spread, zero: float, label: str) -> None:
+    def row(self, each: Comparison, value: Spread, zero: float, label: str, style: str = "bar") -> None:
         middle, begin, end = self.bottom + ROW / 2, *sorted((self.x(zero), self.x(value.median)))
-        style = "worse" if self.is_logarithmic and value.median < zero else "bar"
         self.parts += [
             text(16, middle + 4, each.title.replace("`", "")),
             text(OTHER, middle + 4, each.other.replace("`", ""), "faint"),
             f'<rect x="{begin:.1f}" y="{middle - 9:.1f}" width="{max(end - begin, 1):.1f}" height="18" rx="2" class="{style}"/>',
             line(self.x(value.low), middle, self.x(value.high), middle, "spread"),
-            text(RIGHT + 10, middle + 4, label),
+            text(RIGHT + 20, middle + 4, label),
         ]
         self.bottom += ROW
 
@@ -67,17 +64,21 @@ class Chart:
 
 
 def picture(found: Results) -> str:
-    ratios = [(each, ratio) for each in OTHERS if (ratio := found.ratio(each))]
+    ratios = [(each, Spread.of(values)) for each in OTHERS if (values := found.ratios(each))]
     shares = [(each, ratio) for each in SHARES if (ratio := found.ratio(each))]
     marks = [0.25, 0.5, 1, 2, 4, 8, 16, 32, 64, 128, 256]
     lowest = min([ratio.low for _, ratio in ratios] + [1])
     highest = max([ratio.high for _, ratio in ratios] + [2])
     low = max([mark for mark in marks if mark <= lowest] or marks[:1])
     high = min([mark for mark in marks if mark >= highest] or marks[-1:])
-    others = Chart(0, "How many times better Strandline is than", low, high, is_logarithmic=True)
+    others = Chart(0, "Strandline against other brokers (right of 1 × is better; a line spans the rounds)", low, high, is_logarithmic=True)
     for each, ratio in ratios:
-        others.row(each, ratio, 1, f"{short(ratio.median)} × ({short(ratio.low)} to {short(ratio.high)})")
-    own = Chart(others.bottom + 12, "Strandline's throughput as a share of", 0, max([1.0] + [share.high for _, share in shares]), is_logarithmic=False)
+        verdict = found.verdict(each)
+        assert verdict
+        label = f"{verdict}, {number(ratio.median)} ×" if verdict in (Verdict.BETTER, Verdict.WORSE) else verdict
+        others.row(each, ratio, 1, label, BAR_STYLES[verdict])
+    own = Chart(others.bottom + 12, "Strandline's throughput in the first case, as a share of the second", 0,
+                max([1.0] + [share.high for _, share in shares]), is_logarithmic=False)
     for each, share in shares:
         own.row(each, share, 0, f"{share.median * 100:.0f} % ({share.low * 100:.0f} to {share.high * 100:.0f})")
     parts = others.finished({mark: f"{mark:g} ×" for mark in marks if low <= mark <= high})

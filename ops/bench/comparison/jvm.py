@@ -6,7 +6,7 @@ from comparison.process import Usage, compiler_seconds
 
 # A warm-up ends at this share.
 WARM_SHARE = 0.05
-# Figures with a higher share are not published. It is above WARM_SHARE, because new topics make a warm JVM compile a little again.
+# Figures with a higher share are not held against Kafka. It is above WARM_SHARE, because new topics make a warm JVM compile a little again.
 COLD_SHARE = 0.1
 WARM_UP_SECONDS_MAX = 600
 

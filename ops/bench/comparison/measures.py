@@ -1,4 +1,5 @@
 """The measurements in each system's turn."""
+import itertools
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -15,7 +16,7 @@ from comparison.steady import SteadyPlan
 from comparison.systems import Kafka, Krabka, Nats, Strandline, System
 from harness.disk import await_quiet_disk, await_steady_syncs
 
-# By measure, then by system and its durability.
+# By measure, then by system and its durability. A turn of Kafka that was repeated has its number in the name: `kafka#1`.
 Round = dict[str, dict[str, Figures]]
 # Records that wait for their acknowledgement when the systems' own clients are compared: the default of NATS' client.
 IN_FLIGHT = 4000
@@ -57,8 +58,21 @@ QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, pa
 
 
 def compiling_share(found: Round) -> float:
-    """That of Kafka's JVMs during their turn; 0 without one."""
+    """That of Kafka's JVMs during their last turn; 0 without one."""
     return found.get("jvm", {}).get("kafka", {}).get("compiling_share", 0)
+
+
+def turns_of(found: Round, measure: str, system: str) -> list[Figures]:
+    """The figures of each turn that a system had in a round."""
+    return [figures for name, figures in found.get(measure, {}).items() if name.partition("#")[0] == system]
+
+
+def set_aside(found: Round, turn: int) -> None:
+    """Keeps Kafka's latest figures under the number of their turn, so that the next turn does not overwrite them."""
+    for systems in found.values():
+        for name in ("kafka", "kafka-sync"):
+            if name in systems:
+                systems[f"{name}#{turn}"] = systems.pop(name)
 
 
 class Turns:
@@ -148,20 +162,18 @@ class Turns:
                 began = time.monotonic()
                 jvm.warm_up(self.compiled.pids(), partial(self.compile, self.compiled), self.plan.compile, self.say)
                 self.warm_up_seconds += time.monotonic() - began
-            while True:
+            for turn in itertools.count(1):
                 compilers, began = jvm.Compilers(self.compiled.pids()), time.monotonic()
                 # A turn that fails halfway is not known to be warm.
-                self.found["jvm"] = {"kafka": {"compiling_share": 1}}
+                self.found.setdefault("jvm", {})["kafka"] = {"compiling_share": 1}
                 self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
                 share = compilers.share()
-                self.found["jvm"] = {"kafka": {"compiling_share": share}}
+                self.found["jvm"]["kafka"] = {"compiling_share": share}
                 if share <= jvm.COLD_SHARE or self.warm_up_seconds >= self.plan.compile:
                     break
-                self.say(f"this turn counts as warm-up: the JVMs compiled with {share:.0%} of their processor time")
+                self.say(f"this turn is kept and repeated: the JVMs compiled with {share:.0%} of their processor time")
                 self.warm_up_seconds += time.monotonic() - began
-                for figures in self.found.values():
-                    figures.pop("kafka", None)
-                    figures.pop("kafka-sync", None)
+                set_aside(self.found, turn)
         except Exception:
             self.close()  # The next turn begins with new nodes.
             raise

@@ -1,21 +1,23 @@
 """The figures of a run as Markdown, and their places in the manual and the README."""
 import statistics
 import textwrap
-from collections.abc import Callable, Iterator
+from collections.abc import Sequence
 from pathlib import Path
 
 from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
 from comparison.drawing import picture
+from comparison.load import FROM_DISK_MAX
 from comparison.measures import compiling_share
 from comparison.plot import plot
 from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
+from harness import pauses
+from harness.pages import replace_part
 
 DOCS = Path(__file__).resolve().parent.parent.parent / "docs"
 PAGE, PICTURE, PLOT = DOCS / "operate/performance.md", DOCS / "images/comparison.svg", DOCS / "images/steady.svg"
 README = DOCS.parent.parent / "README.md"
-BEGIN, END = "<!-- Written by ops/bench/compare. -->\n", "<!-- End of what ops/bench/compare writes. -->\n"
 # The rows of the README: their titles, by measure, figure and other system. They are shown whoever wins them.
 HEADLINE_ROWS = {
     ("produce-1k", "mb_per_s", "kafka"): "Produce, 1 KiB records",
@@ -39,23 +41,60 @@ def extremes(spread: Spread) -> str:
     return low if low == high else f"{low} to {high}"
 
 
-def times(ratio: Spread) -> str:
-    return f"**{number(ratio.median)} ×**" + (f" ({number(ratio.low)} to {number(ratio.high)})" if ratio.low < ratio.high else "")
+def with_range(spread: Spread, unit: str) -> str:
+    """The median, and the extremes unless they are printed alike."""
+    median = number(spread.median)
+    return f"{median}{unit}" if extremes(spread) == median else f"{median}{unit} ({extremes(spread)})"
 
 
 def percent(share: Spread) -> str:
     bounds = f" ({share.low:.0%} to {share.high:.0%})" if share.low < share.high else ""
-    return f"**{share.median:.0%}**{bounds}".replace("%", " %")
+    return f"{share.median:.0%}{bounds}".replace("%", " %")
+
+
+def paragraph(text: str) -> str:
+    """Keeps a number on one line with its percent sign."""
+    lines = textwrap.fill(text.replace(" %", "\0%"), 118, break_on_hyphens=False, break_long_words=False)
+    return lines.replace("\0", " ") + "\n\n"
+
+
+def table(head: list[str], rows: list[list[str]]) -> str:
+    """Empty without rows. Leaves out empty columns, and the column System if all rows are Strandline's."""
+    if not rows:
+        return ""
+    shown = []
+    for column, title in enumerate(head):
+        cells = {row[column] for row in rows}
+        if cells != {""} and (title, cells) != ("System", {"Strandline"}):
+            shown.append(column)
+    lines = [f"| {' | '.join(row[column] for column in shown)} |\n" for row in [head, *rows]]
+    lines.insert(1, "|---" * len(shown) + "|\n")
+    return "".join(lines) + "\n"
 
 
 def tables(found: Results) -> str:
-    """Leaves out measures without a ratio."""
-    text = ""
-    for head, body in [("| Measure | Strandline | Compared with | Ratio |", list(rows(found, OTHERS, times))),
-                       ("| Strandline, 1 KiB records | | Compared with | Share |", list(rows(found, SHARES, percent)))]:
-        if body:
-            text += "\n".join([head, "|---|---|---|---|", *body]) + "\n\n"
-    return text + readers_table(found)
+    return others_table(found) + shares_table(found) + readers_table(found)
+
+
+def others_table(found: Results) -> str:
+    rows = []
+    for each in OTHERS:
+        ours, theirs = found.ours(each), found.theirs(each)
+        ratio, verdict = found.ratio(each), found.verdict(each)
+        if ours and theirs and verdict:
+            unit = UNITS[each.figure]
+            rows.append([each.title, with_range(ours, unit), f"{each.other}: {with_range(theirs, unit)}", with_range(ratio, " ×") if ratio else "", verdict])
+    return table(["Measure", "Strandline", "Compared with", "Ratio", "Strandline is"], rows)
+
+
+def shares_table(found: Results) -> str:
+    rows = []
+    for each in SHARES:
+        ours, theirs, share = found.ours(each), found.theirs(each), found.ratio(each)
+        if ours and theirs and share:
+            unit = UNITS[each.figure]
+            rows.append([each.title, f"{number(ours.median)}{unit}", f"{each.other}: {number(theirs.median)}{unit}", percent(share)])
+    return table(["Strandline, 1 KiB records", "Throughput", "Compared with", "Share"], rows)
 
 
 def readers_table(found: Results) -> str:
@@ -70,14 +109,6 @@ def readers_table(found: Results) -> str:
     return f"{head}{''.join(lines)}\n" if lines else ""
 
 
-def rows(found: Results, comparisons: list[Comparison], shown: Callable[[Spread], str]) -> Iterator[str]:
-    for each in comparisons:
-        ours, theirs, ratio = found.ours(each), found.theirs(each), found.ratio(each)
-        if ours and theirs and ratio:
-            unit = UNITS[each.figure]
-            yield f"| {each.title} | {number(ours.median)}{unit} | {each.other}: {number(theirs.median)}{unit} | {shown(ratio)} |"
-
-
 def duration(run: SteadyRun) -> str:
     return f"{run.seconds / 60:.0f} min" if run.seconds >= 600 else f"{run.seconds:.0f} s"
 
@@ -89,77 +120,144 @@ def shortfall(run: SteadyRun) -> str:
     return f"up to {number(run.lag_seconds_max)} s behind" if run.reached_rate else f"{number(run.mb_per_s)} MB/s"
 
 
+def origin(found: Results, runs: Sequence[SteadyRun | CrowdRun | sick.SickRun]) -> str:
+    """A sentence on the machine and the versions of a table, as far as they differ from those at the top of the page."""
+    stated = {found.versions.get(system) for system in measured_systems(found)}
+    parts = [f"on {runs[0].machine}"] if runs[0].machine != found.machine else []
+    versions = {f"{ROWS[run.system.removesuffix('-sync')]} {run.version}" for run in runs if run.version and run.version not in stated}
+    if versions:
+        parts.append(f"with {' and '.join(sorted(versions))}")
+    return f" This table was measured {', '.join(parts)}." if parts else ""
+
+
 def steady_table(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
-    lines = ["| Load | System | p50 | p99 | p99.9 | Rate kept | Steal | Measured for |", "|---|---|---|---|---|---|---|---|"]
+    rows = []
     for run in runs:
-        cells = [f"{run.asked_mb_per_s} MB/s", f"{ROWS[run.system]} {run.version}".strip(),
-                 *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
-                 "yes" if run.kept_rate else f"no: {shortfall(run)}",
-                 "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
-                 duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")]
-        lines.append(f"| {' | '.join(cells)} |")
-    return "\n".join(lines) + "\n\n" if runs else ""
+        rows.append([f"{run.asked_mb_per_s} MB/s", ROWS[run.system], *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
+                     "yes" if run.kept_rate else f"no: {shortfall(run)}",
+                     "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
+                     duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")])
+    return table(["Load", "System", "p50", "p99", "p99.9", "Rate kept", "Steal", "Measured for"], rows)
 
 
-def steady_section(runs: list[SteadyRun]) -> str:
+def steady_section(found: Results) -> str:
     """Empty without runs."""
+    runs = found.steady
     if not runs:
         return ""
-    setting = (f"{runs[0].machine}. Each row is one run, with the time from when a request was due "
-               "to its acknowledgement. Steal is the processor time that the host withheld. "
-               "In the plot, a gap is a second without an acknowledgement.")
+    setting = ("A client sends small requests at a fixed rate. Latency is the time from when a request was due to its acknowledgement. "
+               "Steal is the share of processor time that the host withheld from the virtual machine. Each row is one run.")
     if any(run.system == NO_BROKER for run in runs):
         setting += (" *No broker* is the disk alone: three threads append the same bytes to one log each and sync them, "
                     "without network, protocol, checksums or a client.")
-    return f"### Under a steady load\n\n{textwrap.fill(setting, 110)}\n\n{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
+    if not all(all(run.p99_ms_by_second) for run in runs):
+        setting += " In the plot, a gap is a second without an acknowledgement."
+    return f"## Under a steady load\n\n{paragraph(setting + origin(found, runs))}{steady_table(runs)}![The p99 of each second](../images/{PLOT.name})\n\n"
 
 
 def crowd_table(runs: list[CrowdRun]) -> str:
     """Medians of the rounds. Empty without runs."""
-    lines = ["| Services | Records a second | System | p50 | p99 | Cores | Memory | Remarks |", "|---|---|---|---|---|---|---|---|"]
+    rows = []
     for name, row in crowd.ROWS.items():
         for system, title in NAMES.items():
             if rounds := [run for run in runs if (run.row, run.system) == (name, system)]:
                 p50, p99, cores, memory = (statistics.median(getattr(run, figure) for run in rounds)
                                            for figure in ("p50_ms", "p99_ms", "cores", "resident_mib"))
-                cells = [str(row.services or "none"), str(row.rate or "none"), f"{title} {rounds[0].version}",
-                         *(latency(ms) if ms else "" for ms in (p50, p99)), f"{cores:.3f}", f"{memory:.0f} MiB",
-                         "; ".join(remark for run in rounds for remark in run.remarks())]
-                lines.append(f"| {' | '.join(cells)} |")
-    return "\n".join(lines) + "\n\n" if runs else ""
+                rows.append([str(row.services or "none"), str(row.rate or "none"), title,
+                             *(latency(ms) if ms else "" for ms in (p50, p99)), f"{cores:.3f}", f"{memory:.0f} MiB",
+                             "; ".join(remark for run in rounds for remark in run.remarks())])
+    return table(["Services", "Records a second, in total", "System", "p50", "p99", "Cores", "Memory", "Remarks"], rows)
 
 
-def crowd_section(runs: list[CrowdRun]) -> str:
+def crowd_section(found: Results) -> str:
     """Empty without runs."""
+    runs = found.crowd
     if not runs:
         return ""
-    setting = (f"{runs[0].machine}. Each service has a topic of 6 partitions × 3, a franz-go client that writes and reads records of 300 bytes, "
-               "and a group that commits at most once a second. Latency counts from sending to receipt. Cores and resident memory are "
-               f"those of the three nodes together, measured for {runs[0].seconds:.0f} s. The clients share the machine with them.")
-    return f"### With many small services\n\n{textwrap.fill(setting, 110)}\n\n{crowd_table(runs)}"
+    setting = ("Each service has its own topic, with 6 partitions and 3 replicas. Its franz-go client writes and reads records of 300 bytes, "
+               "and its consumer group commits at most once a second. Latency is the time from sending a record to receiving it. "
+               f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s.")
+    return f"## With many small services\n\n{paragraph(setting + origin(found, runs))}{crowd_table(runs)}"
 
 
-def sick_table(runs: list[sick.SickRun]) -> str:
-    """Empty without runs."""
-    lines = ["| The node is | System | p50 | p99 | Longest write | Commits, p50 |", "|---|---|---|---|---|---|"]
+def sick_table(runs: list[sick.SickRun], links_to_pauses: bool = False) -> str:
+    """Empty without runs. The manual has one table for all pauses after a kill, so there that cell is a link."""
+    rows = []
     for run in sorted(runs, key=lambda run: (list(sick.CASES).index(run.case), list(sick.NAMES).index(run.system))):
-        waits = ("no response" if ms is None else latency(ms) for ms in (run.p50_ms, run.p99_ms, run.longest_ms, run.commit_p50_ms))
-        lines.append(f"| {sick.CASES[run.case].title} | {sick.NAMES[run.system]} {run.version} | {' | '.join(waits)} |")
-    return "\n".join(lines) + "\n\n" if runs else ""
+        p50, p99, longest, commit = ("no response" if ms is None else latency(ms) for ms in (run.p50_ms, run.p99_ms, run.longest_ms, run.commit_p50_ms))
+        if links_to_pauses and (run.system, run.case) == ("strandline", "killed"):
+            longest = "[see below](#the-pause-after-a-kill)"
+        rows.append([sick.CASES[run.case].title, sick.NAMES[run.system], p50, p99, longest, commit])
+    return table(["The node is", "System", "p50", "p99", "Longest write", "Commits, p50"], rows)
 
 
-def sick_section(runs: list[sick.SickRun]) -> str:
+def sick_section(found: Results) -> str:
     """Empty without runs."""
+    runs = found.sick
     if not runs:
         return ""
-    setting = (f"{runs[0].machine}. librdkafka writes 100 records a second to 12 partitions × 3, and commits five times a second. The node "
-               f"that leads the metadata is [sick](slow-nodes.md) for {sick.SECONDS} s, and percentiles count from second {sick.SETTLED_SECONDS} on. "
-               "The faults of disks delay only syncs, for which Kafka by default does not wait. Strandline's connections pass the proxies of "
-               "`strandline dev --faults`. Each row is one run of the measure `sick-node`.")
+    setting = ("librdkafka writes 100 records a second to 12 partitions with 3 replicas, and commits offsets five times a second. "
+               f"The metadata leader is [sick](slow-nodes.md) for {sick.SECONDS} s. The percentiles leave out the first {sick.SETTLED_SECONDS} s of the fault; "
+               "the longest write includes them. The disk faults delay only syncs. Strandline's connections pass through the proxies of "
+               "`strandline dev --faults`. Each row is one run.")
     if any(run.system.startswith("kafka") for run in runs):
-        setting += f" Kafka's JVMs have run for only {sick.JVM_WARM_SECONDS} s, so its rows show the effect of a fault, and not its best latency."
-    return f"### With one sick node\n\n{textwrap.fill(setting, 110, break_on_hyphens=False)}\n\n{sick_table(runs)}"
+        setting += (" By default, Kafka does not wait for syncs. "
+                    f"Its JVMs have run for only {sick.JVM_WARM_SECONDS} s, so its rows show the effect of a fault, and not its best latency.")
+    return f"## With one sick node\n\n{paragraph(setting + origin(found, runs))}{sick_table(runs, links_to_pauses=True)}"
+
+
+def measured_systems(found: Results) -> set[str]:
+    return {system for each in found.rounds for systems in each.values() for system in systems}
+
+
+def machine_section(found: Results) -> str:
+    titles = {"kafka": "Apache Kafka", "krabka": "Krabka", "nats": "NATS"}
+    others = [f"{title} {found.versions[system]}" for system, title in titles.items() if system in measured_systems(found)]
+    return (f"## Machine and versions\n\n- Machine: {found.machine}\n- Strandline: {found.versions['strandline']}\n"
+            f"- Other brokers: {', '.join(others)}\n- Client of the comparison: librdkafka {found.versions['librdkafka']}\n\n")
+
+
+def cache_misses(found: Results) -> str:
+    """A paragraph on fresh records that came from the disk after all; empty if there were few."""
+    sentences = []
+    for place, each in enumerate(found.rounds, 1):
+        for system, name in NAMES.items():
+            share = each.get("consume-memory", {}).get(system, {}).get("from_disk", 0)
+            if share > FROM_DISK_MAX:
+                sentences.append(f"In round {place}, {name} read {100 * share:.0f} % of the fresh records from disk instead of the page cache.")
+    return paragraph(" ".join(sentences)) if sentences else ""
+
+
+def comparison_section(found: Results) -> str:
+    rounds = "The results are those of one round." if len(found.rounds) == 1 else (
+        f"Each result is the median of {len(found.rounds)} rounds, with the lowest and the highest in parentheses.")
+    setting = (f"In a round, each system gets a turn under the same load. {rounds} Strandline syncs each write to disk before it acknowledges it; "
+               "[by default, Kafka and NATS do not](#what-an-acknowledgement-meant).")
+    if any(len(found.counted_rounds(each)) > len(found.rounds) for each in OTHERS):
+        setting += " Some rows also include rounds in which Kafka did well although its JVMs were still warming up."
+    reading = ("A ratio above 1 favours Strandline. It is taken within each round, so its median can differ from the ratio of the medians. "
+               f"Strandline is *{Verdict.WORSE}* if it lost every round, and *{Verdict.BETTER}* only if its whole range beats the other system's. "
+               f"Otherwise the two are *{Verdict.EQUAL}*, or *{Verdict.UNCLEAR}* if the ratios differ by a factor of more than {RATIO_SPREAD_MAX}.")
+    return (f"## Compared with other brokers\n\n{paragraph(setting)}![The ratios as bars](../images/{PICTURE.name})\n\n"
+            f"{others_table(found)}{paragraph(reading)}{cache_misses(found)}{shares_table(found)}{readers_table(found)}")
+
+
+def variation_section(found: Results) -> str:
+    file = f"`{FILE.relative_to(DOCS.parent.parent)}`"
+    if found.missing_turns:
+        text = paragraph(f"{file} contains the rounds of the table, but not all turns that ran. {found.missing_turns}")
+    else:
+        text = paragraph(f"{file} contains every turn that ran. Where Kafka had several turns in a round, its best result counts.")
+    if compiling := max(map(compiling_share, found.rounds)):
+        text += paragraph(f"Kafka was warm in the rounds of the table: in its last turn of each, the JIT compilers used at most {100 * compiling:.0f} % "
+                          "of its processor time ([the rule](../internals/benchmarks.md#which-results-are-published)).")
+    return f"### How much the rounds vary\n\n{text}"
+
+
+def sections(found: Results) -> str:
+    """The generated part of the manual's page."""
+    return "".join(section(found) for section in (machine_section, comparison_section, variation_section, crowd_section, steady_section, sick_section))
 
 
 def headline(found: Results) -> str:
@@ -182,32 +280,11 @@ def headline(found: Results) -> str:
     return "\n".join(lines) + f"\n\n{textwrap.fill(setting, 110)}\n\n"
 
 
-def replace(page: Path, text: str) -> None:
-    """Replaces the part between the marks of a page."""
-    before, _, rest = page.read_text().partition(BEGIN)
-    _, mark, after = rest.partition(END)
-    if not mark:
-        raise SystemExit(f"{page} lacks the line {BEGIN.strip()} or {END.strip()}")
-    page.write_text(f"{before}{BEGIN}\n{text}{END}{after}")
-
-
 def write(found: Results) -> None:
     """Writes the pictures, the tables of the manual and the README's figures."""
     PICTURE.write_text(picture(found))
     if found.steady:
         PLOT.write_text(plot(found.steady))
-    versions = found.versions
-    measured = {system for each in found.rounds for systems in each.values() for system in systems}
-    others = "".join(f"{name} {versions[system]}, " for system, name in (("krabka", "Krabka"), ("nats", "NATS")) if system in measured)
-    compiling = max(map(compiling_share, found.rounds))
-    warm = f"Kafka was warm: its JVMs' compilers took at most {100 * compiling:.0f} % of its processor time in a round. " if compiling else ""
-    rounds = "The results are those of one round." if len(found.rounds) == 1 else (
-        f"Each result is the median of {len(found.rounds)} rounds. A ratio is taken within each round, so its median may differ from "
-        "the ratio of the medians; the lowest and the highest are in parentheses. "
-        f"Measures whose ratios differ more than {RATIO_SPREAD_MAX} times are left out.")
-    setting = (f"{found.machine}: Strandline {versions['strandline']}, Apache Kafka {versions['kafka']}, {others}"
-               f"librdkafka {versions['librdkafka']}. {rounds} {warm}A ratio above 1 means that Strandline is better. "
-               f"`{FILE.relative_to(DOCS.parent.parent)}` has the results of all rounds.")
-    replace(PAGE, f"{textwrap.fill(setting, 110)}\n\n![The ratios as bars](../images/{PICTURE.name})\n\n{tables(found)}"
-                  f"{crowd_section(found.crowd)}{sick_section(found.sick)}{steady_section(found.steady)}")
-    replace(README, headline(found))
+    replace_part(PAGE, "ops/bench/compare", sections(found))
+    replace_part(README, "ops/bench/compare", headline(found))
+    pauses.write()

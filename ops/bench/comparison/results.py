@@ -15,7 +15,7 @@ from typing import Any, NamedTuple, Self, TypeVar
 from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
-from comparison.measures import Round
+from comparison.measures import Round, turns_of
 from comparison.sick import SickRun
 from comparison.steady import NAMES, ROWS, SteadyRun
 from comparison.systems import Krabka, program_version
@@ -82,8 +82,8 @@ OTHERS = [
     *with_rivals("Produce, 1 KiB records", "produce-1k", "mb_per_s"),
     Comparison("Produce, 1 KiB records", "produce-1k", "mb_per_s", KAFKA_SYNC, "kafka-sync"),
     *with_rivals("Produce, 100 B records", "produce-100", "mb_per_s"),
-    *with_rivals("Consume, just written", "consume-memory", "mb_per_s"),
-    *with_rivals("Consume, from disk", "consume-disk", "mb_per_s"),
+    *with_rivals("Consume fresh records", "consume-memory", "mb_per_s"),
+    *with_rivals("Consume from disk", "consume-disk", "mb_per_s"),
     *with_rivals("Latency at 500 records/s, p50", "latency", "p50_ms", less_is_better=True),
     *with_rivals("Latency at 500 records/s, p99", "latency", "p99_ms", less_is_better=True),
     *with_rivals("Single records right after bulk, p99", "after-bulk", "p99_ms", less_is_better=True),
@@ -105,6 +105,14 @@ SHARES = [
 ]
 
 
+def best(found: Round, measure: str, system: str, figure: str) -> float | None:
+    """The best of a system's turns in a round; only Kafka has several. None if the measurement failed."""
+    values = [figures[figure] for figures in turns_of(found, measure, system) if figure in figures]
+    if not values:
+        return None
+    return max(values) if figure == "mb_per_s" else min(values)
+
+
 def comparable(runs: list[Run], new: Run) -> list[Run]:
     """The runs that may share a table with a new one: those of its machine and its builds."""
     return [run for run in runs if (run.machine, run.boot_id, run.build) == (new.machine, new.boot_id, new.build)
@@ -121,12 +129,14 @@ class Results:
     steady: list[SteadyRun] = field(default_factory=list)
     crowd: list[CrowdRun] = field(default_factory=list)
     sick: list[SickRun] = field(default_factory=list)
-    # Rounds in which Kafka's JVMs still compiled. They count for no system.
+    # Rounds in which Kafka's JVMs still compiled. See `counted_rounds`.
     cold_rounds: list[Round] = field(default_factory=list)
     # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
     boot_id: str | None = None
     # A hash of Strandline's program, since a version does not tell how it was compiled; None if it was not recorded.
     build: str | None = None
+    # Says, for the manual, which turns of the run the file lacks; empty if it has them all.
+    missing_turns: str = ""
 
     @classmethod
     def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:
@@ -163,25 +173,40 @@ class Results:
         # A series takes one line instead of one for each second.
         file.write_text(re.sub(r'(?<=_by_second": )\[[^]]*]', lambda series: "".join(series[0].split()), text) + "\n")
 
-    def values(self, measure: str, system: str, figure: str) -> list[float | None]:
-        """One for each round; None where it failed."""
-        return [found.get(measure, {}).get(system, {}).get(figure) for found in self.rounds]
-
-    def spread(self, measure: str, system: str, figure: str) -> Spread | None:
-        taken = [value for value in self.values(measure, system, figure) if value is not None]
+    def spread(self, measure: str, system: str, figure: str, rounds: list[Round] | None = None) -> Spread | None:
+        """Of the warm rounds, unless others are given."""
+        values = [best(found, measure, system, figure) for found in rounds or self.rounds]
+        taken = [value for value in values if value is not None]
         return Spread.of(taken) if taken else None
 
+    def counted_rounds(self, each: Comparison) -> list[Round]:
+        """The warm rounds, and the cold ones in which Kafka reached its warm median: the rule on warm-up must not cost it a good result."""
+        warm = self.spread(each.measure, each.theirs, each.figure)
+        if not warm or not each.theirs.startswith("kafka"):
+            return self.rounds
+        counted = list(self.rounds)
+        for found in self.cold_rounds:
+            cold = best(found, each.measure, each.theirs, each.figure)
+            if cold is not None and (cold <= warm.median if each.less_is_better else cold >= warm.median):
+                counted.append(found)
+        return counted
+
     def ours(self, each: Comparison) -> Spread | None:
-        return self.spread(each.measure, "strandline", each.figure)
+        return self.spread(each.measure, "strandline", each.figure, self.counted_rounds(each))
 
     def theirs(self, each: Comparison) -> Spread | None:
-        return self.spread(each.their_measure or each.measure, each.theirs, each.figure)
+        return self.spread(each.their_measure or each.measure, each.theirs, each.figure, self.counted_rounds(each))
 
     def ratios(self, each: Comparison) -> list[float]:
         """Of the two figures of each round, since machines change from one minute to the next."""
-        ours = self.values(each.measure, "strandline", each.figure)
-        theirs = self.values(each.their_measure or each.measure, each.theirs, each.figure)
-        return [b / a if each.less_is_better else a / b for a, b in zip(ours, theirs, strict=True) if a and b]
+        ratios = []
+        for found in self.counted_rounds(each):
+            ours = best(found, each.measure, "strandline", each.figure)
+            theirs = best(found, each.their_measure or each.measure, each.theirs, each.figure)
+            if ours and theirs:
+                ratio = ours / theirs
+                ratios.append(1 / ratio if each.less_is_better else ratio)
+        return ratios
 
     def ratio(self, each: Comparison) -> Spread | None:
         """None if the rounds disagree too much to mean anything."""

@@ -43,7 +43,7 @@ VARIANTS = {
     "before": {"before": "min.insync.replicas=2"},
     "kafka": {"kafka": "min.insync.replicas=2", "kafka-sync": "min.insync.replicas=2,flush.messages=1"},
 }
-NAMES = steady.NAMES | {"kafka-sync": "Kafka, `flush.messages=1`,"}
+NAMES = steady.NAMES | {"kafka-sync": "Kafka, `flush.messages=1`"}
 SECONDS, QUICK_SECONDS, SETTLED_SECONDS = 30, 12, 10
 WARM_SECONDS, JVM_WARM_SECONDS = 3, 20
 # For one case, with the start of its nodes.

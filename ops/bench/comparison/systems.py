@@ -87,7 +87,10 @@ class Kafka(System):
 
 class Krabka(System):
     """Krabka, from the directory of its `programs`. Its controller always binds 0.0.0.0:9093, so each node has a loopback address
-    of its own, to which a preloaded library confines it."""
+    of its own, to which a preloaded library confines it.
+
+    This class is written for its commit 745b6104. That broker accepts `retention.bytes` but never calls the code that applies it.
+    """
     PROGRAMS = ("crabka-broker", "crabka-format")
     CLUSTER_ID = "5f0c1a52-7d3e-4b6a-9c41-2e8d6b7a3f10"
     CONTROLLER_PORT = 9093

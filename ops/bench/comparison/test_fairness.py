@@ -1,0 +1,130 @@
+"""The rules that keep the published comparison fair. From `ops/bench`: `PYTHONPATH=../tests python3 -m unittest comparison.test_fairness`."""
+import tempfile
+import unittest
+from dataclasses import replace
+from pathlib import Path
+from unittest import mock
+
+from comparison import page
+from comparison.measures import Plan, Round, Turns, compiling_share
+from comparison.results import OTHERS, Results, Spread, Verdict
+from comparison.sick import SickRun
+
+PRODUCE = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == ("produce-1k", "mb_per_s", "kafka"))
+P99 = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == ("latency", "p99_ms", "kafka"))
+VERSIONS = {"strandline": "1.0 (abc123)", "kafka": "4.4.0", "librdkafka": "2.14.1"}
+
+
+def produced(ours: float, theirs: float, measure: str = "produce-1k") -> Round:
+    return {measure: {"strandline": {"mb_per_s": ours}, "kafka": {"mb_per_s": theirs}}}
+
+
+def results(*rounds: Round, cold: tuple[Round, ...] = ()) -> Results:
+    return Results("2027-01-01", "a small machine", VERSIONS, list(rounds), cold_rounds=list(cold))
+
+
+def round_with_turns(*turns: tuple[float, float, float]) -> Round:
+    """Runs Kafka's part of a round without Kafka. A turn is its MB/s, its p99 and the share of its compilers."""
+    runner = Turns(Plan(), {"produce"}, Path("unused"), Path("unused"), 0, lambda _: None, None, None)
+    runner.compiled = mock.Mock()
+    remaining = iter(turns)
+
+    def measure(*_: object) -> None:
+        mb_per_s, p99_ms, _share = next(remaining)
+        runner.found.setdefault("produce-1k", {})["kafka"] = {"mb_per_s": mb_per_s}
+        runner.found.setdefault("latency", {})["kafka"] = {"p99_ms": p99_ms}
+
+    with mock.patch.object(runner, "through_librdkafka", measure), mock.patch("comparison.jvm.Compilers") as compilers:
+        compilers.return_value.share.side_effect = [share for _, _, share in turns]
+        found = runner.round(["kafka"])
+    assert not runner.failures, runner.failures
+    found["produce-1k"]["strandline"] = {"mb_per_s": 185}
+    found["latency"]["strandline"] = {"p99_ms": 10}
+    return found
+
+
+class Verdicts(unittest.TestCase):
+    def test_a_win_needs_ranges_that_are_apart(self) -> None:
+        self.assertEqual(results(produced(200, 100), produced(210, 110)).verdict(PRODUCE), Verdict.BETTER)
+        self.assertEqual(results(produced(110, 100), produced(210, 200)).verdict(PRODUCE), Verdict.EQUAL)
+
+    def test_one_win_and_one_loss_are_about_equal(self) -> None:
+        self.assertEqual(results(produced(1020, 1228), produced(1017, 619)).verdict(PRODUCE), Verdict.EQUAL)
+
+    def test_ranges_that_touch_as_printed_are_about_equal(self) -> None:
+        self.assertEqual(results(produced(185.4, 184.8), produced(185.4, 169)).verdict(PRODUCE), Verdict.EQUAL)
+
+    def test_overlapping_ranges_do_not_hide_a_loss_in_every_round(self) -> None:
+        self.assertEqual(results(produced(1405, 1660), produced(1064, 1335)).verdict(PRODUCE), Verdict.WORSE)
+
+    def test_a_higher_latency_is_worse(self) -> None:
+        self.assertEqual(results(round_with_turns((100, 5, 0.01))).verdict(P99), Verdict.WORSE)
+
+    def test_rounds_that_disagree_widely_have_no_winner(self) -> None:
+        self.assertEqual(results(produced(100, 200), produced(1200, 200)).verdict(PRODUCE), Verdict.UNCLEAR)
+
+    def test_the_readme_shows_a_lost_row(self) -> None:
+        found = results(produced(200, 100) | produced(90, 100, "produce-100"))
+        self.assertIn("| Produce, 100 B records | 90.0 MB/s | 100 MB/s | worse (0.90 ×) |", page.headline(found))
+
+
+class TurnsOfKafka(unittest.TestCase):
+    def test_a_fast_cold_turn_counts(self) -> None:
+        found = results(round_with_turns((227, 20, 0.11), (231, 20, 0.12), (185, 20, 0.08)))
+        self.assertEqual(found.theirs(PRODUCE), Spread(231, 231, 231))
+        self.assertEqual(found.verdict(PRODUCE), Verdict.WORSE)
+
+    def test_a_slow_cold_turn_does_not_lower_the_result(self) -> None:
+        self.assertEqual(results(round_with_turns((90, 20, 0.3), (185, 20, 0.08))).theirs(PRODUCE), Spread(185, 185, 185))
+
+    def test_the_best_latency_is_the_lowest(self) -> None:
+        self.assertEqual(results(round_with_turns((90, 5, 0.3), (185, 20, 0.08))).theirs(P99), Spread(5, 5, 5))
+
+    def test_every_turn_is_stored_with_the_share_of_its_compilers(self) -> None:
+        found = results(round_with_turns((227, 20, 0.11), (90, 20, 0.12), (185, 20, 0.08)), cold=(produced(1, 2),))
+        with tempfile.TemporaryDirectory() as directory:
+            found.save(Path(directory) / "comparison.json")
+            stored = Results.load(Path(directory) / "comparison.json")
+        turns = {name: (stored.rounds[0]["produce-1k"][name]["mb_per_s"], jvm["compiling_share"]) for name, jvm in stored.rounds[0]["jvm"].items()}
+        self.assertEqual(turns, {"kafka#1": (227, 0.11), "kafka#2": (90, 0.12), "kafka": (185, 0.08)})
+        self.assertEqual(compiling_share(stored.rounds[0]), 0.08)
+        self.assertEqual(stored.cold_rounds, [produced(1, 2)])
+
+    def test_a_cold_round_counts_for_both_systems_if_kafka_was_fast(self) -> None:
+        found = results(produced(185, 180), cold=(produced(195, 230),))
+        self.assertEqual(found.theirs(PRODUCE), Spread(205, 180, 230))
+        self.assertEqual(found.ours(PRODUCE), Spread(190, 185, 195))
+
+    def test_a_cold_round_counts_for_neither_system_if_kafka_was_slow(self) -> None:
+        found = results(produced(185, 180), cold=(produced(225, 90),))
+        self.assertEqual(found.theirs(PRODUCE), Spread(180, 180, 180))
+        self.assertEqual(found.ours(PRODUCE), Spread(185, 185, 185))
+
+    def test_cold_rounds_alone_give_no_result(self) -> None:
+        self.assertIsNone(results(cold=(produced(185, 230),)).verdict(PRODUCE))
+
+
+class Page(unittest.TestCase):
+    RUN = SickRun("strandline", VERSIONS["strandline"], "2027-01-01", "a small machine", "healthy", 8, 1, 2, 2)
+
+    def text(self, *sick: SickRun) -> str:
+        return " ".join(page.sections(replace(results(produced(200, 100)), sick=list(sick))).split())
+
+    def test_the_build_and_the_machine_stand_once(self) -> None:
+        self.assertEqual(self.text(self.RUN).count("abc123"), 1)
+        self.assertEqual(self.text(self.RUN).count("a small machine"), 1)
+
+    def test_a_table_of_another_build_or_machine_says_so(self) -> None:
+        self.assertIn("def456", self.text(replace(self.RUN, version="1.1 (def456)")))
+        self.assertIn("a large machine", self.text(replace(self.RUN, machine="a large machine")))
+
+    def test_kafka_is_discussed_only_above_a_table_with_kafka(self) -> None:
+        self.assertNotIn("Kafka", self.text(self.RUN).partition("## With one sick node")[2])
+        self.assertIn("| Kafka |", self.text(self.RUN, replace(self.RUN, system="kafka", version="4.4.0")))
+
+    def test_a_file_that_lacks_turns_is_not_called_complete(self) -> None:
+        found = results(produced(200, 100))
+        self.assertIn("every turn", " ".join(page.sections(found).split()))
+        text = " ".join(page.sections(replace(found, missing_turns="Two are lost.")).split())
+        self.assertNotIn("every turn", text)
+        self.assertIn("Two are lost.", text)
