@@ -1,7 +1,6 @@
 //! The page of topic keys, written from their table.
 
 use std::fmt::Write;
-use strandline_metadata::MetadataVersion;
 use strandline_metadata::configs::{ConfigKey, ConfigKind, STORED_CONFIGS, TOPIC_CONFIGS};
 
 /// Content of `ops/docs/reference/topic-configuration.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
@@ -9,25 +8,26 @@ pub fn topic_markdown() -> String {
     let mut page = String::from(
         "# Topic configuration\n\n\
          <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs/table.rs. Change it there. -->\n\n\
-         Each topic can have its own values:\n\n\
+         This page lists the settings of a topic. Set them when you create the topic, or change them later:\n\n\
          ```console skip=needs a topic `orders`\n\
          $ strandline topic create orders --config retention.ms=7d --config cleanup.policy=compact,delete\n\
          $ strandline topic alter orders --config retention.ms=30d\n\
          $ strandline topic describe orders\n\
          ```\n\n\
-         `topic describe --defaults` shows the value in force and where it comes from: the topic or a default. A\n\
-         [default of the cluster](../operate/operating.md#change-the-defaults-of-topics) counts first, then the node's\n\
-         [configuration](configuration.md), then the default below. Sizes take a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and\n\
-         so do times (`ms`, `s`, `min`, `h`, `d`). Kafka's tools set the same keys with plain numbers.\n",
+         A topic's own value overrides the [cluster's default](../operate/operating.md#change-the-defaults-of-topics),\n\
+         which overrides the node's [configuration](configuration.md), which overrides the default on this page.\n\
+         `topic describe --defaults` shows the value in effect, and whether it comes from the topic or from a default.\n\n\
+         Sizes accept a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and so do times (`ms`, `s`, `min`, `h`, `d`). Kafka's tools\n\
+         change the same settings, but with plain numbers.\n",
     );
     for key in TOPIC_CONFIGS {
         write!(page, "\n## `{}`\n\n{}\n\n{}\n", key.name, key.documentation, facts(key))
             .expect("writing to a string");
     }
     page.push_str(
-        "\n## Keys without effect\n\n\
-         Tools set these keys of Kafka together with others, so they are accepted and stored.\n\n\
-         | Key | Type | Default |\n|---|---|---|\n",
+        "\n## Settings without effect\n\n\
+         Tools send these Kafka settings together with others, so a topic accepts and stores them.\n\n\
+         | Setting | Type | Default |\n|---|---|---|\n",
     );
     for key in STORED_CONFIGS {
         let default = if key.default.is_empty() { String::new() } else { format!("`{}`", key.default) };
@@ -42,13 +42,6 @@ fn facts(key: &ConfigKey) -> String {
     if key.node_default.is_some() {
         write!(facts, ", or [`{}`](configuration.md) of the node", key.broker_key)
             .expect("writing to a string");
-    }
-    if key.name == "remote.storage.enable" {
-        // Earlier versions accept only `false`.
-        write!(facts, " · `true` needs metadata version {}", MetadataVersion::V11)
-            .expect("writing to a string");
-    } else if key.since > MetadataVersion::V1 {
-        write!(facts, " · needs metadata version {}", key.since).expect("writing to a string");
     }
     facts
 }
