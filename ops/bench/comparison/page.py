@@ -229,13 +229,19 @@ def cache_misses(found: Results) -> str:
     return paragraph(" ".join(sentences)) if sentences else ""
 
 
+def cold_rounds_remark(found: Results) -> str:
+    """A sentence that follows the number of rounds; empty if only warm rounds count."""
+    if any(len(found.counted_rounds(each)) > len(found.rounds) for each in OTHERS):
+        return " Some rows also include further rounds, in which Kafka did well although its JVMs were still warming up."
+    return ""
+
+
 def comparison_section(found: Results) -> str:
     rounds = "The results are those of one round." if len(found.rounds) == 1 else (
         f"Each result is the median of {len(found.rounds)} rounds, with the lowest and the highest in parentheses.")
     setting = (f"In a round, each system gets a turn under the same load. {rounds} Strandline syncs each write to disk before it acknowledges it; "
                "[by default, Kafka and NATS do not](#what-an-acknowledgement-meant).")
-    if any(len(found.counted_rounds(each)) > len(found.rounds) for each in OTHERS):
-        setting += " Some rows also include rounds in which Kafka did well although its JVMs were still warming up."
+    setting += cold_rounds_remark(found)
     reading = ("A ratio above 1 favours Strandline. It is taken within each round, so its median can differ from the ratio of the medians. "
                f"Strandline is *{Verdict.WORSE}* if it lost every round, and *{Verdict.BETTER}* only if its whole range beats the other system's. "
                f"Otherwise the two are *{Verdict.EQUAL}*, or *{Verdict.UNCLEAR}* if the ratios differ by a factor of more than {RATIO_SPREAD_MAX}.")
@@ -277,6 +283,7 @@ def headline(found: Results) -> str:
         lines.append(f"| {title} | {extremes(ours)}{unit} | {extremes(theirs)}{unit} | {verdict}{factor} |")
     rounds = f"The lowest and the highest result of {len(found.rounds)} rounds" if len(found.rounds) > 1 else "One round"
     setting = f"{rounds} on {found.machine}. Strandline syncs each write to disk before it acknowledges it; by default, Kafka does not."
+    setting += cold_rounds_remark(found)
     return "\n".join(lines) + f"\n\n{textwrap.fill(setting, 110)}\n\n"
 
 

@@ -94,6 +94,7 @@ class TurnsOfKafka(unittest.TestCase):
         found = results(produced(185, 180), cold=(produced(195, 230),))
         self.assertEqual(found.theirs(PRODUCE), Spread(205, 180, 230))
         self.assertEqual(found.ours(PRODUCE), Spread(190, 185, 195))
+        self.assertIn("further rounds", " ".join(page.headline(found).split()))
 
     def test_a_cold_round_counts_for_neither_system_if_kafka_was_slow(self) -> None:
         found = results(produced(185, 180), cold=(produced(225, 90),))
