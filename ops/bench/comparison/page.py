@@ -10,7 +10,7 @@ from comparison.drawing import picture
 from comparison.load import FROM_DISK_MAX
 from comparison.measures import compiling_share
 from comparison.plot import plot
-from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
+from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 from harness import pauses
 from harness.pages import replace_part
