@@ -56,10 +56,10 @@ mod tasks;
 pub mod types;
 mod version;
 
-/// Messages between nodes (`strandline.raft.v1`).
+/// Messages between nodes. `cargo xtask proto` generates them from `proto/raft.proto`.
 #[allow(clippy::all, clippy::disallowed_methods, missing_docs)]
 mod proto {
-    tonic::include_proto!("strandline.raft.v1");
+    include!("generated/strandline.raft.v1.rs");
 }
 
 pub use comparison::LossStatus;

@@ -1,12 +1,18 @@
-//! Generates the Rust code of the .proto files. The code is committed, so that applications build no compiler for them.
+//! Generates the Rust code of the .proto files. The code is committed, so that neither applications nor the broker
+//! build a compiler for them.
 
 use prost_build::{Comments, Config, Service, ServiceGenerator};
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
-/// The directory of the generated code, from the root of the workspace.
-pub const GENERATED: &str = "client/wire/src/generated";
+/// The generated files, from the root of the workspace.
+pub const GENERATED: [&str; 4] = [
+    "client/wire/src/generated/replies.rs",
+    "client/wire/src/generated/strandline.peer.v1.rs",
+    "client/wire/src/generated/strandline.v1.rs",
+    "raft/src/generated/strandline.raft.v1.rs",
+];
 
 /// Begins the last line of a message's comment, if a failure sets some of its fields to -1.
 const UNSET_FIELDS: &str = "With an error, these are -1:";
@@ -21,12 +27,27 @@ macro_rules! for_replies {
         $then! {
 ";
 
-/// Writes one file for each package, and the list of messages that report errors, into `directory`.
+/// Writes the files of [`GENERATED`] below `root`.
 ///
 /// # Errors
 /// If a .proto file is invalid, or the code cannot be written.
+pub fn generate(root: &Path) -> io::Result<()> {
+    generate_wire(&root.join("client/wire/src/generated"))?;
+    generate_raft(&root.join("raft/src/generated"))
+}
+
+/// Writes the messages and the service of Raft into `directory`.
 #[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]
-pub fn generate(directory: &Path) -> io::Result<()> {
+fn generate_raft(directory: &Path) -> io::Result<()> {
+    let files = protox::compile(["raft.proto"], [crate::root().join("raft/proto")])
+        .map_err(|error| io::Error::other(format!("{error:?}")))?;
+    std::fs::create_dir_all(directory)?;
+    tonic_prost_build::configure().out_dir(directory).bytes(".").compile_fds(files)
+}
+
+/// Writes one file for each package of `client/wire`, and the list of messages that report errors, into `directory`.
+#[allow(clippy::disallowed_methods, reason = "a development tool, no part of a node")]
+fn generate_wire(directory: &Path) -> io::Result<()> {
     let files = [
         "strandline.proto",
         "operations.proto",
@@ -54,6 +75,7 @@ pub fn generate(directory: &Path) -> io::Result<()> {
         }
     }
     let replies: String = replies.into_iter().collect();
+    std::fs::create_dir_all(directory)?;
     std::fs::write(
         directory.join("replies.rs"),
         [REPLIES_HEAD, &replies, "        }\n    };\n}\n"].concat(),

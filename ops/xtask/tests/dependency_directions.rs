@@ -13,7 +13,8 @@ use std::process::Command;
 use strandline_xtask::root;
 
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
-/// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK. All tests may use `effort`.
+/// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK. All tests may use `effort`
+/// and `features`.
 const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("metrics", &[]),
     ("record", &[]),
@@ -58,6 +59,7 @@ const MAY_DEPEND_ON: &[(&str, &[&str])] = &[
     ("sim-runner", &["sim"]),
     ("testbed", &["bucket", "storage"]),
     ("effort", &[]),
+    ("features", &[]),
     ("model", &[]),
     ("xtask", &[]),
 ];
@@ -228,7 +230,7 @@ fn violations(packages: &[Package]) -> Vec<String> {
         for (dependency, only_tests) in &package.dependencies {
             match ours(dependency) {
                 Some("testbed") if *only_tests && ["bucket", "node", "raft"].contains(&name) => {}
-                Some("effort") if *only_tests => {}
+                Some("effort" | "features") if *only_tests => {}
                 Some("client") if *only_tests && name == "node" => {}
                 Some(inner) if !may.contains(&inner) => {
                     found.push(format!("{name} must not depend on {inner}"))

@@ -57,8 +57,8 @@ fn no_exact_version_binds_an_application() {
 fn the_generated_code_is_that_of_the_proto_files() {
     let fresh = tempfile::tempdir().unwrap();
     proto::generate(fresh.path()).unwrap();
-    for file in ["strandline.v1.rs", "strandline.peer.v1.rs", "replies.rs"] {
-        let committed = fs::read(root().join(proto::GENERATED).join(file)).unwrap();
+    for file in proto::GENERATED {
+        let committed = fs::read(root().join(file)).unwrap();
         assert!(
             committed == fs::read(fresh.path().join(file)).unwrap(),
             "{file} is stale: run `cargo xtask proto`"
