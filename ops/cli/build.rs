@@ -1,7 +1,8 @@
 //! Finds the commit from which the program is built, so that two builds of one version can be told apart. It comes
 //! from the first of these that exists: the variable `GIT_COMMIT` (for container builds without the
 //! repository), the file that `cargo package` adds to a crate, and Git. Without any of them the version has no commit.
-//! It also passes on the level of optimization, and links the unoptimized program so that it starts sooner.
+//! It also passes on the level of optimization, links the unoptimized program so that it starts sooner, and chooses how
+//! many of this crate's tests run at once.
 
 #![allow(clippy::disallowed_methods, reason = "runs at build time")]
 
@@ -10,6 +11,10 @@ use std::process::Command;
 /// File in published crates with the commit that they were made from.
 const PACKAGED: &str = ".cargo_vcs_info.json";
 const DIGITS: usize = 10;
+/// Most tests of this crate wait for the timers of real processes. With one test for each core, the cores mostly idle.
+const TESTS_PER_CORE: usize = 4;
+/// Each test starts up to a few nodes, so this bounds the memory and the open files on a machine with many cores.
+const TESTS_AT_ONCE_MAX: usize = 64;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
@@ -21,6 +26,19 @@ fn main() {
     if has_fixed_address() {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
+    set_test_threads();
+}
+
+/// Sets the test harness's number of threads, unless the user has. Cargo passes a build script's variables to the tests
+/// of that package only. `.cargo/config.toml` could name only a fixed number, for all machines and all crates.
+fn set_test_threads() {
+    println!("cargo::rerun-if-env-changed=RUST_TEST_THREADS");
+    if std::env::var_os("RUST_TEST_THREADS").is_some() {
+        return;
+    }
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    let threads = (cores * TESTS_PER_CORE).min(TESTS_AT_ONCE_MAX);
+    println!("cargo::rustc-env=RUST_TEST_THREADS={threads}");
 }
 
 /// Whether to link at a fixed address. Otherwise the loader adjusts 600 000 pointers at each start of the unoptimized

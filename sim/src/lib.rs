@@ -62,7 +62,12 @@ pub use faults::plan::Target;
 pub use in_turmoil::{TurmoilCluster, add_to_turmoil};
 pub use strandline_testbed::{life, workers};
 
-/// Compiles the README's examples, and runs its simulated test.
+/// Compiles the README's example.
 #[cfg(doctest)]
 #[doc = include_str!("../../README.md")]
 struct Readme;
+
+/// Runs the manual's simulated test.
+#[cfg(doctest)]
+#[doc = include_str!("../../ops/docs/develop/simulation.md")]
+struct Manual;
