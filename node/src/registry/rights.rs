@@ -1,4 +1,4 @@
-//! Access rights in the registry (`ops/docs/operate/security.md`).
+//! Access rights in the registry (`ops/docs/reference/permissions.md`).
 
 use super::Call;
 use super::error::RegistryError;

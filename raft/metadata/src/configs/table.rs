@@ -44,7 +44,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .doc(
             "Cleanup policy for old segments. delete: removed once they exceed the retention time or \
             size. compact: only the last record of each key is kept; records without a key are refused. \
-            Both can be combined. An empty value keeps all records, and needs metadata version 13.",
+            Both can be combined. An empty value keeps all records.",
         )
         .list()
         .synonym("log.cleanup.policy")

@@ -1,4 +1,4 @@
-//! The result of a load run, as JSON and as text. `ops/docs/operate/performance.md` documents the JSON fields, which
+//! The result of a load run, as JSON and as text. `ops/docs/operate/load-testing.md` documents the JSON fields, which
 //! keep their names.
 
 use super::engine::Measured;
