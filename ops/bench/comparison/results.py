@@ -113,6 +113,15 @@ def best(found: Round, measure: str, system: str, figure: str) -> float | None:
     return max(values) if figure == "mb_per_s" else min(values)
 
 
+def round_ratio(found: Round, each: Comparison) -> float | None:
+    """Above 1 if Strandline won the round. None if a measurement failed."""
+    ours = best(found, each.measure, "strandline", each.figure)
+    theirs = best(found, each.their_measure or each.measure, each.theirs, each.figure)
+    if not (ours and theirs):
+        return None
+    return theirs / ours if each.less_is_better else ours / theirs
+
+
 def comparable(runs: list[Run], new: Run) -> list[Run]:
     """The runs that may share a table with a new one: those of its machine and its builds."""
     return [run for run in runs if (run.machine, run.boot_id, run.build) == (new.machine, new.boot_id, new.build)
@@ -180,14 +189,21 @@ class Results:
         return Spread.of(taken) if taken else None
 
     def counted_rounds(self, each: Comparison) -> list[Round]:
-        """The warm rounds, and the cold ones in which Kafka reached its warm median: the rule on warm-up must not cost it a good result."""
+        """The warm rounds, and the cold ones in which Kafka reached its warm median, in its own figure or in the ratio.
+
+        The rule on warm-up must neither cost Kafka a good result nor spare Strandline a bad one.
+        """
         warm = self.spread(each.measure, each.theirs, each.figure)
         if not warm or not each.theirs.startswith("kafka"):
             return self.rounds
+        warm_ratios = [ratio for found in self.rounds if (ratio := round_ratio(found, each))]
         counted = list(self.rounds)
         for found in self.cold_rounds:
             cold = best(found, each.measure, each.theirs, each.figure)
-            if cold is not None and (cold <= warm.median if each.less_is_better else cold >= warm.median):
+            ratio = round_ratio(found, each)
+            kafka_did_well = cold is not None and (cold <= warm.median if each.less_is_better else cold >= warm.median)
+            strandline_did_badly = ratio and warm_ratios and ratio <= statistics.median(warm_ratios)
+            if kafka_did_well or strandline_did_badly:
                 counted.append(found)
         return counted
 
@@ -199,14 +215,7 @@ class Results:
 
     def ratios(self, each: Comparison) -> list[float]:
         """Of the two figures of each round, since machines change from one minute to the next."""
-        ratios = []
-        for found in self.counted_rounds(each):
-            ours = best(found, each.measure, "strandline", each.figure)
-            theirs = best(found, each.their_measure or each.measure, each.theirs, each.figure)
-            if ours and theirs:
-                ratio = ours / theirs
-                ratios.append(1 / ratio if each.less_is_better else ratio)
-        return ratios
+        return [ratio for found in self.counted_rounds(each) if (ratio := round_ratio(found, each))]
 
     def ratio(self, each: Comparison) -> Spread | None:
         """None if the rounds disagree too much to mean anything."""

@@ -96,6 +96,11 @@ class TurnsOfKafka(unittest.TestCase):
         self.assertEqual(found.ours(PRODUCE), Spread(190, 185, 195))
         self.assertIn("further rounds", " ".join(page.headline(found).split()))
 
+    def test_a_cold_round_counts_if_strandline_was_slower_still(self) -> None:
+        found = results(produced(200, 180), cold=(produced(100, 170),))
+        self.assertEqual(found.ours(PRODUCE), Spread(150, 100, 200))
+        self.assertEqual(found.verdict(PRODUCE), Verdict.EQUAL)
+
     def test_a_cold_round_counts_for_neither_system_if_kafka_was_slow(self) -> None:
         found = results(produced(185, 180), cold=(produced(225, 90),))
         self.assertEqual(found.theirs(PRODUCE), Spread(180, 180, 180))
