@@ -76,7 +76,7 @@ fn main() -> ExitCode {
                 (KAFKA_PAGE, write_kafka_tables),
             ],
         ),
-        ["proto"] => match proto::generate(&root()) {
+        ["proto"] => match proto::generate(root()) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("{error}");
