@@ -1,8 +1,13 @@
-// Takes the pictures of the dashboard that the manual shows:
-//   node ops/tests/browser/pictures.mjs target/release/strandline ops/docs/images    (after ops/tests/browser/run, which installs Playwright)
-//   pngquant --ext .png --force 64 ops/docs/images/dashboard-*.png
+// Takes the PNG pictures that the README and the manual show. It needs strandline-sim next to the binary, and Playwright,
+// which ops/tests/browser/run installs:
+//   node ops/tests/browser/pictures.mjs target/debug/strandline ops/docs/images
+//   pngquant --ext .png --force 128 ops/docs/images/*.png
 
-import { join, resolve } from "node:path";
+import { execFileSync } from "node:child_process";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { dirname, join, resolve } from "node:path";
+import { pathToFileURL } from "node:url";
 import { call, orderSchemas, start, traffic } from "./cluster.mjs";
 import { launch, openPage } from "./page.mjs";
 
@@ -15,7 +20,8 @@ const EVENTS = [
   { client: "client_D", type: "view", quantity: 3, createdAt: 1705314600123 },
 ];
 
-const cluster = await start(binary);
+const reports = mkdtempSync(join(tmpdir(), "strandline-pictures-"));
+let cluster = await start(binary);
 const browser = await launch();
 const page = await openPage(browser);
 page.setDefaultTimeout(60_000);
@@ -26,8 +32,28 @@ async function go(hash) {
   await page.waitForSelector(".live.live");
 }
 
+/// Takes a picture of a report that a command has written into `reports`.
+async function shootReport(name, width, height) {
+  await page.setViewportSize({ width, height });
+  await page.goto(pathToFileURL(join(reports, `${name}.html`)).href);
+  await seconds(1);
+  await page.screenshot({ path: join(images, `${name}.png`) });
+}
+
 let moving;
 try {
+  // The README shows the demonstration as a new user sees it, on a cluster that does nothing else.
+  await go("");
+  await page.getByLabel("Payments per minute", { exact: true }).fill("30000");
+  await page.getByRole("button", { name: "Start the demonstration" }).click();
+  await page.setViewportSize({ width: 1280, height: 764 });
+  await seconds(70);
+  await shot("demo-light");
+  await page.setViewportSize({ width: 1280, height: 860 });
+  await page.goto("about:blank");
+  await cluster.stop();
+
+  cluster = await start(binary);
   await call("POST", `${cluster.http(1)}/v1/topics`, { name: TOPIC, partitions: 6, replicationFactor: 3 });
   moving = traffic(cluster, TOPIC, 6);
   await go("");
@@ -62,13 +88,6 @@ try {
   await page.waitForFunction(() => document.querySelector('[data-node="3"]')?.textContent.includes("Serving"));
   await moving.stop();
 
-  await go("");
-  await page.getByLabel("Payments per minute", { exact: true }).fill("60000");
-  await page.getByRole("button", { name: "Start the demonstration" }).click();
-  await seconds(45);
-  await shot("demo-light");
-  await page.getByRole("button", { name: "Stop the demonstration" }).click();
-
   for (const event of EVENTS) await call("POST", `${cluster.http(1)}/api/events`, event);
   await go("ingest");
   await page.fill("textarea", JSON.stringify(EVENTS, null, 2));
@@ -76,8 +95,18 @@ try {
   await page.waitForSelector("[data-testid=answer]");
   await page.locator('table[aria-label="Aggregates"] tbody tr').nth(2).waitFor();
   await shot("ingest-light");
+  await page.goto("about:blank");
+
+  const search = ["--via", "grpc", "--topic", TOPIC, "--rate", "1000", "--duration", "4s", "--warmup", "1s", "--find-limit"];
+  await cluster.run("bench", "load", ...search, "--html", join(reports, "bench-load.html"));
+  await shootReport("bench-load", 1100, 1300);
+
+  const timeline = join(reports, "simulation-timeline.html");
+  execFileSync(join(dirname(binary), "strandline-sim"), ["run", "--seed", "7", "--seconds", "20", "--timeline", timeline]);
+  await shootReport("simulation-timeline", 1500, 1100);
 } finally {
   await moving?.stop();
   await browser.close();
   await cluster.stop();
+  rmSync(reports, { recursive: true });
 }
