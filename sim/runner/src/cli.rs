@@ -48,8 +48,8 @@ Examples:
     /// Run the seeds of a file again, one line of `run` options each.
     #[command(after_help = "\
 Examples:
-  strandline-sim regressions sim/seeds.txt
-  strandline-sim regressions sim/seeds.txt --jobs 1")]
+  strandline-sim regressions runs.txt
+  strandline-sim regressions runs.txt --jobs 1")]
     Regressions(Regressions),
 
     /// List all scenarios.

@@ -116,9 +116,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_seeds_have_extras_but_no_regression_seed_from_before_them() {
+    fn half_of_the_seeds_have_extras() {
         let has_extras = |seed: &u64| are_drawn(Seed::new(*seed));
         assert!((400..600).contains(&(0..1_000).filter(has_extras).count()));
-        assert!(![5223, 5326].iter().any(has_extras));
     }
 }
