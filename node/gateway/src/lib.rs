@@ -33,5 +33,7 @@ pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
 pub use http::event::ExportedRecord;
 pub use http::preview;
+#[doc(hidden)]
+pub use private_producers::checks_records;
 pub use server::serve;
 pub use strandline_input as input;

@@ -9,8 +9,9 @@ use crate::http::problem::Problem;
 use crate::lanes::{Lanes, Topics};
 use axum::http::StatusCode;
 use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, TopicDescription, Transaction};
+use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, Transaction};
 
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
@@ -24,13 +25,17 @@ const LIMITS: [(&str, i64); 5] = [
     ("message.timestamp.difference.max.ms", i64::MAX),
 ];
 
-/// Whether a topic refuses records for their schema id, delivery time, timestamp or size.
-pub(crate) fn checks_records(topic: &TopicDescription) -> bool {
-    let is_set = |key: &str| topic.configs.get(key).is_some_and(|value| value == "true");
-    let has_limits = LIMITS
+/// The keys that check single records if they are `true`.
+const SWITCHES: [&str; 2] = ["confluent.key.schema.validation", "confluent.value.schema.validation"];
+
+/// Whether a topic with these settings refuses records for their schema id, delivery time, timestamp or size.
+///
+/// The gateway cannot depend on the table of topic keys, so `ops/cli/tests/record_checks.rs` compares the two.
+pub fn checks_records(configs: &BTreeMap<String, String>) -> bool {
+    let has_limit = LIMITS
         .iter()
-        .any(|(key, none)| topic.configs.get(*key).is_some_and(|limit| limit.parse::<i64>() != Ok(*none)));
-    has_limits || is_set("confluent.value.schema.validation") || is_set("confluent.key.schema.validation")
+        .any(|(key, no_limit)| configs.get(*key).is_some_and(|limit| limit.parse::<i64>() != Ok(*no_limit)));
+    has_limit || SWITCHES.iter().any(|key| configs.get(*key).is_some_and(|value| value == "true"))
 }
 
 pub(crate) fn topics_of(records: &[Draft]) -> Topics {

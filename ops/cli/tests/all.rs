@@ -45,6 +45,7 @@ mod operations;
 mod postgres;
 mod queue;
 mod queue_recovery;
+mod record_checks;
 mod recover;
 mod registry;
 mod released_data;

@@ -295,7 +295,7 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
             if let Some(partition) = partitions.get(&record.topic) {
                 check_partition(app, &found, *partition).await?;
             }
-            is_checked |= checks_records(&found);
+            is_checked |= checks_records(&found.configs);
             wants_ids |= sender_id::is_wanted(&found);
             looked = Some(&record.topic);
         }

@@ -10,17 +10,10 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, FetchRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::{is_on_every_cluster, selects};
 use strandline_kafka::requests::fetch;
-use strandline_metadata::configs::checks_schema_ids;
+use strandline_metadata::configs::{RecordCheck, checks_schema_ids, keys_that_refuse};
 use strandline_metadata::links::LinkKind;
 use strandline_record::RecordPart;
 use strandline_wire::v1::LinkCheckTopic;
-
-/// The settings with which Kafka refuses records because of their timestamps.
-const TIMESTAMP_LIMITS: [&str; 3] = [
-    "message.timestamp.after.max.ms",
-    "message.timestamp.before.max.ms",
-    "message.timestamp.difference.max.ms",
-];
 
 /// Bytes by topic and partition.
 type Sizes = BTreeMap<String, BTreeMap<i32, u64>>;
@@ -171,7 +164,7 @@ impl Survey<'_> {
             stale.extend((settings.is_compacted() && is_short && !self.link.hold_deletes).then_some(name));
             let limits =
                 |key| settings.get(key).and_then(|ms| ms.parse::<i64>().ok()).is_some_and(|ms| ms < i64::MAX);
-            timed.extend(TIMESTAMP_LIMITS.into_iter().any(limits).then_some(name));
+            timed.extend(keys_that_refuse(RecordCheck::Timestamp).any(limits).then_some(name));
             let checks = |part| checks_schema_ids(&wanted.configs, part);
             validated.extend((checks(RecordPart::Key) || checks(RecordPart::Value)).then_some(name));
             dropped.extend(wanted.dropped.iter().map(|key| key.escape_debug().to_string()));

@@ -50,8 +50,23 @@ pub struct ConfigKey {
     pub broker_key: &'static str,
     /// Set if a node's configuration has `broker_key`.
     pub node_default: Option<NodeDefault>,
+    /// Set if the key can make a leader refuse a record. The default refuses none.
+    pub refuses: Option<RecordCheck>,
     /// Writes a valid value into the settings.
     fill: fn(&mut TopicSettings, &str),
+}
+
+/// The property of a single record for which a leader may refuse it, and with it the whole batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordCheck {
+    /// The header `deliver-at`.
+    DeliveryTime,
+    /// A compacted topic needs a key.
+    MissingKey,
+    SchemaId,
+    /// The size after decompression.
+    Size,
+    Timestamp,
 }
 
 /// How a node's default applies to topics that do not set the key.
@@ -105,6 +120,11 @@ pub const INTAKE_SINCE: MetadataVersion = MetadataVersion::V13;
 /// Whether a key with this value has an effect, or is only stored.
 pub fn has_effect(key: &str, _value: &str) -> bool {
     TOPIC_CONFIGS.iter().any(|row| row.name == key)
+}
+
+/// Returns the keys that can make a leader refuse a record because of `check`.
+pub fn keys_that_refuse(check: RecordCheck) -> impl Iterator<Item = &'static str> {
+    TOPIC_CONFIGS.iter().filter(move |row| row.refuses == Some(check)).map(|row| row.name)
 }
 
 /// Whether a request succeeds without this setting while the cluster's metadata version is too old for it.

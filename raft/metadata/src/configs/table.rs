@@ -7,7 +7,7 @@ use super::schema_ids::{
     KEY_SCHEMA_VALIDATION, KEY_SUBJECT_NAME_STRATEGY, STRATEGIES, TOPIC_NAME, VALUE_SCHEMA_VALIDATION,
     VALUE_SUBJECT_NAME_STRATEGY,
 };
-use super::{ConfigKey, NodeDefault, TopicSettings, dedup_key, millionths};
+use super::{ConfigKey, NodeDefault, RecordCheck, TopicSettings, dedup_key, millionths};
 use crate::version::MetadataVersion as V;
 use std::time::Duration;
 use strandline_record::{CompactionConfig, Compression, DedupConfig, FlushMode, TimestampType};
@@ -48,6 +48,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .list()
         .synonym("log.cleanup.policy")
+        .refuses(RecordCheck::MissingKey)
         .fill(|s, v| {
             s.deletes = v.contains("delete");
             s.log.compaction = v.contains("compact").then(CompactionConfig::default);
@@ -68,20 +69,24 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             than 2 MiB get at most level 9.",
         )
         .optional(),
-    key(KEY_SCHEMA_VALIDATION, V::V5, Boolean, "false").doc(
-        "Whether records are refused unless their key is null or has the id of a schema that is \
+    key(KEY_SCHEMA_VALIDATION, V::V5, Boolean, "false")
+        .doc(
+            "Whether records are refused unless their key is null or has the id of a schema that is \
             registered under the subject of confluent.key.subject.name.strategy. Only the id is checked, \
             not the data.",
-    ),
+        )
+        .refuses(RecordCheck::SchemaId),
     key(KEY_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME).doc(
         "The subject of the keys' schemas. TopicNameStrategy: TOPIC-key. RecordNameStrategy: the full \
             name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
     ),
-    key(VALUE_SCHEMA_VALIDATION, V::V5, Boolean, "false").doc(
-        "Whether records are refused unless their value is null or has the id of a schema that is \
+    key(VALUE_SCHEMA_VALIDATION, V::V5, Boolean, "false")
+        .doc(
+            "Whether records are refused unless their value is null or has the id of a schema that is \
             registered under the subject of confluent.value.subject.name.strategy. Only the id is checked, \
             not the data.",
-    ),
+        )
+        .refuses(RecordCheck::SchemaId),
     key(VALUE_SUBJECT_NAME_STRATEGY, V::V5, Choice(STRATEGIES), TOPIC_NAME).doc(
         "The subject of the values' schemas. TopicNameStrategy: TOPIC-value. RecordNameStrategy: the full \
             name of the schema's record. TopicRecordNameStrategy: TOPIC- and that name.",
@@ -123,6 +128,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             groups; 0: the header has no meaning. It is added to retention.ms. Must be set when the topic \
             is created, and can then only be raised. Cannot be combined with compaction.",
         )
+        .refuses(RecordCheck::DeliveryTime)
         .fill(|s, v| s.log.delay_max_ms = number(v)),
     key(DEAD_LETTERS_ENABLE, V::V4, Boolean, "false")
         .doc(
@@ -188,6 +194,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             from metadata version 13 on.",
         )
         .optional()
+        .refuses(RecordCheck::Size)
         .fill(|s, v| s.intake.record_bytes_max = v.parse::<usize>().ok().filter(|bytes| *bytes < (256 << 20))),
     key(MAX_MESSAGE_BYTES, V::V1, between(1024, 60 << 20), "1048588")
         .doc(
@@ -206,6 +213,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .optional()
         .synonym("log.message.timestamp.after.max.ms")
+        .refuses(RecordCheck::Timestamp)
         .fill(|s, v| s.intake.after_max_ms = limit(v)),
     key("message.timestamp.before.max.ms", V::V2, at_least(0), "9223372036854775807")
         .doc(
@@ -215,6 +223,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .optional()
         .synonym("log.message.timestamp.before.max.ms")
+        .refuses(RecordCheck::Timestamp)
         .fill(|s, v| s.intake.before_max_ms = limit(v)),
     key("message.timestamp.difference.max.ms", V::V2, at_least(0), "9223372036854775807")
         .doc(
@@ -223,6 +232,7 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .optional()
         .synonym("log.message.timestamp.difference.max.ms")
+        .refuses(RecordCheck::Timestamp)
         .fill(|s, v| {
             s.intake.after_max_ms = s.intake.after_max_ms.or(limit(v));
             s.intake.before_max_ms = s.intake.before_max_ms.or(limit(v));
@@ -356,6 +366,7 @@ const fn key(name: &'static str, since: V, kind: ConfigKind, default: &'static s
         kafka_min: None,
         broker_key: name,
         node_default: None,
+        refuses: None,
         fill: |_, _| {},
     }
 }
@@ -383,6 +394,10 @@ impl ConfigKey {
 
     const fn node_default(self, scope: NodeDefault, broker_key: &'static str) -> Self {
         Self { node_default: Some(scope), broker_key, ..self }
+    }
+
+    const fn refuses(self, check: RecordCheck) -> Self {
+        Self { refuses: Some(check), ..self }
     }
 
     const fn fill(self, fill: fn(&mut TopicSettings, &str)) -> Self {
