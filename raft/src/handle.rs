@@ -22,6 +22,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use strandline_metadata::version::ORDERED_PROPOSALS_SINCE;
 use strandline_metadata::{Command, Image, MetadataVersion, ProposalOrder, Response};
 use strandline_storage::disk::Disk;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -364,7 +365,7 @@ impl Inner {
                 | Command::AlterCredentials { .. }
                 | Command::AlterAcls { .. }
         );
-        if !is_exposed || image.metadata_version < MetadataVersion::V2 {
+        if !is_exposed || image.metadata_version < ORDERED_PROPOSALS_SINCE {
             return command;
         }
         let order = ProposalOrder {

@@ -8,7 +8,8 @@ use crate::env::metadata::PROPOSE_DEADLINE;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::access::CLUSTER_SECRET;
-use strandline_metadata::{Command, CredentialChange, MetadataVersion, ScramCredential, ScramMechanism};
+use strandline_metadata::version::ACCESS_CONTROL_SINCE;
+use strandline_metadata::{Command, CredentialChange, ScramCredential, ScramMechanism};
 use tokio_util::sync::CancellationToken;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -56,7 +57,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
 /// Proposes a secret if the cluster has none. The first one that is agreed on stays.
 async fn agree_on_secret(access: &Access) {
     let image = access.metadata.image();
-    let can_have_one = image.cluster_id.is_some() && image.metadata_version >= MetadataVersion::V3;
+    let can_have_one = image.cluster_id.is_some() && image.metadata_version >= ACCESS_CONTROL_SINCE;
     if !can_have_one || super::login::cluster_secret(&image).is_some() {
         return;
     }

@@ -40,7 +40,8 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_bucket::Bucket;
 use strandline_metadata::tier::TIERS_SINCE;
-use strandline_metadata::{Image, MetadataVersion, TopicConfigs};
+use strandline_metadata::version::NODE_TOPIC_DEFAULTS_SINCE;
+use strandline_metadata::{Image, TopicConfigs};
 use strandline_raft::{MembershipError, RaftHandle};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 use strandline_storage::Store;
@@ -117,7 +118,7 @@ impl Context {
     /// created, so an older topic without a key has the built-in value. A shorter retention in a node's
     /// configuration must not delete its records.
     pub fn own_topic_defaults(&self, image: &Image) -> &TopicConfigs {
-        &self.topic_defaults[usize::from(image.metadata_version < MetadataVersion::V2)]
+        &self.topic_defaults[usize::from(image.metadata_version < NODE_TOPIC_DEFAULTS_SINCE)]
     }
 
     /// The defaults in force: those of the cluster, otherwise this node's. Pass the image from which the topic is,

@@ -13,9 +13,11 @@ use strandline_core::controller::placement::{self, PlacementError};
 use strandline_core::controller::reassignment::{self, DrainProgress};
 use strandline_metadata::machine::MAX_REPLICAS;
 use strandline_metadata::quotas::{self, QuotaEntity};
-use strandline_metadata::{
-    Command, Image, MetadataVersion, Rejection, Response, Topic, TopicConfigs, TopicSettings, configs,
+use strandline_metadata::version::{
+    AWAITED_REPLICAS_SINCE, INHERITED_CONFIGS_SINCE, INTENDED_REPLICAS_SINCE, NODE_TOPIC_DEFAULTS_SINCE,
+    ORDERED_REASSIGNMENTS_SINCE,
 };
+use strandline_metadata::{Command, Image, Rejection, Response, Topic, TopicConfigs, TopicSettings, configs};
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_wire::peer::ForgetRequest;
 
@@ -100,7 +102,7 @@ impl Controller {
         let intended = if grows { wanted } else { replication };
         let mut settings = config.agreed_topic_defaults(intended as u32);
         let inherited = settings.keys().filter(|key| !new.configs.contains_key(&***key)).cloned().collect();
-        if image.metadata_version < MetadataVersion::V2 {
+        if image.metadata_version < NODE_TOPIC_DEFAULTS_SINCE {
             settings.extend(config.topic_defaults());
         }
         check_many_keys(&new.configs)?;
@@ -324,7 +326,7 @@ impl Controller {
                 self.check_room(&image, copies).await?;
                 reassignment::order(&image, tp, target)
             }
-            None if image.metadata_version >= MetadataVersion::V3 => {
+            None if image.metadata_version >= ORDERED_REASSIGNMENTS_SINCE => {
                 Command::OrderReassignment { tp, target: None }
             }
             None => {
@@ -506,12 +508,13 @@ pub(crate) fn removal_cancelled(id: BrokerId) -> ServeError {
 /// metadata version 4 it would show partitions as under-replicated for which it has no nodes.
 fn can_record(image: &Image, replicas: usize) -> bool {
     let version = image.metadata_version;
-    version >= MetadataVersion::V4 || version >= MetadataVersion::V3 && replicas <= image.brokers.size()
+    version >= AWAITED_REPLICAS_SINCE
+        || version >= INTENDED_REPLICAS_SINCE && replicas <= image.brokers.size()
 }
 
 /// Returns the command that marks settings as inherited from the nodes' configuration, once all nodes know it.
 fn mark_inherited(image: &Image, topic: TopicId, keys: &BTreeSet<Arc<str>>) -> Option<Command> {
-    let is_known = image.metadata_version >= MetadataVersion::V4;
+    let is_known = image.metadata_version >= INHERITED_CONFIGS_SINCE;
     (is_known && !keys.is_empty()).then(|| Command::InheritConfigs { topic, keys: keys.clone() })
 }
 
@@ -581,6 +584,7 @@ fn placement_error(error: PlacementError) -> ServeError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use strandline_metadata::MetadataVersion;
 
     #[test]
     fn a_minimum_above_the_number_of_replicas_is_refused_until_the_cluster_limits_it() {

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::{LogEndReport, most_complete_replica, unclean_election_command};
-use strandline_metadata::{Command, Election, Image, MetadataVersion, Partition, Rejection, Response};
+use strandline_metadata::version::LOG_END_REPORTS_SINCE;
+use strandline_metadata::{Command, Election, Image, Partition, Rejection, Response};
 use strandline_record::{BrokerId, Offset, TopicPartition};
 
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -67,7 +68,7 @@ impl Controller {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = leaderless(&image, tp)?;
-        if image.metadata_version < MetadataVersion::V2 {
+        if image.metadata_version < LOG_END_REPORTS_SINCE {
             return Err(ServeError::InvalidRequest(
                 "nodes report their log ends from metadata version 2 on; run `strandline cluster upgrade` when all \
                  nodes run this release"
@@ -101,7 +102,7 @@ impl Controller {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = leaderless(&image, tp)?;
-        if image.metadata_version < MetadataVersion::V2 {
+        if image.metadata_version < LOG_END_REPORTS_SINCE {
             return self.force_any_election(&image, tp).await;
         }
         let reports = self.log_ends(&image, tp, partition).await;

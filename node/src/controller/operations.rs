@@ -12,6 +12,9 @@ use std::time::Duration;
 use strandline_core::controller::reassignment::{self, DrainProgress};
 use strandline_core::controller::rebalance::{self, Sizes};
 use strandline_core::controller::restoration;
+use strandline_metadata::version::{
+    CORDON_SINCE, INTENDED_REPLICAS_SINCE, ORDERED_REASSIGNMENTS_SINCE, STANDBY_SINCE,
+};
 use strandline_metadata::{Command, Delta, Image, MetadataVersion, Rejection, Response, machine};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 use strandline_wire::peer::ReportRequest;
@@ -54,7 +57,7 @@ impl Controller {
     ) -> Result<Vec<Move>, ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
-        needs_version_3(&image, "changing the number of replicas")?;
+        require_version(&image, "changing the number of replicas", INTENDED_REPLICAS_SINCE)?;
         let known = image.topic_by_name(topic).ok_or_else(|| ServeError::UnknownTopic(topic.to_owned()))?;
         let id = known.id;
         let nodes = image.brokers.values().filter(|broker| !broker.draining).count();
@@ -80,7 +83,7 @@ impl Controller {
     /// Sets whether a node is cordoned. A cordoned node keeps its replicas and gets no new ones.
     pub async fn cordon(&self, id: BrokerId, cordoned: bool) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
-        needs_version_3(&self.context.image(), "cordoning a node")?;
+        require_version(&self.context.image(), "cordoning a node", CORDON_SINCE)?;
         self.propose_all(vec![Command::SetCordoned { id, cordoned }]).await
     }
 
@@ -93,7 +96,7 @@ impl Controller {
         let command = match replicas {
             true => Command::SetDraining { id, draining: true },
             false => {
-                needs_version_3(&image, "draining a node of its leadership only")?;
+                require_version(&image, "draining a node of its leadership only", STANDBY_SINCE)?;
                 Command::SetStandby { id, standby: true }
             }
         };
@@ -140,7 +143,7 @@ impl Controller {
     pub async fn undrain(&self, id: BrokerId) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let mut commands = vec![Command::SetDraining { id, draining: false }];
-        if self.context.image().metadata_version >= MetadataVersion::V3 {
+        if self.context.image().metadata_version >= STANDBY_SINCE {
             commands.push(Command::SetStandby { id, standby: false });
         }
         let image = self.context.image();
@@ -255,7 +258,7 @@ impl Controller {
             None => None,
         };
         let concerns = |tp: &TopicPartition| only.is_none_or(|only| only == tp.topic);
-        let commands: Vec<Command> = match image.metadata_version >= MetadataVersion::V3 {
+        let commands: Vec<Command> = match image.metadata_version >= ORDERED_REASSIGNMENTS_SINCE {
             true => {
                 let ordered = image.replication.iter().flat_map(|(topic, replication)| {
                     let numbers = replication.ordered.keys();
@@ -318,15 +321,16 @@ fn count_cancelled(answers: Vec<Response>) -> Result<usize, ServeError> {
     Ok(cancelled)
 }
 
-pub(super) fn needs_version_3(image: &Image, what: &str) -> Result<(), ServeError> {
-    match image.metadata_version >= MetadataVersion::V3 {
-        true => Ok(()),
-        false => Err(ServeError::InvalidRequest(format!(
-            "{what} needs metadata version 3, and the cluster uses version {}; when all nodes run this release, run \
-             `strandline cluster upgrade`",
-            image.metadata_version
-        ))),
+/// Refuses the operation `what` while the cluster uses a metadata version before `since`.
+fn require_version(image: &Image, what: &str, since: MetadataVersion) -> Result<(), ServeError> {
+    if image.metadata_version >= since {
+        return Ok(());
     }
+    Err(ServeError::InvalidRequest(format!(
+        "{what} needs metadata version {since}, and the cluster uses version {}; when all nodes run this release, run \
+         `strandline cluster upgrade`",
+        image.metadata_version
+    )))
 }
 
 /// Applies a command to a copy of the image, which is cheap.

@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::reassignment;
-use strandline_metadata::{Broker, Command, Image, MetadataVersion, Rejection};
+use strandline_metadata::version::GIVEN_UP_REPLICAS_SINCE;
+use strandline_metadata::{Broker, Command, Image, Rejection};
 use strandline_record::{BrokerId, TopicPartition};
 
 const DEADLINE: Duration = Duration::from_secs(15);
@@ -199,7 +200,7 @@ fn commands(image: &Image, change: &Move, has_successor: bool) -> Vec<Command> {
     let at_once = Command::SetReplicas { tp, partition_epoch, replicas: change.to.clone() };
     // The first is rejected if too few replicas are in sync, or if the partition has just changed. The second then keeps
     // `min.insync.replicas` as it is, which the removal of a drained node would lower.
-    match image.metadata_version >= MetadataVersion::V4 {
+    match image.metadata_version >= GIVEN_UP_REPLICAS_SINCE {
         true => vec![at_once, later],
         false => vec![at_once],
     }

@@ -16,7 +16,8 @@ use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::configs::{self, CLUSTER_DEFAULTS_SINCE};
-use strandline_metadata::{Command, Image, MetadataVersion, NodeConfigs, Rejection};
+use strandline_metadata::version::NODE_CONFIGS_SINCE;
+use strandline_metadata::{Command, Image, NodeConfigs, Rejection};
 use strandline_record::BrokerId;
 
 const COPY_RATE: &str = "replica.copy.bytes.per.second";
@@ -277,7 +278,7 @@ async fn command_for(context: &Context, change: SettingsChange) -> Result<Option
     let (what, needed) = if set.keys().any(|key| is_topic_default(key)) {
         ("the defaults of topics", CLUSTER_DEFAULTS_SINCE)
     } else {
-        ("settings of running nodes", MetadataVersion::V4)
+        ("settings of running nodes", NODE_CONFIGS_SINCE)
     };
     if image.metadata_version < needed {
         return Err(ServeError::InvalidRequest(format!(

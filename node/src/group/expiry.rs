@@ -4,7 +4,8 @@ use super::Groups;
 use crate::context::Context;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::{Command, Image, MetadataVersion};
+use strandline_metadata::version::OFFSET_EXPIRY_SINCE;
+use strandline_metadata::{Command, Image};
 
 /// Kafka's default: 7 days.
 const DEFAULT_RETENTION: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -24,7 +25,7 @@ impl Groups {
         let clock_ms = image.offset_clock.now_ms();
         let retention_ms = retention.as_millis() as u64;
         let mut watch = self.expiry.lock();
-        if image.metadata_version < MetadataVersion::V2 {
+        if image.metadata_version < OFFSET_EXPIRY_SINCE {
             watch.look(clock_ms, now_ms);
             return;
         }

@@ -13,9 +13,10 @@ use aws_lc_rs::digest;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::group::GroupError;
+use strandline_metadata::version::ORDERED_PROPOSALS_SINCE;
 use strandline_metadata::{
-    Command, CommitMember, CommittedOffset, Delta, GroupEpoch, Image, MetadataVersion, ProposalOrder,
-    Rejection, Response, machine,
+    Command, CommitMember, CommittedOffset, Delta, GroupEpoch, Image, ProposalOrder, Rejection, Response,
+    machine,
 };
 use strandline_record::{Generation, TopicPartition};
 
@@ -124,7 +125,7 @@ impl Groups {
     fn order_of(&self, member: Option<&CommitMember>, sequence: Option<u64>) -> Option<ProposalOrder> {
         let image = self.context.image();
         let (member, sequence) =
-            member.zip(sequence).filter(|_| image.metadata_version >= MetadataVersion::V2)?;
+            member.zip(sequence).filter(|_| image.metadata_version >= ORDERED_PROPOSALS_SINCE)?;
         Some(ProposalOrder { proposer: proposer_of(member), sequence, seen: image.index })
     }
 

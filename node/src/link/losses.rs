@@ -8,7 +8,8 @@ use crate::error::ServeError;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use strandline_metadata::links::{Link, LinkNote, LinkTopicChange, LinkedTopic, MAX_LINK_CHANGES, TopicMark};
-use strandline_metadata::{Command, Image, MetadataVersion};
+use strandline_metadata::version::LINK_LOSSES_SINCE;
+use strandline_metadata::{Command, Image};
 use strandline_record::{Offset, TopicId, TopicPartition};
 
 /// Stores that offsets were deleted before they were copied here, or `back`. A partition has one note for each
@@ -20,7 +21,7 @@ pub async fn note_missed(
     back: bool,
 ) -> Result<(), ServeError> {
     let image = context.image();
-    let linked = image.links.topic(tp.topic).filter(|_| image.metadata_version >= MetadataVersion::V8);
+    let linked = image.links.topic(tp.topic).filter(|_| image.metadata_version >= LINK_LOSSES_SINCE);
     let Some(link) = linked.map(|linked| linked.link.clone()) else { return Ok(()) };
     let mut span = offsets;
     let mut remove = Vec::new();

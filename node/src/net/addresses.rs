@@ -2,6 +2,7 @@
 
 use crate::config::{ByListener, Listener, ListenerProtocol, ListenerSettings, NodeConfig, TlsListener};
 use std::sync::Arc;
+use strandline_metadata::version::{GATEWAY_ON_PEER_PORT_SINCE, NAMED_LISTENERS_SINCE};
 use strandline_metadata::{Broker, Image, MetadataVersion};
 use strandline_record::BrokerId;
 
@@ -38,7 +39,7 @@ impl Addresses {
     /// Whether the gateway inside this node reaches the others at their peer addresses, to which it then sends its
     /// callers' passwords. A release before metadata version 9 serves no gateways there.
     pub fn gateway_uses_peers(&self, version: MetadataVersion) -> bool {
-        version >= MetadataVersion::V9 && !self.keeps_to_grpc
+        version >= GATEWAY_ON_PEER_PORT_SINCE && !self.keeps_to_grpc
     }
 
     pub fn listeners(&self) -> &[Listener] {
@@ -48,7 +49,7 @@ impl Addresses {
     /// Returns the address at which the clients of one of this node's listeners reach a broker; `None` if the broker
     /// has no such listener.
     pub fn of(&self, listener: &Listener, image: &Image, broker: &Broker) -> Option<Arc<str>> {
-        let is_upgraded = image.metadata_version >= MetadataVersion::V9;
+        let is_upgraded = image.metadata_version >= NAMED_LISTENERS_SINCE;
         if broker.id == self.id {
             return Some(listener.advertised.to_string().into());
         }

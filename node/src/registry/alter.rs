@@ -9,7 +9,8 @@ use std::sync::Arc;
 use strandline_metadata::registry::{
     Mode, Refusal, Registry, Scope, ScopeChange, Settings, Subject, Versions,
 };
-use strandline_metadata::{AclOperation, Command, MetadataVersion, Response};
+use strandline_metadata::version::VALIDATE_NEW_SCHEMAS_SINCE;
+use strandline_metadata::{AclOperation, Command, Response};
 
 /// A change of a scope, as a client asks for it.
 #[derive(Debug)]
@@ -128,13 +129,13 @@ impl Call<'_> {
             }
             let after = ScopeView::of(&rehearsed.registry, scope.clone());
             // Nodes of earlier releases would neither apply this setting nor show it to a backup.
-            if image.metadata_version < MetadataVersion::V8
+            if image.metadata_version < VALIDATE_NEW_SCHEMAS_SINCE
                 && after.own.settings.contains_key(settings::key::VALIDATE_NEW_SCHEMAS)
             {
                 return Err(Code::NotPermitted.because(format!(
                     "validateNewSchemas needs metadata version {}: run `strandline cluster upgrade` when all nodes \
                      run this release",
-                    MetadataVersion::V8
+                    VALIDATE_NEW_SCHEMAS_SINCE
                 )));
             }
             let is_needed = after.own != before.own || matches!(edit, ScopeEdit::DeleteContext);

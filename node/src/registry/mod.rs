@@ -42,7 +42,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_metadata::registry::Subject;
-use strandline_metadata::{Command, Delta, Image, MetadataVersion, Rejection, Response, machine};
+use strandline_metadata::version::SCHEMA_REGISTRY_SINCE;
+use strandline_metadata::{Command, Delta, Image, Rejection, Response, machine};
 use strandline_metrics::Counter;
 use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout, timeout_at};
@@ -183,11 +184,11 @@ impl<'a> Call<'a> {
     async fn current(&self) -> Result<Arc<Image>, RegistryError> {
         self.registry.catch_up().await?;
         let image = self.registry.metadata.image();
-        if image.metadata_version < MetadataVersion::V5 {
+        if image.metadata_version < SCHEMA_REGISTRY_SINCE {
             return Err(Code::NotPermitted.because(format!(
                 "the schema registry needs metadata version {}, and this cluster uses {}: run `strandline cluster \
                  upgrade` when all nodes run this release",
-                MetadataVersion::V5,
+                SCHEMA_REGISTRY_SINCE,
                 image.metadata_version
             )));
         }

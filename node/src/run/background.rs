@@ -11,7 +11,7 @@ use crate::partition::orphans::Orphans;
 use crate::share::Shares;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::MetadataVersion;
+use strandline_metadata::version::SEGMENT_COMMITS_SINCE;
 
 /// Interval between checks of time-outs: lagging replicas, produce requests past their deadline, group
 /// sessions.
@@ -56,7 +56,7 @@ pub async fn follow_metadata(
             continue;
         }
         delta.full |= std::mem::take(&mut skipped);
-        if image.metadata_version >= MetadataVersion::V3 {
+        if image.metadata_version >= SEGMENT_COMMITS_SINCE {
             // From now on no node returns to a release that could not read such a journal.
             context.store.allow_segment_commits();
         }

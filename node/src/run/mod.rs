@@ -44,7 +44,7 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::MetadataVersion;
+use strandline_metadata::version::NAMED_LISTENERS_SINCE;
 use strandline_raft::io::Connect;
 use strandline_raft::{LogConfig, RaftConfig, RaftHandle};
 use strandline_storage::disk::Watchdog;
@@ -178,7 +178,7 @@ async fn run_node(
         let epoch = lifecycle::register(&context, cluster_id).await?;
         // Before the session, so that clients are never sent to the addresses of an earlier process.
         let publishing = lifecycle::publish_listeners(context.clone());
-        if context.image().metadata_version >= MetadataVersion::V9 {
+        if context.image().metadata_version >= NAMED_LISTENERS_SINCE {
             publishing.await;
         } else {
             tasks.spawn("listeners", publishing);

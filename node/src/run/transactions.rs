@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_core::transaction_timeouts::{ABORT_AGAIN_MS, Timeouts};
-use strandline_metadata::{Command, Image, MetadataVersion, Response};
+use strandline_metadata::version::TRANSACTION_LIMITS_SINCE;
+use strandline_metadata::{Command, Image, Response};
 use tokio::time::Instant;
 
 /// Interval between checks. A transaction is aborted at most two of them after its time-out.
@@ -36,7 +37,7 @@ pub async fn watch(context: Arc<Context>) {
         if !check.aborts.is_empty() {
             crate::env::spawn(abort(context.clone(), check.aborts));
         }
-        let may_store = now_ms >= next_store_ms && image.metadata_version >= MetadataVersion::V8;
+        let may_store = now_ms >= next_store_ms && image.metadata_version >= TRANSACTION_LIMITS_SINCE;
         if may_store && !image.transactions.is_empty() && context.raft.is_leader() {
             next_store_ms = now_ms + STORE_INTERVAL_MS;
             if !check.ages.is_empty() {

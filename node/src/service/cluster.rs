@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metadata::access::MAX_ACCESS_CHANGES;
 use strandline_metadata::quotas::{self, QuotaEntity, QuotaName};
+use strandline_metadata::version::ACCESS_CONTROL_SINCE;
 use strandline_metadata::{Acl, AclOperation, Command, Image, MetadataVersion, Rejection};
 
 /// The right to elect leaders and to reassign replicas.
@@ -81,7 +82,7 @@ impl Caller {
     /// Returns the newest image, if it can have users and rules.
     pub async fn access_image(&self) -> Result<Arc<Image>, ServeError> {
         let image = self.service.newest_image().await?;
-        check_version(&image, "users and ACLs", MetadataVersion::V3).map(|()| image)
+        check_version(&image, "users and ACLs", ACCESS_CONTROL_SINCE).map(|()| image)
     }
 
     /// Proposes a change of users or rules, and waits until this node shows it. The audit log records the change

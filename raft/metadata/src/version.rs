@@ -1,4 +1,4 @@
-//! The version of commands, fields and rules that a cluster uses.
+//! The version of commands, fields and rules that a cluster uses, and the first version of each feature.
 
 use serde::{Deserialize, Serialize};
 
@@ -34,6 +34,129 @@ impl MetadataVersion {
     /// The newest version that this build supports.
     pub const LATEST: Self = Self::V13;
 }
+
+// The first version of each feature. Code compares the cluster's version with these names, and not with numbers.
+
+/// The image remembers the topics that were deleted last.
+pub const DELETED_TOPICS_SINCE: MetadataVersion = MetadataVersion::V2;
+/// The image records the Raft index at which a broker was fenced.
+pub const FENCING_INDEX_SINCE: MetadataVersion = MetadataVersion::V2;
+/// The image records the former members of a partition's ISR and ELR.
+pub const FORMER_MEMBERS_SINCE: MetadataVersion = MetadataVersion::V2;
+/// The number of groups is limited.
+pub const GROUP_COUNT_LIMIT_SINCE: MetadataVersion = MetadataVersion::V2;
+/// Nodes report their log ends, so that an unclean election can choose the most complete log.
+pub const LOG_END_REPORTS_SINCE: MetadataVersion = MetadataVersion::V2;
+/// A topic's own `min.insync.replicas` is limited to the number of replicas. Before, only the default is limited.
+pub const MIN_INSYNC_LIMITED_SINCE: MetadataVersion = MetadataVersion::V2;
+/// A topic that does not set a key follows its node's default. Before, the default is copied into a new topic.
+pub const NODE_TOPIC_DEFAULTS_SINCE: MetadataVersion = MetadataVersion::V2;
+/// The memory for committed offsets is limited.
+pub const OFFSET_BYTES_LIMIT_SINCE: MetadataVersion = MetadataVersion::V2;
+/// A group with members may delete its offsets of topics to which it does not subscribe.
+pub const OFFSET_DELETION_BY_TOPIC_SINCE: MetadataVersion = MetadataVersion::V2;
+/// The committed offsets of an empty group expire.
+pub const OFFSET_EXPIRY_SINCE: MetadataVersion = MetadataVersion::V2;
+/// `Command::Ordered` keeps a late proposal from replacing a newer one.
+pub const ORDERED_PROPOSALS_SINCE: MetadataVersion = MetadataVersion::V2;
+
+/// Users, ACLs and the cluster's secret.
+pub const ACCESS_CONTROL_SINCE: MetadataVersion = MetadataVersion::V3;
+/// A registration describes the broker's process.
+pub const BROKER_PROCESS_SINCE: MetadataVersion = MetadataVersion::V3;
+/// A node can be cordoned.
+pub const CORDON_SINCE: MetadataVersion = MetadataVersion::V3;
+/// Topics record their intended number of replicas, which the controller restores.
+pub const INTENDED_REPLICAS_SINCE: MetadataVersion = MetadataVersion::V3;
+/// The image records which replicas have never been in sync.
+pub const NEW_REPLICAS_SINCE: MetadataVersion = MetadataVersion::V3;
+/// The image tells an operator's reassignments from the controller's.
+pub const ORDERED_REASSIGNMENTS_SINCE: MetadataVersion = MetadataVersion::V3;
+/// The journal may refer to batches in the segments.
+pub const SEGMENT_COMMITS_SINCE: MetadataVersion = MetadataVersion::V3;
+/// A node can be drained of its leaderships only.
+pub const STANDBY_SINCE: MetadataVersion = MetadataVersion::V3;
+
+/// A topic that asks for more replicas than there are nodes gets them when nodes join.
+pub const AWAITED_REPLICAS_SINCE: MetadataVersion = MetadataVersion::V4;
+/// A replica that was lost with its disk still counts for `min.insync.replicas`.
+pub const GIVEN_UP_REPLICAS_SINCE: MetadataVersion = MetadataVersion::V4;
+/// The memory for the members of all groups is limited.
+pub const GROUP_BYTES_LIMIT_SINCE: MetadataVersion = MetadataVersion::V4;
+/// Topics record which of their settings are inherited.
+pub const INHERITED_CONFIGS_SINCE: MetadataVersion = MetadataVersion::V4;
+/// A commit may have a negative offset.
+pub const NEGATIVE_COMMITS_SINCE: MetadataVersion = MetadataVersion::V4;
+/// Settings of running nodes.
+pub const NODE_CONFIGS_SINCE: MetadataVersion = MetadataVersion::V4;
+
+/// The schema registry, and ACLs for subjects.
+pub const SCHEMA_REGISTRY_SINCE: MetadataVersion = MetadataVersion::V5;
+
+/// Transactions.
+pub const TRANSACTIONS_SINCE: MetadataVersion = MetadataVersion::V6;
+
+/// Links to other clusters.
+pub const LINKS_SINCE: MetadataVersion = MetadataVersion::V7;
+
+/// An unclean election aborts the partition's open transactions.
+pub const ABORT_AFTER_ELECTION_SINCE: MetadataVersion = MetadataVersion::V8;
+/// A transaction may commit offsets with an earlier member epoch (KIP-1251).
+pub const ASSIGNMENT_EPOCHS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// A group can be deleted while an open transaction has offsets for it.
+pub const DELETION_WITH_PENDING_OFFSETS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// A link proposes its changes with `Command::FollowLink`.
+pub const FOLLOW_LINK_SINCE: MetadataVersion = MetadataVersion::V8;
+/// Links store their deleted topics.
+pub const LINK_DELETIONS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// Links store their losses.
+pub const LINK_LOSSES_SINCE: MetadataVersion = MetadataVersion::V8;
+/// Links store notes about the groups' offsets.
+pub const LINK_OFFSET_NOTES_SINCE: MetadataVersion = MetadataVersion::V8;
+/// Links store their role.
+pub const LINK_ROLES_SINCE: MetadataVersion = MetadataVersion::V8;
+/// Mirrors copy schemas.
+pub const MIRRORED_SCHEMAS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// The image has `transaction.max.bytes` and the ages of open transactions.
+pub const TRANSACTION_LIMITS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// A transactional id records its owner.
+pub const TRANSACTION_OWNERS_SINCE: MetadataVersion = MetadataVersion::V8;
+/// The schema registry's setting `validateNewSchemas`.
+pub const VALIDATE_NEW_SCHEMAS_SINCE: MetadataVersion = MetadataVersion::V8;
+
+/// Topics follow the defaults of the cluster.
+pub const CLUSTER_DEFAULTS_SINCE: MetadataVersion = MetadataVersion::V9;
+/// Nodes serve the gateways of other nodes on the peer port.
+pub const GATEWAY_ON_PEER_PORT_SINCE: MetadataVersion = MetadataVersion::V9;
+/// Brokers publish their named listeners.
+pub const NAMED_LISTENERS_SINCE: MetadataVersion = MetadataVersion::V9;
+
+/// Share groups.
+pub const SHARE_GROUPS_SINCE: MetadataVersion = MetadataVersion::V10;
+
+/// Tiered topics.
+pub const TIERS_SINCE: MetadataVersion = MetadataVersion::V11;
+
+/// Elections compare the logs after a crash.
+pub const LOG_COMPARISON_SINCE: MetadataVersion = MetadataVersion::V12;
+/// A node may start from an older copy of its data directory.
+pub const OLD_DIRECTORY_START_SINCE: MetadataVersion = MetadataVersion::V12;
+/// Damaged ranges are repaired from other replicas, or accepted as lost.
+pub const RANGE_REPAIR_SINCE: MetadataVersion = MetadataVersion::V12;
+
+/// Nodes filter lists by the permissions of a gateway's caller.
+pub const CALLER_PERMISSIONS_SINCE: MetadataVersion = MetadataVersion::V13;
+/// The `consumer.*` settings of groups.
+pub const CONSUMER_CONFIGS_SINCE: MetadataVersion = MetadataVersion::V13;
+/// Leaders apply [`TopicSettings::intake`](crate::TopicSettings::intake). They all begin with this version, so that a
+/// batch's fate does not depend on the release of its leader.
+pub const INTAKE_SINCE: MetadataVersion = MetadataVersion::V13;
+/// The progress of a queue does not expire, and has locks and records that were opened early.
+pub const LASTING_QUEUES_SINCE: MetadataVersion = MetadataVersion::V13;
+/// The controller works around slow nodes.
+pub const SLOW_NODES_SINCE: MetadataVersion = MetadataVersion::V13;
+/// A negative offset is stored. Before, its commit removes the committed offset.
+pub const STORED_NEGATIVE_OFFSETS_SINCE: MetadataVersion = MetadataVersion::V13;
 
 impl Default for MetadataVersion {
     fn default() -> Self {

@@ -52,6 +52,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use strandline_metadata::registry::{ContextState, DEFAULT_CONTEXT, MAX_NUMBER};
+use strandline_metadata::version::SCHEMA_REGISTRY_SINCE;
 use strandline_metadata::{Broker, Command, Delta, Image, MetadataVersion, Rejection, machine, snapshot};
 use strandline_record::{LeaderEpoch, PartitionEpoch};
 use strandline_storage::disk::{Disk, OpenMode, PatientReads};
@@ -321,7 +322,7 @@ pub fn finish(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 }
 
 fn skip_schema_ids(image: &mut Image) {
-    if image.metadata_version < MetadataVersion::V5 {
+    if image.metadata_version < SCHEMA_REGISTRY_SINCE {
         return;
     }
     let contexts = image.registry.contexts().clone();

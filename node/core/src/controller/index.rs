@@ -3,7 +3,8 @@
 
 use super::placement::target_replicas;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::{Broker, Delta, Image, MetadataVersion, Partition};
+use strandline_metadata::version::INTENDED_REPLICAS_SINCE;
+use strandline_metadata::{Broker, Delta, Image, Partition};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
 #[derive(Debug, Default)]
@@ -99,7 +100,7 @@ impl Index {
 fn may_need_others(image: &Image, tp: TopicPartition, partition: &Partition) -> bool {
     let held = target_replicas(partition);
     let is = |state: fn(&Broker) -> bool| held.iter().any(|&id| image.broker(id).is_some_and(|b| state(b)));
-    let restores = image.metadata_version >= MetadataVersion::V3;
+    let restores = image.metadata_version >= INTENDED_REPLICAS_SINCE;
     is(|broker| broker.draining)
         || restores
             && (held.len() != image.intended_replicas(tp)

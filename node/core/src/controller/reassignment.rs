@@ -20,7 +20,8 @@ use super::placement::{Placer, target_replicas};
 use super::restoration::Fitness;
 use super::{Controller, Effect, Subject, propose_all};
 use std::collections::BTreeSet;
-use strandline_metadata::{Command, Election, Image, MetadataVersion, Partition, TopicSettings};
+use strandline_metadata::version::{NEW_REPLICAS_SINCE, ORDERED_REASSIGNMENTS_SINCE};
+use strandline_metadata::{Command, Election, Image, Partition, TopicSettings};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// The next step of a reassignment.
@@ -79,7 +80,7 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
 /// Returns the command by which a person moves a partition. Its number of replicas becomes the intended one from metadata
 /// version 3 on.
 pub fn order(image: &Image, tp: TopicPartition, target: Vec<BrokerId>) -> Command {
-    match image.metadata_version >= MetadataVersion::V3 {
+    match image.metadata_version >= ORDERED_REASSIGNMENTS_SINCE {
         true => Command::OrderReassignment { tp, target: Some(target) },
         false => Command::SetReassignment { tp, target: Some(target) },
     }
@@ -88,7 +89,7 @@ pub fn order(image: &Image, tp: TopicPartition, target: Vec<BrokerId>) -> Comman
 /// Returns the command that cancels a partition's reassignment. If it has begun, this is a reassignment back to the
 /// replicas before it.
 pub fn cancel(image: &Image, tp: TopicPartition, partition: &Partition) -> Command {
-    let before: Vec<BrokerId> = match image.metadata_version >= MetadataVersion::V3 {
+    let before: Vec<BrokerId> = match image.metadata_version >= NEW_REPLICAS_SINCE {
         true => {
             let new: BTreeSet<BrokerId> = image.new_replicas(tp).collect();
             partition.replicas.iter().copied().filter(|id| !new.contains(id)).collect()
@@ -164,7 +165,7 @@ impl Controller {
         // A list that loses nothing but copies that have never been in sync can change at once.
         let is_new = |id: &BrokerId| image.new_replicas(tp).any(|new| new == *id);
         let keeps_all = partition.replicas.iter().all(|id| target.contains(id) || is_new(id));
-        if image.metadata_version >= MetadataVersion::V3 && keeps_all && !target.iter().any(is_new) {
+        if image.metadata_version >= NEW_REPLICAS_SINCE && keeps_all && !target.iter().any(is_new) {
             return set_replicas(target.clone());
         }
         let ready = is_in_sync(image, tp, partition, target);
@@ -218,7 +219,7 @@ pub fn copies(image: &Image, tp: TopicPartition) -> bool {
     let Some(partition) = image.partition(tp).filter(|partition| partition.leader.is_some()) else {
         return false;
     };
-    if image.metadata_version >= MetadataVersion::V3 {
+    if image.metadata_version >= NEW_REPLICAS_SINCE {
         return image.new_replicas(tp).any(|id| is_alive(image, id));
     }
     // Earlier versions do not record which replicas are new.

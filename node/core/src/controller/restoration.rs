@@ -21,7 +21,8 @@ use super::space::{ASKED_AT_ONCE, Space};
 use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
-use strandline_metadata::{Command, Image, MetadataVersion, Partition, TopicSettings};
+use strandline_metadata::version::INTENDED_REPLICAS_SINCE;
+use strandline_metadata::{Command, Image, Partition, TopicSettings};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// The state of brokers, as far as it decides about their replicas.
@@ -154,7 +155,7 @@ impl Placer<'_> {
     pub fn target(&self, tp: TopicPartition, partition: &Partition) -> Option<Vec<BrokerId>> {
         let image = self.image;
         let held = target_replicas(partition);
-        let restores = image.metadata_version >= MetadataVersion::V3 && partition.leader.is_some();
+        let restores = image.metadata_version >= INTENDED_REPLICAS_SINCE && partition.leader.is_some();
         let wanted = if restores { image.intended_replicas(tp) } else { held.len() };
 
         let leaves = |id: &BrokerId| image.broker(*id).is_none_or(|broker| broker.draining);

@@ -14,7 +14,8 @@ use super::{Controller, Effect, Subject};
 use crate::delays::{Delay, DelayReport};
 use std::collections::BTreeMap;
 use strandline_metadata::slow::{SlowCause, SlowChange, Slowness};
-use strandline_metadata::{Command, Image, MetadataVersion};
+use strandline_metadata::version::SLOW_NODES_SINCE;
+use strandline_metadata::{Command, Image};
 use strandline_record::BrokerId;
 
 /// A broker becomes slow at this multiple of the majority's delay, and stays slow down to the second one.
@@ -108,7 +109,7 @@ impl Controller {
             now_ms < *at_ms + timeout_ms && image.broker(*id).is_some_and(|broker| !broker.fenced)
         });
         well_since_ms.retain(|id, _| reports.contains_key(id) && image.slow.contains_key(id));
-        if image.metadata_version < MetadataVersion::V13 {
+        if image.metadata_version < SLOW_NODES_SINCE {
             return;
         }
         let usual_ms = self.slow.usual_ms();

@@ -19,7 +19,8 @@ use super::{Controller, Effect, Subject, propose_all};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::configs::{FlushMode, UNCLEAN_LEADER_ELECTION_ENABLE};
-use strandline_metadata::{Command, Election, Image, MetadataVersion, Partition, TopicSettings};
+use strandline_metadata::version::{LOG_COMPARISON_SINCE, LOG_END_REPORTS_SINCE};
+use strandline_metadata::{Command, Election, Image, Partition, TopicSettings};
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicPartition};
 
 /// Most partitions named in one question.
@@ -199,14 +200,14 @@ impl Controller {
     ) -> Step {
         let Some(topic) = image.topics.get(&tp.topic) else { return Step::Wait };
         let settings = TopicSettings::from_configs(&topic.configs, partition.target_replication());
-        let compares = image.metadata_version >= MetadataVersion::V12;
+        let compares = image.metadata_version >= LOG_COMPARISON_SINCE;
         // A member that holds everything may be about to come back.
         let needed = needed(image, tp, partition, &settings)
             .filter(|needed| !needed.is_empty() || waited_ms >= self.config.unclean_after_ms);
         if needed.is_none() && !compares {
             return Step::Wait;
         }
-        if image.metadata_version < MetadataVersion::V2 {
+        if image.metadata_version < LOG_END_REPORTS_SINCE {
             // Nodes of the first version neither answer the question nor know the command.
             return match needed.is_some_and(|needed| needed.is_empty()) {
                 true => Step::Elect(Box::new(Command::ElectLeader { tp, kind: Election::Unclean })),

@@ -15,9 +15,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
 use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
+use strandline_metadata::version::{CALLER_PERMISSIONS_SINCE, SCHEMA_REGISTRY_SINCE};
 use strandline_metadata::{
-    Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, MetadataVersion,
-    PatternType, Rejection, ResourceType, ScramCredential as Credential, ScramMechanism as Mechanism,
+    Acl, AclOperation as Operation, AclPermission as Permission, Command, CredentialChange, PatternType,
+    Rejection, ResourceType, ScramCredential as Credential, ScramMechanism as Mechanism,
 };
 use strandline_wire::shell;
 use strandline_wire::v1::access_server::Access;
@@ -139,7 +140,7 @@ impl AccessFront {
         }
         let image = caller.access_image().await?;
         if add.iter().any(|acl| acl.resource == ResourceType::Subject) {
-            check_version(&image, "rules for subjects", MetadataVersion::V5)?;
+            check_version(&image, "rules for subjects", SCHEMA_REGISTRY_SINCE)?;
         }
         caller.alter_access(Command::AlterAcls { add, remove: Vec::new() }).await
     }
@@ -255,7 +256,7 @@ impl Access for AccessFront {
             login_required: self.service.listener.login_required,
             rules_apply: self.context().access.rules_apply(),
             decides_for_callers: self.context().access.rules_apply()
-                && self.context().image().metadata_version >= MetadataVersion::V13,
+                && self.context().image().metadata_version >= CALLER_PERMISSIONS_SINCE,
         }))
     }
 

@@ -8,6 +8,7 @@ use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{StrBytes, VersionRange};
 use strandline_metadata::MetadataVersion as ClusterVersion;
 use strandline_metadata::share::SHARE_GROUPS_SINCE;
+use strandline_metadata::version::TRANSACTIONS_SINCE;
 
 /// A feature of the whole cluster (KIP-584), which has only one level.
 #[derive(Debug)]
@@ -33,7 +34,7 @@ static FEATURES: &[Feature] = &[
     Feature { name: "group.version", level: 1, since: ClusterVersion::V1 },
     Feature { name: "metadata.version", level: METADATA_VERSION.level, since: ClusterVersion::V1 },
     Feature { name: "share.version", level: 2, since: SHARE_GROUPS_SINCE },
-    Feature { name: "transaction.version", level: 2, since: ClusterVersion::V6 },
+    Feature { name: "transaction.version", level: 2, since: TRANSACTIONS_SINCE },
 ];
 
 /// The features that a cluster with this metadata version has.

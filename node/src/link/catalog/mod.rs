@@ -37,7 +37,8 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::inventory::StateKind;
 use strandline_metadata::links::{Link, LinkChange, LinkRejection};
-use strandline_metadata::{Command, Image, MetadataVersion, Rejection, Response};
+use strandline_metadata::version::FOLLOW_LINK_SINCE;
+use strandline_metadata::{Command, Image, Rejection, Response};
 use tokio::time::{Instant, sleep, timeout};
 use walk::{Task, Walk};
 
@@ -117,7 +118,7 @@ impl<'a> Round<'a> {
     async fn follow(&self, changes: Vec<LinkChange>) -> Result<(), ServeError> {
         let link = &self.link.name;
         let seen = self.image.index;
-        let command = |change: LinkChange| match self.image.metadata_version >= MetadataVersion::V8 {
+        let command = |change: LinkChange| match self.image.metadata_version >= FOLLOW_LINK_SINCE {
             true => Some(Command::FollowLink { link: link.clone(), change, seen }),
             false => change.unconditional(link),
         };

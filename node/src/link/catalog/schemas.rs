@@ -11,9 +11,9 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use strandline_core::link::catalog::schemas::{RegistrySide, describe, plan};
-use strandline_metadata::MetadataVersion;
 use strandline_metadata::links::{LinkChange, LinkNote, LinkRole, MAX_LINK_CHANGES, SchemaStep};
 use strandline_metadata::registry::{Registry, SchemaKey, StoredSchema};
+use strandline_metadata::version::MIRRORED_SCHEMAS_SINCE;
 
 /// A command ends with the step that passes this size.
 const COMMAND_BYTES: usize = 1 << 20;
@@ -23,7 +23,7 @@ pub(super) async fn visit(walk: &Walk<'_>) -> Differing {
     let round = &walk.round;
     let image = &*walk.round.image;
     let follows = walk.follows();
-    let can_copy = image.metadata_version >= MetadataVersion::V8;
+    let can_copy = image.metadata_version >= MIRRORED_SCHEMAS_SINCE;
     if !follows && walk.task != Task::Compare {
         // With these notes, the registry here is read-only from the moment in which the roles are swapped.
         let new =

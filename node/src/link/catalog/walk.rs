@@ -9,9 +9,10 @@ use crate::link::Links;
 use futures::future::BoxFuture;
 use std::time::Duration;
 use strandline_core::link::catalog::{follows_access, settled_role};
+use strandline_metadata::Command;
 use strandline_metadata::inventory::StateKind;
 use strandline_metadata::links::{Link, LinkChange, LinkKind, LinkRole};
-use strandline_metadata::{Command, MetadataVersion};
+use strandline_metadata::version::LINK_ROLES_SINCE;
 
 /// Time for the last copy before a topic opens. Below the SDK's time-out for a request.
 const HAND_OVER_DEADLINE: Duration = Duration::from_secs(8);
@@ -83,7 +84,7 @@ impl<'a> Walk<'a> {
                     LinkKind::Strandline => peer::ask(&round, Question::Side { with_access }).await?,
                 };
                 let image = &round.image;
-                let may_store = task != Task::Compare && image.metadata_version >= MetadataVersion::V8;
+                let may_store = task != Task::Compare && image.metadata_version >= LINK_ROLES_SINCE;
                 let role =
                     settled_role(&image.links, link, there.as_ref().map(|side| (side.role, side.copies)));
                 let Some(role) = role.filter(|_| may_store && role != image.links.stored_role(link)) else {

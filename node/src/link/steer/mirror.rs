@@ -18,7 +18,8 @@ use std::time::Duration;
 use strandline_core::link::catalog::follows_access;
 use strandline_core::link::watch::CopyWatch;
 use strandline_metadata::links::{Link, LinkNote, LinkRole, LinkState, LinkTopicChange, LinkedTopic};
-use strandline_metadata::{Command, Image, MetadataVersion};
+use strandline_metadata::version::LINK_ROLES_SINCE;
+use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_wire::v1;
 
@@ -57,7 +58,7 @@ pub fn begin(image: &Image, link: &Link, is_primary: bool, now_ms: i64) -> Vec<C
     let note =
         |is_primary| vec![LinkNote::Role(if is_primary { LinkRole::Primary } else { LinkRole::Mirror })];
     let mut commands = if is_primary { adoptions(image, link, i64::MIN, now_ms) } else { Vec::new() };
-    if image.metadata_version >= MetadataVersion::V8 {
+    if image.metadata_version >= LINK_ROLES_SINCE {
         commands.push(Command::AlterLinkNotes {
             link: link.name.clone(),
             add: note(is_primary),

@@ -14,7 +14,8 @@ use strandline_metadata::links::{
     Link, LinkKind, LinkNote, LinkRejection, LinkState, LinkTopicChange, LinkedTopic, MAX_LINK_CHANGES,
     TopicMark,
 };
-use strandline_metadata::{Command, Image, MetadataVersion, Rejection, Response, Topic};
+use strandline_metadata::version::LINKS_SINCE;
+use strandline_metadata::{Command, Image, Rejection, Response, Topic};
 use strandline_record::{LeaderEpoch, Offset, PartitionId};
 use strandline_wire::v1;
 use uuid::Uuid;
@@ -36,7 +37,7 @@ impl Links {
     pub async fn newest_image(&self) -> Result<Arc<Image>, ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
-        if image.metadata_version < MetadataVersion::V7 {
+        if image.metadata_version < LINKS_SINCE {
             return Err(ServeError::LinksUnavailable);
         }
         Ok(image)

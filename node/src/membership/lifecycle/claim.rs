@@ -20,7 +20,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_metadata::MetadataVersion;
+use strandline_metadata::version::OLD_DIRECTORY_START_SINCE;
 use strandline_raft::recovered_times;
 use strandline_wire::peer::{Introduction, ProbeReply};
 use tokio::time::Instant;
@@ -287,7 +287,7 @@ pub fn note_older_copy<'a>(
     let had = had.max().unwrap_or(0);
     let image = context.image();
     let has = context.raft.last_log_index();
-    let compares = image.cluster_id.is_none() || image.metadata_version >= MetadataVersion::V12;
+    let compares = image.cluster_id.is_none() || image.metadata_version >= OLD_DIRECTORY_START_SINCE;
     if has < had && context.raft.loss().is_none() && !compares {
         let id = context.id;
         let path = context.config.data_dir.display();

@@ -5,7 +5,8 @@ use crate::config::Listener;
 use crate::context::Context;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use std::sync::Arc;
-use strandline_metadata::{BrokerListener, Command, MetadataVersion};
+use strandline_metadata::version::NAMED_LISTENERS_SINCE;
+use strandline_metadata::{BrokerListener, Command};
 
 /// Completes when the metadata has the listeners of this process. Waits for metadata version 9 if any is named.
 pub async fn publish_listeners(context: Arc<Context>) {
@@ -26,7 +27,7 @@ pub async fn publish_listeners(context: Arc<Context>) {
                 return;
             }
             if let Some(epoch) = context.broker_epoch()
-                && image.metadata_version >= MetadataVersion::V9
+                && image.metadata_version >= NAMED_LISTENERS_SINCE
             {
                 let command = Command::SetListeners { id: context.id, epoch, listeners: listeners.clone() };
                 match context.metadata.propose(command, PROPOSE_DEADLINE).await {

@@ -9,9 +9,8 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
-use strandline_metadata::{
-    BrokerEndpoints, BrokerProcess, Command, Image, MetadataVersion, Rejection, Response,
-};
+use strandline_metadata::version::BROKER_PROCESS_SINCE;
+use strandline_metadata::{BrokerEndpoints, BrokerProcess, Command, Image, Rejection, Response};
 use strandline_record::BrokerEpoch;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -103,7 +102,7 @@ async fn try_register(context: &Arc<Context>, cluster_id: Uuid) -> Result<Option
     }
     let config = &context.config;
     let image = context.image();
-    let process = match image.metadata_version >= MetadataVersion::V3 {
+    let process = match image.metadata_version >= BROKER_PROCESS_SINCE {
         true => note_run(context, &image).await?,
         false => BrokerProcess::default(),
     };

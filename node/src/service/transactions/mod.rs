@@ -20,7 +20,8 @@ use strandline_metadata::AclOperation::{Describe, Write};
 use strandline_metadata::transactions::{
     ProducerIdentity, TransactionFlow, TransactionRejection, TransactionReply, check_transactional_id,
 };
-use strandline_metadata::{Broker, Command, CommitMember, Image, MetadataVersion, Rejection, Response};
+use strandline_metadata::version::{TRANSACTION_OWNERS_SINCE, TRANSACTIONS_SINCE};
+use strandline_metadata::{Broker, Command, CommitMember, Image, Rejection, Response};
 use strandline_record::{Generation, TopicPartition, TransactionOutcome};
 use tokio::time::Instant;
 
@@ -99,7 +100,7 @@ impl Caller {
                 .await_markers(0, deadline, |image| is_open(image) || !image.transactions.is_closing(id))
                 .await?;
         }
-        let owner = if image.metadata_version >= MetadataVersion::V8 { self.owner() } else { 0 };
+        let owner = if image.metadata_version >= TRANSACTION_OWNERS_SINCE { self.owner() } else { 0 };
         // The image from before the waits, so that a producer that has begun during them is not fenced.
         let begin = Command::BeginProducer { id: id.clone(), timeout_ms, current, seen: image.index, owner };
         let reply = service.propose_unless_outdated(begin).await?;
@@ -253,7 +254,7 @@ impl Service {
     /// Returns an image of a cluster that has transactions. Clients treat the refusal as final, so it is not based on
     /// an old image.
     async fn image_with_transactions(&self) -> Result<Arc<Image>, ServeError> {
-        let has_them = |image: &Arc<Image>| image.metadata_version >= MetadataVersion::V6;
+        let has_them = |image: &Arc<Image>| image.metadata_version >= TRANSACTIONS_SINCE;
         match Some(self.context().image()).filter(has_them) {
             Some(image) => Ok(image),
             None => {

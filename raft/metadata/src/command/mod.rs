@@ -31,7 +31,8 @@
 //! * **A variant of a type within a command** (such as [`Election`]): add it at the end, and let
 //!   `variant_since` return the new version for commands that contain it.
 //! * **A rule of `apply`** for existing commands: all nodes must apply an entry in the same way, so the new
-//!   rule holds only from a version on: `if image.metadata_version >= MetadataVersion::V2 { … }`.
+//!   rule holds only from a version on. Name that version in `version.rs`, and compare with the name:
+//!   `if image.metadata_version >= OFFSET_EXPIRY_SINCE { … }`.
 //! * **A field of [`Image`](crate::Image)**: see `snapshot`.
 //! * **A [`Response`] or [`Rejection`]**: add it at the end. Old nodes forward old commands and cannot decode
 //!   new responses, so use these too only from a version on.

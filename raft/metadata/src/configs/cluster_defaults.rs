@@ -5,12 +5,9 @@
 
 use super::{ConfigKey, FLUSH, MIN_INSYNC_REPLICAS, TOPIC_CONFIGS};
 use crate::image::{Image, Topic, TopicConfigs};
-use crate::version::MetadataVersion;
+use crate::version::CLUSTER_DEFAULTS_SINCE;
 use std::borrow::Cow;
 use std::sync::Arc;
-
-/// The first version in which topics follow the defaults of the cluster.
-pub const CLUSTER_DEFAULTS_SINCE: MetadataVersion = MetadataVersion::V9;
 
 /// Returns the topic key whose default is this key of a node.
 pub fn with_node_default(node_key: &str) -> Option<&'static ConfigKey> {

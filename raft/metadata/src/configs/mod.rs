@@ -20,7 +20,8 @@ use std::fmt;
 use std::sync::Arc;
 use strandline_record::{Compression, DedupKey, IntakeRules, LogConfig};
 
-pub use cluster_defaults::{CLUSTER_DEFAULTS_SINCE, with_node_default};
+pub use crate::version::{CLUSTER_DEFAULTS_SINCE, INTAKE_SINCE, MIN_INSYNC_LIMITED_SINCE};
+pub use cluster_defaults::with_node_default;
 pub use queues::check_dead_letters;
 pub(crate) use queues::check_delay_change;
 pub use schema_ids::{SubjectNameStrategy, checks_schema_ids};
@@ -108,14 +109,6 @@ impl fmt::Display for ConfigKind {
         }
     }
 }
-
-/// The first version that limits a topic's own `min.insync.replicas` to the number of replicas. Before, only the
-/// default is limited.
-pub const MIN_INSYNC_LIMITED_SINCE: MetadataVersion = MetadataVersion::V2;
-
-/// The first version in which leaders apply [`TopicSettings::intake`], so that a batch's fate does not depend on the
-/// release of its leader.
-pub const INTAKE_SINCE: MetadataVersion = MetadataVersion::V13;
 
 /// Whether a key with this value has an effect, or is only stored.
 pub fn has_effect(key: &str, _value: &str) -> bool {

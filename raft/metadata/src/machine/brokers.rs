@@ -11,7 +11,7 @@ use crate::command::{Rejection, Response};
 use crate::configs::FlushMode;
 use crate::image::{Broker, BrokerEndpoints, BrokerListener, BrokerProcess, Delta, Image};
 use crate::slow::{SlowBroker, SlowChange};
-use crate::version::MetadataVersion;
+use crate::version::{FENCING_INDEX_SINCE, LOG_COMPARISON_SINCE};
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 use uuid::Uuid;
@@ -82,7 +82,7 @@ pub(super) fn fence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: 
     let broker = current_broker(image, id, epoch)?;
     if !broker.fenced {
         put_broker(image, Broker { fenced: true, ..Broker::clone(&broker) }, delta);
-        if image.metadata_version >= MetadataVersion::V2 {
+        if image.metadata_version >= FENCING_INDEX_SINCE {
             image.fenced_at.insert(id, image.index);
         }
         remove_from_isrs(image, id, false, delta);
@@ -221,7 +221,7 @@ fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mu
         if lost_tail && settings.log.flush != FlushMode::Ack {
             partition.elr.remove(&id);
         }
-        let compares = image.metadata_version >= MetadataVersion::V12 && partition.replicas.len() > 1;
+        let compares = image.metadata_version >= LOG_COMPARISON_SINCE && partition.replicas.len() > 1;
         let needs_comparison = compares && lost_tail && partition.elr.contains(&id);
         if needs_comparison {
             let mut former = image.former_members.get(&tp).cloned().unwrap_or_default();

@@ -10,7 +10,7 @@ use crate::command::{Rejection, Response};
 use crate::consumer_group::{ConsumerGroup, ConsumerGroupChange};
 use crate::group_bytes::consumer_cost;
 use crate::image::{Delta, Image};
-use crate::version::MetadataVersion;
+use crate::version::ASSIGNMENT_EPOCHS_SINCE;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -38,7 +38,7 @@ pub(super) fn alter(
     check_step(before, change, &next).map_err(Rejection::Invalid)?;
     groups::check_capacity(image, id)?;
     groups::check_bytes(image, id, consumer_cost(id, &next), groups::MAX_GROUP_BYTES)?;
-    if image.metadata_version >= MetadataVersion::V8 {
+    if image.metadata_version >= ASSIGNMENT_EPOCHS_SINCE {
         record_assignment_epochs(before, change, &mut next);
     }
     let key = image.intern_group_id(id);

@@ -6,7 +6,7 @@ use super::transactions::abort_after_election;
 use crate::command::{Election, Rejection, Response};
 use crate::configs::{self, FlushMode};
 use crate::image::{DamageReport, Delta, Image, Partition};
-use crate::version::MetadataVersion;
+use crate::version::LOG_COMPARISON_SINCE;
 use std::collections::BTreeSet;
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, Offset, PartitionEpoch, TopicPartition};
 
@@ -174,7 +174,7 @@ pub(super) fn recover(
         image.broker(*id).is_none_or(|broker| broker.fenced) && image.new_replicas(tp).all(|new| new != *id)
     };
     let all_run =
-        image.metadata_version >= MetadataVersion::V12 && !partition.replicas.iter().any(is_awaited);
+        image.metadata_version >= LOG_COMPARISON_SINCE && !partition.replicas.iter().any(is_awaited);
     let settings = settings(image, tp, &partition);
     let all_stopped = partition.isr.is_empty() && partition.elr.is_empty();
     let may_lose = settings.unclean_leader_election || settings.log.flush != FlushMode::Ack && all_stopped;

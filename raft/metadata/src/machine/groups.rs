@@ -10,7 +10,10 @@ use super::store::Applied;
 use crate::command::{ProposalOrder, Rejection, Response};
 use crate::group_bytes::classic_cost;
 use crate::image::{Delta, Group, GroupMember, Image};
-use crate::version::MetadataVersion;
+use crate::version::{
+    DELETION_WITH_PENDING_OFFSETS_SINCE, GROUP_BYTES_LIMIT_SINCE, GROUP_COUNT_LIMIT_SINCE,
+    OFFSET_EXPIRY_SINCE,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_record::Generation;
@@ -131,7 +134,7 @@ pub(super) fn delete(
     let pending: BTreeSet<_> = image.transactions.pending_offsets(id).map(|(tp, _)| tp).collect();
     if group.is_some_and(|group| !group.members.is_empty())
         || consumers.is_some_and(|group| !group.members.is_empty())
-        || (!pending.is_empty() && image.metadata_version < MetadataVersion::V8)
+        || (!pending.is_empty() && image.metadata_version < DELETION_WITH_PENDING_OFFSETS_SINCE)
     {
         return Err(Rejection::GroupNotEmpty);
     }
@@ -163,7 +166,7 @@ fn put_group(image: &mut Image, id: &Arc<str>, group: Group, delta: &mut Delta) 
     let key = image.intern_group_id(id);
     if !group.members.is_empty() {
         image.empty_since.remove_mut(id);
-    } else if image.metadata_version >= MetadataVersion::V2 && image.empty_since.get(id).is_none() {
+    } else if image.metadata_version >= OFFSET_EXPIRY_SINCE && image.empty_since.get(id).is_none() {
         image.empty_since.insert_mut(key.clone(), image.index);
     }
     // An empty group may change its protocol.
@@ -177,7 +180,7 @@ pub(super) fn check_capacity(image: &Image, id: &Arc<str>) -> Result<(), Rejecti
         || image.consumer_groups.get(id).is_some()
         || image.share_group(id).is_some();
     let groups = image.groups.size() + image.consumer_groups.size() + image.share_groups.size();
-    if is_known || groups < MAX_GROUPS || image.metadata_version < MetadataVersion::V2 {
+    if is_known || groups < MAX_GROUPS || image.metadata_version < GROUP_COUNT_LIMIT_SINCE {
         return Ok(());
     }
     Err(Rejection::TooManyGroups(format!("the cluster has reached its limit of {groups} groups")))
@@ -187,7 +190,7 @@ pub(super) fn check_capacity(image: &Image, id: &Arc<str>) -> Result<(), Rejecti
 pub(super) fn check_bytes(image: &Image, id: &Arc<str>, cost: u64, limit: u64) -> Result<(), Rejection> {
     let before = image.group_cost(id);
     let all = image.group_bytes.saturating_sub(before) + cost;
-    if cost <= before || all <= limit || image.metadata_version < MetadataVersion::V4 {
+    if cost <= before || all <= limit || image.metadata_version < GROUP_BYTES_LIMIT_SINCE {
         return Ok(());
     }
     Err(Rejection::TooManyGroups(format!(

@@ -66,7 +66,9 @@ pub use transactions::fence_all_producers;
 use crate::command::{Command, ProposalOrder, Rejection, Response};
 use crate::configs::MIN_INSYNC_LIMITED_SINCE;
 use crate::image::{Delta, Image};
-use crate::version::MetadataVersion;
+use crate::version::{
+    INTENDED_REPLICAS_SINCE, MetadataVersion, NODE_TOPIC_DEFAULTS_SINCE, OFFSET_EXPIRY_SINCE,
+};
 use store::Applied;
 use transactions::Sender;
 
@@ -301,12 +303,14 @@ fn set_metadata_version(image: &mut Image, version: MetadataVersion, delta: &mut
             image.metadata_version
         )));
     }
-    if version >= MetadataVersion::V2 && image.metadata_version < MetadataVersion::V2 {
+    if version >= OFFSET_EXPIRY_SINCE && image.metadata_version < OFFSET_EXPIRY_SINCE {
         let groups = image.groups.size() + image.consumer_groups.size();
         image.offsets_expire = groups == 0 && image.offsets.is_empty();
+    }
+    if version >= NODE_TOPIC_DEFAULTS_SINCE && image.metadata_version < NODE_TOPIC_DEFAULTS_SINCE {
         topics::pin_retention(image, delta);
     }
-    if version >= MetadataVersion::V3 && image.metadata_version < MetadataVersion::V3 {
+    if version >= INTENDED_REPLICAS_SINCE && image.metadata_version < INTENDED_REPLICAS_SINCE {
         replication::record_existing_topics(image, delta);
     }
     let before = std::mem::replace(&mut image.metadata_version, version);

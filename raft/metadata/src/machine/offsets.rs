@@ -8,7 +8,10 @@ use crate::command::{CommitMember, ProposalOrder, Rejection, Response};
 use crate::consumer_group::ConsumerGroup;
 use crate::image::{CommitOrigin, CommittedOffset, Delta, Group, Image, offset_cost};
 use crate::subscription::{Subscription, subscription};
-use crate::version::MetadataVersion;
+use crate::version::{
+    ASSIGNMENT_EPOCHS_SINCE, MetadataVersion, NEGATIVE_COMMITS_SINCE, OFFSET_BYTES_LIMIT_SINCE,
+    OFFSET_DELETION_BY_TOPIC_SINCE, STORED_NEGATIVE_OFFSETS_SINCE,
+};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{Offset, TopicPartition};
@@ -90,7 +93,7 @@ pub(super) fn replaced_by_newer(
 fn is_stored(image: &Image, offset: &CommittedOffset) -> bool {
     // A link copies the absence of an offset as a negative one.
     offset.offset >= Offset::ZERO
-        || image.metadata_version >= MetadataVersion::V13 && !offset.origin.is_copied()
+        || image.metadata_version >= STORED_NEGATIVE_OFFSETS_SINCE && !offset.origin.is_copied()
 }
 
 /// Sets or removes a committed offset.
@@ -127,7 +130,7 @@ pub(super) fn check_member(
                 |tp| group.owned_since(&member.member_id, tp).is_some_and(|since| since.0 <= epoch);
             match check_consumer(group, Some(member)) {
                 Err(Rejection::StaleMemberEpoch { current })
-                    if image.metadata_version >= MetadataVersion::V8
+                    if image.metadata_version >= ASSIGNMENT_EPOCHS_SINCE
                         && epoch < current.0
                         && offsets.iter().all(|(tp, _)| has_kept(*tp)) =>
                 {
@@ -154,7 +157,7 @@ pub(super) fn check_capacity(
         .filter(|(tp, new)| is_stored(image, new) && image.committed_offset(group, *tp).is_none());
     let more: u64 = new.map(|(_, offset)| offset_cost(group, offset)).sum();
     let is_full = more > 0 && image.offset_bytes + more > MAX_OFFSET_BYTES;
-    if !is_full || image.metadata_version < MetadataVersion::V2 {
+    if !is_full || image.metadata_version < OFFSET_BYTES_LIMIT_SINCE {
         return Ok(());
     }
     let count = image.offsets.size();
@@ -203,7 +206,7 @@ pub(super) fn check_offsets(
     offsets: &[(TopicPartition, CommittedOffset)],
 ) -> Result<(), Rejection> {
     for (tp, offset) in offsets {
-        if offset.offset < Offset::ZERO && version < MetadataVersion::V4 {
+        if offset.offset < Offset::ZERO && version < NEGATIVE_COMMITS_SINCE {
             return Err(Rejection::Invalid(format!("invalid offset {} for partition {tp}", offset.offset)));
         }
         if offset.metadata.as_ref().is_some_and(|m| m.len() > MAX_OFFSET_METADATA_BYTES) {
@@ -227,7 +230,7 @@ pub(super) fn delete(
     let group = image.groups.get(id);
     let consumers = image.consumer_groups.get(id);
     let subscription = subscription(image, id);
-    let is_in_use = match image.metadata_version >= MetadataVersion::V2 {
+    let is_in_use = match image.metadata_version >= OFFSET_DELETION_BY_TOPIC_SINCE {
         true => partitions.iter().any(|tp| subscription.may_contain(tp.topic)),
         false => subscription != Subscription::NoMembers,
     };

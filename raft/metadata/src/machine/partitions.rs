@@ -5,7 +5,7 @@ use super::store::{Applied, current_broker, find_partition, put_partition, setti
 use crate::command::{Rejection, Response};
 use crate::configs::TopicSettings;
 use crate::image::{Delta, Image};
-use crate::version::MetadataVersion;
+use crate::version::GIVEN_UP_REPLICAS_SINCE;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_record::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicPartition};
 
@@ -77,7 +77,7 @@ pub(super) fn set_replicas(
     let stays = |b: &BrokerId| replicas.contains(b);
     let removes = !partition.replicas.iter().all(stays);
     let is_away = |b: &BrokerId| image.broker(*b).is_none_or(|broker| broker.fenced);
-    let gives_up = image.metadata_version >= MetadataVersion::V4
+    let gives_up = image.metadata_version >= GIVEN_UP_REPLICAS_SINCE
         && partition.reassignment.is_none()
         && partition.replicas.iter().any(|b| !stays(b) && is_away(b));
     let counted_before = image.counted_replicas(tp, &partition);
@@ -125,7 +125,7 @@ pub(super) fn plan_reassignment(
     target: Option<&[BrokerId]>,
     delta: &mut Delta,
 ) -> Applied {
-    if let Some(target) = target.filter(|_| image.metadata_version >= MetadataVersion::V4) {
+    if let Some(target) = target.filter(|_| image.metadata_version >= GIVEN_UP_REPLICAS_SINCE) {
         let partition = find_partition(image, tp)?;
         check_replicas(image, target, &partition.replicas)?;
         let is_lost = |b: &BrokerId| image.broker(*b).is_some_and(|broker| broker.fenced && !broker.draining);

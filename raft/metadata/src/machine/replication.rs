@@ -8,7 +8,7 @@ use super::partitions;
 use super::store::{Applied, find_partition, put_partition};
 use crate::command::{Rejection, Response};
 use crate::image::{BeforeOrder, Delta, Image, Partition, Replication, Topic};
-use crate::version::MetadataVersion;
+use crate::version::AWAITED_REPLICAS_SINCE;
 use std::sync::Arc;
 use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
 
@@ -31,7 +31,7 @@ pub(super) fn set_replication(
     let mut next = recorded(image, topic);
     match partition {
         None => {
-            let possible = match image.metadata_version >= MetadataVersion::V4 {
+            let possible = match image.metadata_version >= AWAITED_REPLICAS_SINCE {
                 true => u32::try_from(image.brokers.size()).unwrap_or(u32::MAX).max(1),
                 false => u32::MAX,
             };

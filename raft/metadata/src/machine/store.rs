@@ -4,7 +4,7 @@ use super::replication;
 use crate::command::{Rejection, Response};
 use crate::configs::TopicSettings;
 use crate::image::{Broker, Delta, Image, Partition};
-use crate::version::MetadataVersion;
+use crate::version::{FORMER_MEMBERS_SINCE, NEW_REPLICAS_SINCE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{BrokerEpoch, BrokerId, PartitionEpoch, TopicPartition};
@@ -62,7 +62,7 @@ pub(super) fn put_partition(
     mut next: Partition,
     delta: &mut Delta,
 ) -> Partition {
-    if image.metadata_version >= MetadataVersion::V3 {
+    if image.metadata_version >= NEW_REPLICAS_SINCE {
         record_new_replicas(image, tp, &next);
     }
     if image.given_up.get(&tp).is_some_and(|before| image.present_replicas(tp, &next) >= *before as usize) {
@@ -78,7 +78,7 @@ pub(super) fn put_partition(
         assert!(!led_by_another || next.leader_epoch > before.leader_epoch, "{tp}: two leaders in one epoch");
         next.partition_epoch = PartitionEpoch(before.partition_epoch.0 + 1);
     }
-    if image.metadata_version >= MetadataVersion::V2 {
+    if image.metadata_version >= FORMER_MEMBERS_SINCE {
         record_former_members(image, tp, &next);
     }
     image.check_partition(tp, &next).unwrap_or_else(|broken| panic!("{tp}: {broken}: {next:?}"));

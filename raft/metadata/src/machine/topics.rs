@@ -5,7 +5,7 @@ use super::{election, links, partitions, replication, share, tiers, transactions
 use crate::command::{Rejection, Response};
 use crate::configs;
 use crate::image::{Delta, Image, Partition, Topic, TopicConfigs};
-use crate::version::MetadataVersion;
+use crate::version::{DELETED_TOPICS_SINCE, INTENDED_REPLICAS_SINCE};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_record::{BrokerId, LeaderEpoch, PartitionEpoch, PartitionId, TopicId, TopicPartition};
@@ -61,7 +61,7 @@ pub(super) fn create(
     image.topic_ids.insert_mut(name.clone(), id);
     put_topic(image, topic, delta);
     put_new_partitions(image, id, 0, assignments, delta);
-    if image.metadata_version >= MetadataVersion::V3 {
+    if image.metadata_version >= INTENDED_REPLICAS_SINCE {
         replication::record_new_topic(image, id, assignments[0].len(), delta);
     }
     Ok(Response::TopicCreated { id })
@@ -88,7 +88,7 @@ pub(super) fn delete(image: &mut Image, id: TopicId, delta: &mut Delta) -> Appli
     transactions::remove_topic(image, id, delta);
     links::remove_topic(image, &topic, delta);
     tiers::end_tier(image, &topic, delta);
-    if image.metadata_version >= MetadataVersion::V2 {
+    if image.metadata_version >= DELETED_TOPICS_SINCE {
         if image.deleted_topics.len() == DELETED_TOPICS {
             image.deleted_topics.remove(0);
         }

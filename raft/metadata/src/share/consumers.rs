@@ -4,14 +4,13 @@ use super::settings::{GROUP_CONFIGS, GroupConfigs, GroupKey, between, key};
 use crate::configs::{ConfigKind, invalid};
 use crate::image::Image;
 use crate::rejection::Rejection;
-use crate::version::MetadataVersion;
+use crate::version::CONSUMER_CONFIGS_SINCE;
 use std::sync::Arc;
 
 /// The beginning of each key of [`CONSUMER_CONFIGS`].
 pub const CONSUMER_PREFIX: &str = "consumer.";
 const HEARTBEAT: &str = "consumer.heartbeat.interval.ms";
 const SESSION: &str = "consumer.session.timeout.ms";
-const SINCE: MetadataVersion = MetadataVersion::V13;
 
 /// The keys, in alphabetical order.
 pub const CONSUMER_CONFIGS: &[GroupKey] = &[
@@ -74,7 +73,7 @@ impl ConsumerTimeouts {
 impl Image {
     /// The keys that groups can have in this metadata version.
     pub fn group_keys(&self) -> impl Iterator<Item = &'static str> {
-        let newer = if self.metadata_version >= SINCE { CONSUMER_CONFIGS } else { &[] };
+        let newer = if self.metadata_version >= CONSUMER_CONFIGS_SINCE { CONSUMER_CONFIGS } else { &[] };
         newer.iter().chain(GROUP_CONFIGS).map(|row| row.name)
     }
 
@@ -83,13 +82,15 @@ impl Image {
         &self,
         mut keys: impl Iterator<Item = &'a Arc<str>>,
     ) -> Result<(), Rejection> {
-        match keys.find(|name| self.metadata_version < SINCE && name.starts_with(CONSUMER_PREFIX)) {
+        match keys
+            .find(|name| self.metadata_version < CONSUMER_CONFIGS_SINCE && name.starts_with(CONSUMER_PREFIX))
+        {
             None => Ok(()),
             Some(name) => Err(invalid(
                 name,
                 format!(
-                    "the setting needs metadata version {SINCE}; run `strandline cluster upgrade` when all nodes \
-                     run this release"
+                    "the setting needs metadata version {CONSUMER_CONFIGS_SINCE}; run `strandline cluster upgrade` \
+                     when all nodes run this release"
                 ),
             )),
         }

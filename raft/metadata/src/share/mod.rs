@@ -10,6 +10,7 @@ mod progress;
 mod settings;
 mod table;
 
+pub use crate::version::{LASTING_QUEUES_SINCE, SHARE_GROUPS_SINCE};
 pub use consumers::{CONSUMER_CONFIGS, CONSUMER_PREFIX, ConsumerTimeouts};
 pub use open::{OpenState, SavedLock};
 pub use progress::{Due, ShareCopy, ShareCursor, SharePosition, ShareProgress, ShareSave};
@@ -19,16 +20,11 @@ pub use table::ProgressTable;
 use crate::command::{Command, Rejection};
 use crate::consumer_group::GroupEpoch;
 use crate::image::Image;
-use crate::version::MetadataVersion;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_record::{BrokerId, TopicPartition, crc32c};
 
-/// The first metadata version with share groups.
-pub const SHARE_GROUPS_SINCE: MetadataVersion = MetadataVersion::V10;
-/// The first one in which progress does not expire, and has locks and records that were opened early.
-pub const LASTING_QUEUES_SINCE: MetadataVersion = MetadataVersion::V13;
 /// Most open records of a group in one partition.
 pub const MAX_OPEN_RECORDS: usize = 10_000;
 /// Takes the place of [`MAX_OPEN_RECORDS`] while progress uses [`MAX_PROGRESS_BYTES`].

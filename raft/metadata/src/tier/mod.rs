@@ -4,7 +4,6 @@ mod log;
 
 use crate::configs::is_tiered;
 use crate::image::Image;
-use crate::version::MetadataVersion;
 use rpds::RedBlackTreeMapSync as Map;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -12,10 +11,9 @@ use strandline_record::{LeaderEpoch, Offset, TierId, TopicId, TopicPartition};
 use uuid::Uuid;
 
 pub use crate::configs::TierSettings;
+pub use crate::version::TIERS_SINCE;
 pub use log::{RemoteLog, Run};
 
-/// The first version with tiered topics.
-pub const TIERS_SINCE: MetadataVersion = MetadataVersion::V11;
 /// No further topic is tiered while [`Tiers::bytes`] is above this.
 pub const MAX_TIER_BYTES: u64 = 128 << 20;
 

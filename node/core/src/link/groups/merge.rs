@@ -9,7 +9,8 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::links::{Link, LinkKind, LinkNote, MAX_NOTES};
-use strandline_metadata::{CommittedOffset, Image, MetadataVersion};
+use strandline_metadata::version::LINK_OFFSET_NOTES_SINCE;
+use strandline_metadata::{CommittedOffset, Image};
 use strandline_record::{Offset, PartitionId, TopicId, TopicPartition};
 
 /// Number of a link's notes from which on no further group gets any, so that rules and users always have room.
@@ -254,7 +255,7 @@ impl Notes {
             stored.entry(tp).or_default().push(base);
         }
         let has_room = image.links.notes.get(&link.name).is_none_or(|notes| notes.size() < NOTES_MAX);
-        let can_store = image.metadata_version >= MetadataVersion::V8 && (has_room || !stored.is_empty());
+        let can_store = image.metadata_version >= LINK_OFFSET_NOTES_SINCE && (has_room || !stored.is_empty());
         Notes { group: group.clone(), stored, next: BTreeMap::new(), can_store }
     }
 

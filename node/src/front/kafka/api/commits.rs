@@ -32,7 +32,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_core::group::GroupError;
 use strandline_metadata::AclOperation::Describe;
-use strandline_metadata::{CommittedOffset, Image, MetadataVersion, Rejection, Subscription, subscription};
+use strandline_metadata::version::NEGATIVE_COMMITS_SINCE;
+use strandline_metadata::{CommittedOffset, Image, Rejection, Subscription, subscription};
 use strandline_record::{LeaderEpoch, TopicId};
 
 /// Kafka's `offset.metadata.max.bytes`.
@@ -70,7 +71,7 @@ pub fn check_offset<'a>(
         return Err(OffsetMetadataTooLarge.code());
     }
     // Nodes of earlier releases reject the whole commit.
-    if offset.offset < 0 && change.image.metadata_version < MetadataVersion::V4 {
+    if offset.offset < 0 && change.image.metadata_version < NEGATIVE_COMMITS_SINCE {
         return Err(InvalidRequest.code());
     }
     Ok((tp, offset.offset, epoch_of(offset.leader_epoch), metadata))

@@ -9,7 +9,7 @@ use crate::machine::store::Applied;
 use crate::registry::{
     ContextState, GLOBAL_CONTEXT, MAX_NUMBER, Refusal, SchemaKey, Subject, SubjectState, Version,
 };
-use crate::version::MetadataVersion;
+use crate::version::MIRRORED_SCHEMAS_SINCE;
 use std::sync::Arc;
 
 pub(super) fn copy(
@@ -93,7 +93,7 @@ pub(super) fn skip_ids(image: &mut Image, link: &Arc<str>, delta: &mut Delta) {
 
 /// Refuses a client's change of the registry that the other cluster of a mirror would never get.
 pub(in crate::machine) fn check_own_registry(image: &Image, scope: &Subject) -> Result<(), Rejection> {
-    if image.metadata_version < MetadataVersion::V8 {
+    if image.metadata_version < MIRRORED_SCHEMAS_SINCE {
         return Ok(());
     }
     for link in image.links.iter().filter(|link| link.kind == LinkKind::Strandline) {

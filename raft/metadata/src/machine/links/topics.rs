@@ -9,7 +9,7 @@ use crate::links::{
 };
 use crate::machine::store::{Applied, existing_partition, find_partition, put_partition, stale};
 use crate::machine::{MAX_TOPIC_PARTITIONS, transactions};
-use crate::version::MetadataVersion;
+use crate::version::{LINK_DELETIONS_SINCE, LINK_ROLES_SINCE};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, PartitionId, TopicId, TopicPartition};
@@ -45,7 +45,7 @@ pub(in crate::machine) fn set_topics(
         }
         put(image, *topic, next.as_ref(), delta);
     }
-    if kind == LinkKind::Strandline && image.metadata_version >= MetadataVersion::V8 {
+    if kind == LinkKind::Strandline && image.metadata_version >= LINK_ROLES_SINCE {
         follow::turn_role(image, &before, link, changes, delta);
     }
     if kind == LinkKind::Strandline && !image.links.topics_of(link).any(|(_, topic)| topic.state.pulls()) {
@@ -145,7 +145,7 @@ pub(in crate::machine) fn create_topic(
 
 /// Forgets a topic that is being deleted.
 pub(in crate::machine) fn remove_topic(image: &mut Image, topic: &Topic, delta: &mut Delta) {
-    if image.metadata_version >= MetadataVersion::V8 {
+    if image.metadata_version >= LINK_DELETIONS_SINCE {
         note_deletion(image, topic, delta);
     }
     let link = image.links.topic(topic.id).map(|linked| linked.link.clone());

@@ -8,7 +8,7 @@ use crate::transactions::{
     ClosingTransaction, EndReason, EndedTransaction, MAX_PRODUCER_EPOCH, OpenTransaction, ProducerIdentity,
     TransactionFlow, TransactionRejection, TransactionalProducer, WrittenMarker,
 };
-use crate::version::MetadataVersion;
+use crate::version::ABORT_AFTER_ELECTION_SINCE;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{
@@ -104,7 +104,7 @@ pub(in crate::machine) fn abort_after_election(
     tp: TopicPartition,
     delta: &mut Delta,
 ) -> Result<(), Rejection> {
-    if image.metadata_version < MetadataVersion::V8 {
+    if image.metadata_version < ABORT_AFTER_ELECTION_SINCE {
         return Ok(());
     }
     abort_all(image, &|open| open.partitions.contains(&tp), EndReason::Election, delta)

@@ -5,7 +5,7 @@ use crate::command::{Rejection, Response};
 use crate::image::{Delta, Image};
 use crate::machine::store::Applied;
 use crate::transactions::{IdleId, TransactionRejection, Transactions};
-use crate::version::MetadataVersion;
+use crate::version::TRANSACTION_LIMITS_SINCE;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) fn make_room(image: &mut Image, kept: &Arc<str>, delta: &mut Delta) {
     }
     let before = image.transactions.clone();
     let mut idle = before.idle().filter(|idle| idle.id != *kept);
-    if image.metadata_version < MetadataVersion::V8 {
+    if image.metadata_version < TRANSACTION_LIMITS_SINCE {
         while let Some(oldest) = idle.next().filter(|_| !fits(image)) {
             remove(image, oldest.id.clone(), delta);
         }
