@@ -323,10 +323,10 @@ impl Worker for JournalWriter {
             return Err(error);
         }
         while !self.shared.is_stopped() {
-            let group = match std::mem::take(&mut self.stuck) {
-                stuck if stuck.is_empty() && !begun => self.take(),
-                stuck => stuck,
-            };
+            let mut group = std::mem::take(&mut self.stuck);
+            if group.is_empty() && !begun {
+                group = self.take();
+            }
             if group.is_empty() {
                 break;
             }

@@ -234,21 +234,18 @@ impl PartitionLog {
     ) -> Result<AppendOutcome, AppendError> {
         let CheckedBatches { bytes: batches, mut headers, mistimed, max_timestamps, refused, delays, .. } =
             checked;
-        let mistimed =
-            delays.filter(|_| mistimed.is_empty()).map_or(mistimed, |delays| delays.refused(now_ms));
-        let refused = if refused.is_empty() {
-            (!mistimed.is_empty()).then_some(AppendError::InvalidTimes(mistimed))
-        } else {
-            Some(AppendError::InvalidRecords(refused))
-        };
-        let (timestamp_type, dedup) = {
-            let inner = self.lock();
-            inner.usable()?;
-            if headers[0].is_transactional() && inner.config.dedup.is_some() {
-                return Err(AppendError::TransactionWithDedup);
-            }
-            (inner.config.message_timestamp_type, inner.dedup_in_force())
-        };
+        // Reported only after the search for duplicates: a retry gets the response of its first copy.
+        let refusal = refusal_of_records(refused, mistimed, delays, now_ms);
+
+        let inner = self.lock();
+        inner.usable()?;
+        if headers[0].is_transactional() && inner.config.dedup.is_some() {
+            return Err(AppendError::TransactionWithDedup);
+        }
+        let timestamp_type = inner.config.message_timestamp_type;
+        let dedup = inner.dedup_in_force();
+        drop(inner);
+
         let keys = match &dedup {
             Some(_) if headers.len() > 1 => {
                 return Err(AppendError::Invalid(
@@ -260,31 +257,13 @@ impl PartitionLog {
         };
         let mut bytes = batches.to_vec();
         let log_append_time = (timestamp_type == TimestampType::LogAppendTime).then_some(now_ms);
-        let mut at = 0;
-        for (header, max_timestamp) in headers.iter().zip(max_timestamps) {
-            let batch = &mut bytes[at..at + header.size_in_bytes()];
-            write_leader_epoch(batch, epoch);
-            if let Some(now_ms) = log_append_time {
-                stamp_log_append_time(batch, now_ms);
-            } else if header.max_timestamp() != max_timestamp {
-                write_max_timestamp(batch, max_timestamp);
-            }
-            at += header.size_in_bytes();
-        }
+        stamp_batches(&mut bytes, &headers, &max_timestamps, epoch, log_append_time);
 
         let mut inner = self.lock();
         inner.usable()?;
         assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
         let base_offset = inner.end;
-        let mut next = base_offset;
-        at = 0;
-        for header in &mut headers {
-            let batch = &mut bytes[at..];
-            write_base_offset(batch, next);
-            at += header.size_in_bytes();
-            *header = BatchHeader::parse(batch).map_err(rejected)?;
-            next = header.next_offset();
-        }
+        let end = assign_offsets(&mut bytes, &mut headers, base_offset)?;
         let bytes = Bytes::from(bytes);
         // Under the lock, so that `Store::set_time` dates this append if the time is still unknown here.
         let now_ms = self.shared.time(now_ms);
@@ -293,25 +272,28 @@ impl PartitionLog {
             return Err(AppendError::KeysNotRead);
         }
         if dedup.is_some() {
-            let appended = self.append_new_records(&mut inner, headers[0], bytes, &keys, refused, now_ms)?;
+            let appended = self.append_new_records(&mut inner, headers[0], bytes, &keys, refusal, now_ms)?;
             drop(inner);
-            if appended.written {
-                self.after_append();
+            if !appended.written {
+                return Ok(appended);
             }
-            let log_append_time = if appended.written { log_append_time } else { appended.log_append_time };
+            self.after_append();
             return Ok(AppendOutcome { log_append_time, ..appended });
         }
         if headers.iter().any(|header| header.producer().is_some()) {
-            let checked = inner.load(&self.shared, self.tp).map(|loaded| loaded.producers.check(&headers));
-            checked.map_err(|fault| self.append_error(&mut inner, fault))??;
+            let loaded = match inner.load(&self.shared, self.tp) {
+                Ok(loaded) => loaded,
+                Err(fault) => return Err(self.append_error(&mut inner, fault)),
+            };
+            loaded.producers.check(&headers)?;
         }
-        if let Some(refusal) = refused {
+        if let Some(refusal) = refusal {
             return Err(refusal);
         }
         self.write_batches(&mut inner, &bytes, &headers, now_ms, &[], true)?;
         drop(inner);
         self.after_append();
-        let last_offset = next.plus(-1);
+        let last_offset = end.plus(-1);
         Ok(AppendOutcome { base_offset, last_offset, log_append_time, written: true, repeats: Vec::new() })
     }
 
@@ -492,4 +474,61 @@ impl Inner {
         }
         Ok(())
     }
+}
+
+/// Returns the error for batches with records that the topic refuses. A wrong schema id or size is reported before a
+/// wrong timestamp, and that before a wrong delivery time.
+fn refusal_of_records(
+    refused: Vec<InvalidRecord>,
+    mistimed: Vec<InvalidRecord>,
+    delays: Option<DelayCheck>,
+    now_ms: i64,
+) -> Option<AppendError> {
+    if !refused.is_empty() {
+        return Some(AppendError::InvalidRecords(refused));
+    }
+    if !mistimed.is_empty() {
+        return Some(AppendError::InvalidTimes(mistimed));
+    }
+    let wrongly_delayed = delays?.refused(now_ms);
+    if wrongly_delayed.is_empty() { None } else { Some(AppendError::InvalidTimes(wrongly_delayed)) }
+}
+
+/// Writes the leader epoch into each batch, and either the time of the append or its records' largest timestamp.
+fn stamp_batches(
+    bytes: &mut [u8],
+    headers: &[BatchHeader],
+    max_timestamps: &[i64],
+    epoch: LeaderEpoch,
+    log_append_time: Option<i64>,
+) {
+    let mut at = 0;
+    for (header, &max_timestamp) in headers.iter().zip(max_timestamps) {
+        let batch = &mut bytes[at..at + header.size_in_bytes()];
+        write_leader_epoch(batch, epoch);
+        if let Some(now_ms) = log_append_time {
+            stamp_log_append_time(batch, now_ms);
+        } else if header.max_timestamp() != max_timestamp {
+            write_max_timestamp(batch, max_timestamp);
+        }
+        at += header.size_in_bytes();
+    }
+}
+
+/// Numbers the batches from `base_offset` on, and reads their headers again. Returns the offset after the last batch.
+fn assign_offsets(
+    bytes: &mut [u8],
+    headers: &mut [BatchHeader],
+    base_offset: Offset,
+) -> Result<Offset, AppendError> {
+    let mut next = base_offset;
+    let mut at = 0;
+    for header in headers {
+        let batch = &mut bytes[at..];
+        write_base_offset(batch, next);
+        at += header.size_in_bytes();
+        *header = BatchHeader::parse(batch).map_err(rejected)?;
+        next = header.next_offset();
+    }
+    Ok(next)
 }

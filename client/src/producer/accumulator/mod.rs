@@ -43,6 +43,25 @@ pub(crate) struct PendingBatch {
     pub(crate) weight: usize,
 }
 
+impl PendingBatch {
+    /// Whether the call for a record began more than `max_open` before or after those of this batch. The records of a
+    /// batch expire together, so their calls must have begun at about the same time.
+    fn began_apart_from(
+        &self,
+        waiting_since: Option<Instant>,
+        max_open: Duration,
+        now: impl Fn() -> Instant,
+    ) -> bool {
+        let since = match waiting_since {
+            Some(since) => since,
+            None if self.since < self.begun => now(),
+            // No record has waited.
+            None => return false,
+        };
+        since.max(self.since) - since.min(self.since) > max_open
+    }
+}
+
 #[derive(Debug)]
 struct Partition {
     topic: Arc<str>,
@@ -69,6 +88,28 @@ struct Topic {
     sticky: Sticky,
     /// The topic's maximum batch size.
     max_message_bytes: usize,
+}
+
+impl Topic {
+    /// Returns the slot of a partition, if the topic has that partition now.
+    fn slot(&self, partition: i32) -> Option<Slot> {
+        let number = usize::try_from(partition).ok()?;
+        if number < self.partitions { Some(self.slots[number]) } else { None }
+    }
+
+    /// Picks the partition for a record that has neither a key nor a partition.
+    fn pick_sticky(
+        &mut self,
+        partitions: &[Partition],
+        is_idle: bool,
+        weight: usize,
+        due_bytes: usize,
+        rng: &mut StdRng,
+    ) -> i32 {
+        let queued_bytes = |partition: i32| partitions[self.slots[partition as usize]].queued_bytes;
+        self.sticky.take_turns(is_idle, &self.available, queued_bytes);
+        self.sticky.pick(weight, due_bytes, &self.available, queued_bytes, rng)
+    }
 }
 
 #[derive(Clone, Debug)]
@@ -206,73 +247,75 @@ impl Accumulator {
             (Some(partition), _) => partition,
             (None, Some(key)) => partition_for_key(key, topic.partitions as i32).get(),
             (None, None) => {
-                let slots = &topic.slots;
-                let partitions = &self.partitions;
-                let queued = |p: i32| partitions[slots[p as usize]].queued_bytes;
-                topic.sticky.take_turns(self.unsettled_bytes == 0, &topic.available, queued);
-                topic.sticky.pick(weight, due_bytes, &topic.available, queued, &mut self.rng)
+                let is_idle = self.unsettled_bytes == 0;
+                topic.pick_sticky(&self.partitions, is_idle, weight, due_bytes, &mut self.rng)
             }
         };
-        let number = usize::try_from(partition).ok().filter(|number| *number < topic.partitions);
-        let Some(slot) = number.map(|number| topic.slots[number]) else {
+        let Some(slot) = topic.slot(partition) else {
             return AppendResult::NoSuchPartition;
         };
-        let key = record.key;
-        let value = record.value;
-        let target = &mut self.partitions[slot];
-        let mut wake = false;
         let max_open = self.limits.max_open;
         let waiting_since = waiting_since.filter(|since| now() - *since > NEGLIGIBLE_WAIT.min(max_open));
-        if let Some(open) = &target.open {
-            let size = open.builder.size_if_appended(timestamp_ms, key, value, record.headers);
-            // The records of a batch expire together, so their calls must have begun at about the same time.
-            let since = waiting_since.or_else(|| (open.since < open.begun).then(&now));
-            let is_apart =
-                since.is_some_and(|since| since.max(open.since) - since.min(open.since) > max_open);
+
+        let mut wake = false;
+        if let Some(open) = &self.partitions[slot].open {
+            let size = open.builder.size_if_appended(timestamp_ms, record.key, record.value, record.headers);
+            let is_apart = open.began_apart_from(waiting_since, max_open, &now);
             if size > max_bytes || is_apart {
-                target.close();
+                self.partitions[slot].close();
                 wake = self.ready.insert(slot);
             }
         }
-        if target.open.is_none() {
-            let number = self.next_number;
-            self.next_number += 1;
-            self.unsettled.insert(number);
-            let begun = now();
+        if self.partitions[slot].open.is_none() {
             // The sender sleeps until the first deadline, so it must be woken if there was none.
             wake |= self.lingering.is_empty() || self.limits.linger.is_zero();
-            self.lingering.push_back((begun + self.limits.linger, slot, number));
-            let capacity = target.last_bytes.max(weight + 64);
-            target.open = Some(PendingBatch {
-                number,
-                builder: BatchBuilder::with_capacity(self.limits.compression, capacity)
-                    .compression_level(self.limits.compression_level)
-                    .compress_only_if_smaller(),
-                delivery: BatchDelivery::new(target.topic.clone(), target.partition),
-                begun,
-                since: begun,
-                weight: 0,
-            });
+            self.open_batch(slot, weight, now());
         }
+
+        let target = &mut self.partitions[slot];
         let open = target.open.as_mut().expect("opened above");
-        let index = open.builder.append(timestamp_ms, key, value, record.headers);
+        let index = open.builder.append(timestamp_ms, record.key, record.value, record.headers);
         // A record that has waited for long does not linger as well.
         let is_late = waiting_since.is_some_and(|since| now() - since > max_open);
-        open.since = waiting_since.map_or(open.since, |since| since.min(open.since));
+        if let Some(since) = waiting_since {
+            open.since = open.since.min(since);
+        }
         open.weight += weight;
         target.queued_bytes += weight;
         self.unsettled_bytes += weight;
         let handle = DeliveryHandle::new(open.delivery.clone(), index as u32, timestamp_ms);
+
         let size = open.builder.estimated_bytes();
+        let is_due = size >= due_bytes || is_late;
         if size >= max_bytes {
             target.close();
-        } else if size >= due_bytes || is_late {
+        } else if is_due {
             target.open_is_due = true;
         }
-        if size >= due_bytes || is_late {
+        if is_due {
             wake |= self.ready.insert(slot);
         }
         AppendResult::Done { handle, wake }
+    }
+
+    /// Opens a batch in a partition that has none, for a first record of `weight` bytes.
+    fn open_batch(&mut self, slot: Slot, weight: usize, now: Instant) {
+        let number = self.next_number;
+        self.next_number += 1;
+        self.unsettled.insert(number);
+        self.lingering.push_back((now + self.limits.linger, slot, number));
+        let target = &mut self.partitions[slot];
+        let capacity = target.last_bytes.max(weight + 64);
+        target.open = Some(PendingBatch {
+            number,
+            builder: BatchBuilder::with_capacity(self.limits.compression, capacity)
+                .compression_level(self.limits.compression_level)
+                .compress_only_if_smaller(),
+            delivery: BatchDelivery::new(target.topic.clone(), target.partition),
+            begun: now,
+            since: now,
+            weight: 0,
+        });
     }
 
     /// Makes the batches due whose deadline has passed, or all open batches with `all`.

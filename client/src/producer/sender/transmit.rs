@@ -240,54 +240,76 @@ impl Sender {
             self.shared.accumulator.lock().arrived(sent.number);
             self.shared.settled.notify_waiters();
         }
-        let queue = &mut self.queues[sent.slot];
         let (outcome, receipt, error) = interpret(&answer);
-        if let Some(error) = &error {
-            tracing::debug!(topic = %queue.topic, partition = queue.partition, %error, "batch not acknowledged");
-            self.shared.statistics.lock().attempts_failed += 1;
-            let has_new_leader = self.client.inner.hint(sent.topic_id, sent.partition, error);
-            if has_new_leader {
-                queue.retry_at = None;
-            } else if matches!(outcome, Outcome::NotAppended | Outcome::Unknown) {
-                let another_leader_may_help = !matches!(
-                    error.code(),
-                    Some(ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull | ErrorCode::Throttled)
-                );
-                // A lost stream has doubted its own broker, which may no longer be the leader.
-                let may_be_cut_off =
-                    outcome == Outcome::Unknown || error.code() == Some(ErrorCode::LeaderNotAvailable);
-                if may_be_cut_off && matches!(answer, Answer::Result(_)) {
-                    self.client.inner.doubt_leader(&queue.topic, queue.partition);
-                }
-                if another_leader_may_help {
-                    self.refresh.want();
-                }
-                let what = format_args!("produce to {}-{}", queue.topic, queue.partition);
-                self.client.inner.note_retry(&error.clone().context(what));
-                // Batches of one window that fail together share one delay.
-                if queue.retry_at.is_none_or(|at| at <= now) {
-                    queue.retry_at = Some(now + self.client.inner.delay(&mut queue.backoff));
-                }
-            }
-            if outcome != Outcome::OutOfOrder || queue.last_error.is_none() {
-                queue.last_error = Some(error.clone());
-            }
-        } else {
-            queue.backoff.reset();
-            queue.last_error = None;
-            self.refresh.reset_delay();
+        match &error {
+            Some(error) => self.attempt_failed(sent, &answer, outcome, error, now),
+            None => self.attempt_succeeded(sent.slot),
         }
-        if let Some((batch, verdict)) = queue.window.settle(sent.ticket, outcome) {
-            let result = match (verdict, receipt) {
-                (Verdict::Appended, Some(receipt)) => Ok(receipt),
-                (verdict, _) => Err(match error {
-                    Some(error) if verdict == Verdict::Failed => {
-                        error.context(format_args!("produce to {}-{}", queue.topic, queue.partition))
-                    }
-                    error => ended_unacknowledged(verdict, error),
-                }),
-            };
-            self.ended.push((batch, result));
+
+        let queue = &mut self.queues[sent.slot];
+        let Some((batch, verdict)) = queue.window.settle(sent.ticket, outcome) else {
+            return;
+        };
+        let result = match (verdict, receipt, error) {
+            (Verdict::Appended, Some(receipt), _) => Ok(receipt),
+            (Verdict::Failed, _, Some(error)) => {
+                Err(error.context(format_args!("produce to {}-{}", queue.topic, queue.partition)))
+            }
+            (verdict, _, error) => Err(ended_unacknowledged(verdict, error)),
+        };
+        self.ended.push((batch, result));
+    }
+
+    fn attempt_succeeded(&mut self, slot: Slot) {
+        let queue = &mut self.queues[slot];
+        queue.backoff.reset();
+        queue.last_error = None;
+        self.refresh.reset_delay();
+    }
+
+    /// Records the error of an attempt, and decides when the partition sends again: at once if the error names a new
+    /// leader, otherwise after a delay.
+    fn attempt_failed(
+        &mut self,
+        sent: &SentBatch,
+        answer: &Answer<'_>,
+        outcome: Outcome,
+        error: &Error,
+        now: Instant,
+    ) {
+        let queue = &mut self.queues[sent.slot];
+        tracing::debug!(topic = %queue.topic, partition = queue.partition, %error, "batch not acknowledged");
+        self.shared.statistics.lock().attempts_failed += 1;
+        if outcome != Outcome::OutOfOrder || queue.last_error.is_none() {
+            queue.last_error = Some(error.clone());
+        }
+        let has_new_leader = self.client.inner.hint(sent.topic_id, sent.partition, error);
+        if has_new_leader {
+            queue.retry_at = None;
+            return;
+        }
+        if !matches!(outcome, Outcome::NotAppended | Outcome::Unknown) {
+            return;
+        }
+
+        // A lost stream has doubted its own broker, which may no longer be the leader.
+        let may_be_cut_off =
+            outcome == Outcome::Unknown || error.code() == Some(ErrorCode::LeaderNotAvailable);
+        if may_be_cut_off && matches!(answer, Answer::Result(_)) {
+            self.client.inner.doubt_leader(&queue.topic, queue.partition);
+        }
+        let another_leader_may_help = !matches!(
+            error.code(),
+            Some(ErrorCode::NotEnoughReplicas | ErrorCode::StorageFull | ErrorCode::Throttled)
+        );
+        if another_leader_may_help {
+            self.refresh.want();
+        }
+        let what = format_args!("produce to {}-{}", queue.topic, queue.partition);
+        self.client.inner.note_retry(&error.clone().context(what));
+        // Batches of one window that fail together share one delay.
+        if queue.retry_at.is_none_or(|at| at <= now) {
+            queue.retry_at = Some(now + self.client.inner.delay(&mut queue.backoff));
         }
     }
 }

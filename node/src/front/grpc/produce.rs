@@ -8,10 +8,12 @@ use super::body::Pause;
 use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
 use super::{LONG_LIST, MAX_LISTED, convert};
+use crate::context::Context;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
+use crate::partition::broker::ProduceRoom;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::{Appends, Overdraft, Service};
 use bytes::Bytes;
@@ -128,13 +130,14 @@ pub fn serve(login: Login, (body, pause): (Body, Pause)) -> Responses {
     ReceiverStream::new(rx).map(take)
 }
 
+/// Reads requests and starts them, one after the other, until the client ends the stream or its login expires.
 async fn read(
     login: Login,
     mut requests: Reader,
     in_flight: &Arc<Semaphore>,
     tx: &mpsc::Sender<Answer>,
 ) -> Result<(), Status> {
-    let service = &login.caller.service.clone();
+    let service = login.caller.service.clone();
     let mut expired = pin!(login.expired());
     let mut rights = StreamRights::new(login, AclOperation::Write);
     let mut overdraft = Overdraft::default();
@@ -147,57 +150,95 @@ async fn read(
                 () = tx.closed() => return Ok(()),
             }
         }
-        let admitting = async {
-            let Some(request) = requests.next().await? else { return Ok(None) };
-            rights.renew().await?;
-            let caller = &rights.login.caller;
-            // Before the request has an effect, so that a client that gives up may send it again.
-            let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
-            let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
-            let unacknowledged = (request.acks() == v1::Acks::NoAcks).then_some(&mut overdraft);
-            let turn = tokio::select! {
-                biased;
-                turn = caller.turn_to_write(bytes, limit, unacknowledged, requests.pause.memory_wanted()) => turn,
-                // The client has given up, and sends these requests again on another stream.
-                () = tx.closed() => return Ok(None),
-            };
-            let began = Instant::now();
-            let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
-            let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
-            span.record_topic(&service.broker, || {
-                request
-                    .partitions
-                    .first()
-                    .and_then(|p| convert::topic_partition(&p.topic_id, p.partition).ok())
-            });
-            let budget = service.admit_produce(bytes).await;
-            let tx = tx.clone();
-            let context = service.context().clone();
-            // Other clients of the user add to the debt, so the next request may wait as long as this one did.
-            let throttled = turn.as_ref().map_or(MAX_THROTTLE, |turn| turn.throttle.min(MAX_THROTTLE));
-            let throttled = throttled + overdraft.owed().unwrap_or_default();
-            let answer = move |mut response: v1::ProduceResponse| {
-                response.throttle_ms = u32::try_from(throttled.as_millis()).unwrap_or(u32::MAX);
-                context.meters.grpc.produce.took.record(began.elapsed());
-                // Fails only when the client is gone.
-                let _ = tx.try_send(Ok((response, slot)));
-                drop(budget);
-            };
-            Ok::<_, Status>(Some((request, turn.err(), span, answer)))
-        };
         let admitted = {
-            let admitting = pin!(admitting);
+            let admitting = pin!(admit(&service, &mut requests, &mut rights, &mut overdraft, in_flight, tx));
             tokio::select! {
                 biased;
                 () = &mut expired => return Err(login_ended()),
                 admitted = aside::on_demand(admitting) => admitted?,
             }
         };
-        let Some((request, refusal, span, answer)) = admitted else { return Ok(()) };
+        let Some(admitted) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
-        let is_long = request.partitions.len() > LONG_LIST;
-        aside::run_if(is_long, pin!(start(service, &mut rights, request, refusal, span, answer))).await;
+        let is_long = admitted.request.partitions.len() > LONG_LIST;
+        aside::run_if(is_long, pin!(start(&service, &mut rights, admitted))).await;
     }
+}
+
+/// A request that has waited for the three limits.
+struct AdmittedRequest {
+    request: v1::ProduceRequest,
+    /// Set if the user's quota refuses the request.
+    refusal: Option<ServeError>,
+    span: spans::Request,
+    responder: Responder,
+}
+
+/// Sends the response to one request, and holds the request's share of the limits until then.
+struct Responder {
+    context: Arc<Context>,
+    began: Instant,
+    /// The time for which the client's next request may have to wait for its quota.
+    throttle: Duration,
+    tx: mpsc::Sender<Answer>,
+    slot: OwnedSemaphorePermit,
+    room: ProduceRoom,
+}
+
+impl Responder {
+    fn send(self, request_id: u64, partitions: Vec<v1::ProducePartitionResult>) {
+        let throttle_ms = u32::try_from(self.throttle.as_millis()).unwrap_or(u32::MAX);
+        let response = v1::ProduceResponse { request_id, partitions, throttle_ms };
+        self.context.meters.grpc.produce.took.record(self.began.elapsed());
+        // Fails only when the client is gone.
+        let _ = self.tx.try_send(Ok((response, self.slot)));
+        drop(self.room);
+    }
+}
+
+/// Reads the next request, and waits for the user's quota, for a place on the stream and for room on the node. Returns
+/// `None` if the client has ended the stream or is gone.
+async fn admit(
+    service: &Service,
+    requests: &mut Reader,
+    rights: &mut StreamRights,
+    overdraft: &mut Overdraft,
+    in_flight: &Arc<Semaphore>,
+    tx: &mpsc::Sender<Answer>,
+) -> Result<Option<AdmittedRequest>, Status> {
+    let Some(request) = requests.next().await? else { return Ok(None) };
+    rights.renew().await?;
+
+    // Before the request has an effect, so that a client that gives up may send it again.
+    let caller = &rights.login.caller;
+    let limit = timeout_of(request.timeout_ms).min(MAX_THROTTLE);
+    let bytes: usize = request.partitions.iter().map(|p| p.batches.len()).sum();
+    let unacknowledged = if request.acks() == v1::Acks::NoAcks { Some(&mut *overdraft) } else { None };
+    let turn = tokio::select! {
+        biased;
+        turn = caller.turn_to_write(bytes, limit, unacknowledged, requests.pause.memory_wanted()) => turn,
+        // The client has given up, and sends these requests again on another stream.
+        () = tx.closed() => return Ok(None),
+    };
+
+    let began = Instant::now();
+    let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;
+    let span = spans::Request::produce("grpc", request.partitions.len(), bytes);
+    span.record_topic(&service.broker, || {
+        let first = request.partitions.first()?;
+        convert::topic_partition(&first.topic_id, first.partition).ok()
+    });
+    let room = service.admit_produce(bytes).await;
+
+    // Other clients of the user add to the debt, so the next request may wait as long as this one did.
+    let mut throttle = match &turn {
+        Ok(turn) => turn.throttle.min(MAX_THROTTLE),
+        Err(_) => MAX_THROTTLE,
+    };
+    throttle += overdraft.owed().unwrap_or_default();
+    let responder =
+        Responder { context: service.context().clone(), began, throttle, tx: tx.clone(), slot, room };
+    Ok(Some(AdmittedRequest { request, refusal: turn.err(), span, responder }))
 }
 
 pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
@@ -207,14 +248,8 @@ pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
     }
 }
 
-async fn start(
-    service: &Service,
-    rights: &mut StreamRights,
-    request: v1::ProduceRequest,
-    mut refusal: Option<ServeError>,
-    span: spans::Request,
-    answer: impl FnOnce(v1::ProduceResponse) + Send + 'static,
-) {
+async fn start(service: &Service, rights: &mut StreamRights, admitted: AdmittedRequest) {
+    let AdmittedRequest { request, mut refusal, span, responder } = admitted;
     let request_id = request.request_id;
     let count = request.partitions.len();
     if count == 0 || count > MAX_LISTED {
@@ -236,7 +271,7 @@ async fn start(
                 })
                 .collect(),
         };
-        return answer(v1::ProduceResponse { request_id, partitions, throttle_ms: 0 });
+        return responder.send(request_id, partitions);
     }
     let acks = match request.acks() {
         v1::Acks::All => Acks::All,
@@ -264,13 +299,14 @@ async fn start(
                 wire_result(&answering, topic_id, partition, result)
             })
             .collect();
-        answer(v1::ProduceResponse { request_id, partitions, throttle_ms: 0 });
+        responder.send(request_id, partitions);
     });
     let mut appends =
         Appends::new(service, acks, timeout_of(request.timeout_ms), ProduceCall::new(count, done));
-    let refusal = match request.transactional_id.is_empty() {
-        true => None,
-        false => enlist(&mut appends, rights, &request).await.err(),
+    let refusal = if request.transactional_id.is_empty() {
+        None
+    } else {
+        enlist(&mut appends, rights, &request).await.err()
     };
     for wanted in request.partitions {
         let to = match &refusal {
