@@ -31,13 +31,14 @@ pub async fn follow_metadata(
 ) {
     let mut images = context.raft.images().with_markers();
     let mut orphans = Orphans::default();
-    let mut first = true;
-    let mut skipped = false;
+    let mut first = Some(context.image());
+    // The first image that is applied, and the first after a skipped one, may differ in everything.
+    let mut needs_full = true;
     let mut applied = context.image();
     let mut retries = every(TICK);
     loop {
-        let (image, mut delta) = if first {
-            (context.image(), strandline_metadata::Delta { full: true, ..Default::default() })
+        let (image, mut delta) = if let Some(image) = first.take() {
+            (image, strandline_metadata::Delta::default())
         } else {
             tokio::select! {
                 biased;
@@ -50,12 +51,12 @@ pub async fn follow_metadata(
                 changed = images.changed() => changed,
             }
         };
-        delta.full |= std::mem::take(&mut first);
         if !holds_registration(&context, &image) {
-            skipped = true;
+            needs_full = true;
             continue;
         }
-        delta.full |= std::mem::take(&mut skipped);
+        delta.full |= needs_full;
+        needs_full = false;
         if image.metadata_version >= SEGMENT_COMMITS_SINCE {
             // From now on no node returns to a release that could not read such a journal.
             context.store.allow_segment_commits();

@@ -323,17 +323,7 @@ impl Follower {
             FetchOutcome::Diverging { epoch: Some(epoch), end } => {
                 // If this log has no epoch that small, none of its records match the leader's.
                 let to = end.min(own_end(epoch));
-                if to <= self.log_start && self.start.may_be_of_another_history(self.high_watermark_epoch) {
-                    self.step = Step::Resetting { start: Offset::ZERO };
-                    return Action::Reset { start: Offset::ZERO };
-                }
-                let to = to.max(self.log_start);
-                if to >= self.log_end {
-                    return Action::Retry; // Nothing to truncate: a correct leader never says this.
-                }
-                self.check_truncation(to);
-                self.step = Step::Truncating { to };
-                Action::Truncate(Truncation { to })
+                self.begin_truncation(to)
             }
             FetchOutcome::Diverging { epoch: None, end: start } => {
                 // An empty log has nothing to lose. (Its high watermark may be just its log start, left after
@@ -341,17 +331,35 @@ impl Follower {
                 if self.log_start < self.log_end {
                     self.check_truncation(start);
                 }
-                self.step = Step::Resetting { start };
-                Action::Reset { start }
+                self.begin_reset(start)
             }
             FetchOutcome::BelowLogStart { log_start: start } => {
                 if start <= self.log_end {
                     return Action::Retry; // Not below it: a correct leader never says this.
                 }
-                self.step = Step::Resetting { start };
-                Action::Reset { start }
+                self.begin_reset(start)
             }
         }
+    }
+
+    /// Decides how to remove the records from `to` on, which differ from the leader's.
+    fn begin_truncation(&mut self, to: Offset) -> Action {
+        if to <= self.log_start && self.start.may_be_of_another_history(self.high_watermark_epoch) {
+            return self.begin_reset(Offset::ZERO);
+        }
+        let to = to.max(self.log_start);
+        if to >= self.log_end {
+            return Action::Retry; // Nothing to truncate: a correct leader never says this.
+        }
+        self.check_truncation(to);
+        self.step = Step::Truncating { to };
+        Action::Truncate(Truncation { to })
+    }
+
+    /// Decides to empty the log, and to begin it again at `start`.
+    fn begin_reset(&mut self, start: Offset) -> Action {
+        self.step = Step::Resetting { start };
+        Action::Reset { start }
     }
 
     fn check_truncation(&self, to: Offset) {

@@ -279,12 +279,13 @@ impl Leader {
         if let Err(refusal) = self.admit(ack.broker, ack.broker_epoch, ack.leader_epoch) {
             return (Err(refusal), self.depose_if_newer(ack.leader_epoch));
         }
-        let recorded = self.followers.get(&ack.broker).and_then(Progress::ack);
-        let matched =
-            |fetched: &Ack| fetched.broker_epoch == ack.broker_epoch && fetched.matched <= ack.number;
-        let Some(fetched) = recorded.filter(matched) else {
+        let Some(fetched) = self.followers.get(&ack.broker).and_then(Progress::ack) else {
             return (Err(Refusal::NoFetch), Effects::default());
         };
+        let follows_match = fetched.broker_epoch == ack.broker_epoch && fetched.matched <= ack.number;
+        if !follows_match {
+            return (Err(Refusal::NoFetch), Effects::default());
+        }
         // Flushed records have been appended too.
         let flushed = ack.flushed_end.min(self.log_end);
         let new = Ack { flushed, next: fetched.next.max(flushed), ..fetched };
