@@ -73,21 +73,13 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
         if !inner.is_leader() {
             // Forwarding again could go round in circles: the node that forwarded the commands looks for the
             // leader again.
-            let (only_here, others) = batch.into_iter().partition(QueuedProposal::is_only_here);
-            refuse_all(only_here, "this node is not the leader");
-            batch = others;
+            batch = refuse_unforwardable(batch, "this node is not the leader");
         }
         if batch.is_empty() {
             continue;
         }
         match attempt(&inner, &mut forwarding, &batch).await {
-            Outcome::Applied(responses) => {
-                let mut responses = responses.into_iter();
-                for queued in batch {
-                    let own = responses.by_ref().take(queued.count as usize).collect();
-                    let _ = queued.reply.send(Outcome::Applied(own));
-                }
-            }
+            Outcome::Applied(responses) => respond(batch, responses),
             Outcome::Unknown(why) => {
                 for queued in batch {
                     let _ = queued.reply.send(Outcome::Unknown(why.clone()));
@@ -95,14 +87,8 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
             }
             Outcome::NotProposed(why) => {
                 tracing::debug!(why, commands = batch.len(), "proposals are waiting for a leader");
-                let (only_here, others): (Vec<_>, Vec<_>) =
-                    batch.into_iter().partition(QueuedProposal::is_only_here);
-                refuse_all(only_here, &why);
-                for mut queued in others.into_iter().rev() {
-                    queued.dispatch = Dispatch::AtOnce;
-                    queued.state.change(ProposalState::TRYING, ProposalState::WAITING);
-                    waiting.push_front(queued);
-                }
+                let retried = refuse_unforwardable(batch, &why);
+                put_back(retried, &mut waiting);
                 tokio::select! {
                     biased;
                     changed = leadership.changed() => if changed.is_err() { return },
@@ -110,6 +96,31 @@ pub async fn run(inner: Arc<Inner>, mut incoming: mpsc::Receiver<QueuedProposal>
                 }
             }
         }
+    }
+}
+
+/// Gives each proposer the responses to its own commands.
+fn respond(batch: Vec<QueuedProposal>, responses: Vec<Response>) {
+    let mut responses = responses.into_iter();
+    for queued in batch {
+        let own = responses.by_ref().take(queued.count as usize).collect();
+        let _ = queued.reply.send(Outcome::Applied(own));
+    }
+}
+
+/// Refuses the proposals that only this node may append, and returns the others.
+fn refuse_unforwardable(batch: Vec<QueuedProposal>, why: &str) -> Vec<QueuedProposal> {
+    let (only_here, others) = batch.into_iter().partition(QueuedProposal::is_only_here);
+    refuse_all(only_here, why);
+    others
+}
+
+/// Returns proposals to the front of the queue, in their order. They do not linger again.
+fn put_back(batch: Vec<QueuedProposal>, waiting: &mut VecDeque<QueuedProposal>) {
+    for mut queued in batch.into_iter().rev() {
+        queued.dispatch = Dispatch::AtOnce;
+        queued.state.change(ProposalState::TRYING, ProposalState::WAITING);
+        waiting.push_front(queued);
     }
 }
 

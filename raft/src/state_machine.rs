@@ -14,7 +14,7 @@ use crate::feed::ImageFeed;
 use crate::log::LogStore;
 use crate::snapshots::{SnapshotStore, check_size};
 use crate::state_store::{Applied, DEFERRED_ENTRIES, StateStore, StoredState};
-use crate::types::{LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
+use crate::types::{Entry, LogId, Snapshot, SnapshotMeta, StoredMembership, TypeConfig};
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
@@ -103,6 +103,32 @@ impl StateMachine {
         StoredState { applied: self.applied.clone(), image: Arc::new(self.image.clone()) }
     }
 
+    /// Applies one entry to the image. Returns the response for its proposer, and the kind of the change.
+    fn apply_entry(&mut self, entry: Entry, delta: &mut Delta) -> io::Result<(Response, ChangeKind)> {
+        let log_id = entry.log_id;
+        let mut kind = ChangeKind::Cluster;
+        let response = match entry.payload {
+            EntryPayload::Normal(proposal) => {
+                // An entry that cannot be decoded here must not be skipped or guessed: other nodes
+                // may have applied it.
+                let command = Command::decode(&proposal.0).map_err(|e| {
+                    let what = format!("Raft log entry {log_id}: {e}");
+                    io::Error::new(io::ErrorKind::InvalidData, what)
+                })?;
+                kind = ChangeKind::of_command(&command);
+                machine::apply(&mut self.image, log_id.index, &command, delta)
+            }
+            EntryPayload::Blank => Response::Done,
+            EntryPayload::Membership(membership) => {
+                self.applied.membership = StoredMembership::new(Some(log_id), membership);
+                Response::Done
+            }
+        };
+        self.image.index = log_id.index;
+        self.applied.log_id = Some(log_id);
+        Ok((response, kind))
+    }
+
     fn publish(&mut self, delta: Delta, kind: ChangeKind) {
         let state = self.stored_state();
         self.feed.publish(state.image.clone(), &delta, kind);
@@ -161,39 +187,23 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         loop {
             let mut delta = Delta::default();
             let mut kind = ChangeKind::Offsets;
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             let mut applied = 0;
             while applied < APPLY_CHUNK {
                 let Some((entry, responder)) = entries.try_next().await? else { break };
-                let log_id = entry.log_id;
-                let mut entry_kind = ChangeKind::Cluster;
-                let response = match entry.payload {
-                    EntryPayload::Normal(proposal) => {
-                        // An entry that cannot be decoded here must not be skipped or guessed: other nodes
-                        // may have applied it.
-                        let command = Command::decode(&proposal.0).map_err(|e| {
-                            let what = format!("Raft log entry {log_id}: {e}");
-                            io::Error::new(io::ErrorKind::InvalidData, what)
-                        })?;
-                        entry_kind = ChangeKind::of_command(&command);
-                        machine::apply(&mut self.image, log_id.index, &command, &mut delta)
-                    }
-                    EntryPayload::Blank => Response::Done,
-                    EntryPayload::Membership(membership) => {
-                        self.applied.membership = StoredMembership::new(Some(log_id), membership);
-                        Response::Done
-                    }
-                };
-                self.image.index = log_id.index;
-                self.applied.log_id = Some(log_id);
-                answers.extend(responder.map(|responder| (responder, response)));
+                let (response, entry_kind) = self.apply_entry(entry, &mut delta)?;
+                if let Some(responder) = responder {
+                    responses.push((responder, response));
+                }
                 kind = kind.max(entry_kind);
                 applied += 1;
             }
             if applied > 0 {
                 self.publish(delta, kind);
             }
-            answers.into_iter().for_each(|(responder, response)| responder.send(response));
+            for (responder, response) in responses {
+                responder.send(response);
+            }
             if applied < APPLY_CHUNK {
                 return Ok(());
             }

@@ -30,6 +30,16 @@ const MAX_TOTAL_METADATA: usize = 15 << 20;
 /// that waits for each commit loses at most this share of its time for each of its groups.
 const LINGER_PERCENT: u64 = 2;
 
+/// The sender of a commit, as its group's coordinator knows it.
+struct Committer {
+    /// `None` for a simple consumer.
+    member: Option<CommitMember>,
+    /// Set for a classic client in a group of the consumer protocol, whose errors it does not know.
+    is_classic: bool,
+    /// Time since the group's previous commit.
+    pause_ms: u64,
+}
+
 /// Refuses a commit that exceeds the limits.
 pub fn check_commit_size(offsets: &[(TopicPartition, CommittedOffset)]) -> Result<(), ServeError> {
     if offsets.len() > MAX_OFFSETS {
@@ -54,6 +64,23 @@ fn stale(error: GroupError, is_classic: bool) -> ServeError {
     })
 }
 
+/// Translates the state machine's rejection of a commit into the error of the member's protocol.
+fn commit_error(error: ServeError, is_classic: bool) -> ServeError {
+    match error {
+        ServeError::Rejected(Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_)) => {
+            ServeError::Group(GroupError::IllegalGeneration)
+        }
+        ServeError::Rejected(Rejection::RebalanceInProgress) => {
+            ServeError::Group(GroupError::RebalanceInProgress)
+        }
+        ServeError::Rejected(Rejection::StaleMemberEpoch { .. }) => {
+            stale(GroupError::StaleMemberEpoch, is_classic)
+        }
+        ServeError::Rejected(Rejection::UnknownMember) => ServeError::Group(GroupError::UnknownMemberId),
+        other => other,
+    }
+}
+
 /// Identifies a member as a proposer. All nodes must compute the same value.
 fn proposer_of(member: &CommitMember) -> u64 {
     let mut context = digest::Context::new(&digest::SHA256);
@@ -75,23 +102,8 @@ impl Groups {
         offsets: Vec<(TopicPartition, CommittedOffset)>,
     ) -> Result<(), ServeError> {
         check_commit_size(&offsets)?;
-        // A classic client does not know the errors of the consumer protocol.
-        let mut is_classic = false;
-        let mut pause_ms = 0;
-        let member = self.on_cell(group, |_, state, now| {
-            pause_ms = state.last_commit_ms.replace(now.mono_ms).map_or(0, |last_ms| now.mono_ms - last_ms);
-            match state.group.as_mut() {
-                Some(Coordinated::Classic(state)) => {
-                    state.commit_check(member, instance, generation, now).map_err(ServeError::Group)
-                }
-                Some(Coordinated::Consumer(state)) => {
-                    let epoch = generation.map(|generation| GroupEpoch(generation.0));
-                    is_classic = state.is_classic(member);
-                    state.commit_check(member, epoch).map_err(|error| stale(error, is_classic))
-                }
-                None => unreachable!("a cell in use has a group"),
-            }
-        })??;
+        let Committer { member, is_classic, pause_ms } =
+            self.check_committer(group, member, instance, generation)?;
         if offsets.is_empty() {
             return Ok(());
         }
@@ -105,19 +117,39 @@ impl Groups {
         let linger = Duration::from_millis(pause_ms * LINGER_PERCENT / 100)
             .min(self.context.config.group_commit_linger);
         let proposed = self.context.metadata.propose_lingering(command, linger).await;
-        proposed.map(|_| ()).map_err(|error| match error {
-            ServeError::Rejected(Rejection::IllegalGeneration { .. } | Rejection::StaleGeneration(_)) => {
-                ServeError::Group(GroupError::IllegalGeneration)
+        match proposed {
+            Ok(_) => Ok(()),
+            Err(error) => Err(commit_error(error, is_classic)),
+        }
+    }
+
+    /// Refuses an unknown member or an old generation before anything is proposed, and notes the time of the commit.
+    fn check_committer(
+        &self,
+        group: &str,
+        member: &Arc<str>,
+        instance: Option<&str>,
+        generation: Option<Generation>,
+    ) -> Result<Committer, ServeError> {
+        self.on_cell(group, |_, state, now| {
+            let previous_ms = state.last_commit_ms.replace(now.mono_ms);
+            let pause_ms = previous_ms.map_or(0, |previous_ms| now.mono_ms - previous_ms);
+            match state.group.as_mut() {
+                Some(Coordinated::Classic(state)) => {
+                    let member =
+                        state.commit_check(member, instance, generation, now).map_err(ServeError::Group)?;
+                    Ok(Committer { member, is_classic: false, pause_ms })
+                }
+                Some(Coordinated::Consumer(state)) => {
+                    let epoch = generation.map(|generation| GroupEpoch(generation.0));
+                    let is_classic = state.is_classic(member);
+                    let member =
+                        state.commit_check(member, epoch).map_err(|error| stale(error, is_classic))?;
+                    Ok(Committer { member, is_classic, pause_ms })
+                }
+                None => unreachable!("a cell in use has a group"),
             }
-            ServeError::Rejected(Rejection::RebalanceInProgress) => {
-                ServeError::Group(GroupError::RebalanceInProgress)
-            }
-            ServeError::Rejected(Rejection::StaleMemberEpoch { .. }) => {
-                stale(GroupError::StaleMemberEpoch, is_classic)
-            }
-            ServeError::Rejected(Rejection::UnknownMember) => ServeError::Group(GroupError::UnknownMemberId),
-            other => other,
-        })
+        })?
     }
 
     /// Position of a commit among those of its member. `None`: it is ordered among this node's proposals. A

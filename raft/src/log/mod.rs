@@ -446,15 +446,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         I: IntoIterator<Item = Entry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let entries: Vec<(Entry, Vec<u8>)> = entries
-            .into_iter()
-            .map(|entry| {
-                let record = Record::Entry(entry);
-                let bytes = frame::encode_record(&record);
-                let Record::Entry(entry) = record else { unreachable!("made above") };
-                (entry, bytes)
-            })
-            .collect();
+        let entries: Vec<(Entry, Vec<u8>)> = entries.into_iter().map(with_encoding).collect();
         self.enqueue(|shared| {
             for (entry, record) in entries {
                 let index = entry.log_id.index;
@@ -476,6 +468,14 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let change = |shared: &mut Shared| shared.state.purge(upto);
         self.write_durably(Record::Purge(upto), Some(upto), change).await
     }
+}
+
+/// Returns an entry together with the bytes of its record, without copying the entry.
+fn with_encoding(entry: Entry) -> (Entry, Vec<u8>) {
+    let record = Record::Entry(entry);
+    let bytes = frame::encode_record(&record);
+    let Record::Entry(entry) = record else { unreachable!("made above") };
+    (entry, bytes)
 }
 
 #[cfg(test)]

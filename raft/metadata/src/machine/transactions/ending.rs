@@ -15,6 +15,7 @@ use strandline_record::{
     ProducerEpoch, ProducerId, TopicId, TopicPartition, TransactionNumber, TransactionOutcome,
 };
 
+/// Commits or aborts a producer's transaction. A repeated request with the same outcome succeeds without effect.
 pub(in crate::machine) fn end(
     image: &mut Image,
     sender: Sender<'_>,
@@ -26,12 +27,15 @@ pub(in crate::machine) fn end(
     let producer = image.transactions.get(id).ok_or(TransactionRejection::UnknownProducer)?;
     let own_last = producer.last.filter(|last| last.identity == identity);
     // The identity ended with the transaction, so this is a repetition, or the cluster was faster.
-    if let Some(last) = own_last.filter(|last| last.raised_epoch)
+    if let Some(last) = own_last
+        && last.raised_epoch
         && flow == TransactionFlow::Implicit
         && producer.previous == Some(identity)
     {
+        if last.outcome == outcome {
+            return reply(image, producer.identity, None);
+        }
         return match last.reason {
-            _ if last.outcome == outcome => reply(image, producer.identity, None),
             EndReason::Client => Err(TransactionRejection::OtherOutcome(last.outcome).into()),
             reason => Err(TransactionRejection::Aborted(reason).into()),
         };
@@ -45,18 +49,21 @@ pub(in crate::machine) fn end(
         TransactionFlow::Implicit => {
             let next = next_identity(image, identity)?;
             let ended = close(image, id, &mut producer, (outcome, EndReason::Client), true, delta);
-            (producer.identity, producer.previous) = (next, Some(identity));
+            producer.identity = next;
+            producer.previous = Some(identity);
             Some(ended)
         }
         TransactionFlow::Explicit if producer.open.is_some() => {
             Some(close(image, id, &mut producer, (outcome, EndReason::Client), false, delta))
         }
-        TransactionFlow::Explicit => match own_last {
-            Some(last) if last.outcome != outcome => {
+        TransactionFlow::Explicit => {
+            if let Some(last) = own_last
+                && last.outcome != outcome
+            {
                 return Err(TransactionRejection::OtherOutcome(last.outcome).into());
             }
-            _ => None,
-        },
+            None
+        }
     };
     let identity = producer.identity;
     put(image, id, producer, delta);
