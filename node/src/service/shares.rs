@@ -52,8 +52,12 @@ impl Caller {
             )));
         }
         let denied = self.take_denied(&mut request.partitions);
-        let is_new = |tp: &TopicPartition| context.image().share_progress(&request.group, *tp).is_none();
-        if request.member.is_none() && request.partitions.iter().any(is_new) {
+        let lacks_progress = request.member.is_none()
+            && request
+                .partitions
+                .iter()
+                .any(|tp| context.image().share_progress(&request.group, *tp).is_none());
+        if lacks_progress {
             Box::pin(self.ensure_share_group(&request.group)).await?;
         }
         let meters =
@@ -66,10 +70,12 @@ impl Caller {
         let may_wait = denied.is_empty() && waited < MAX_THROTTLE;
         request.wait =
             if may_wait { request.wait.min(MAX_WAIT).saturating_sub(waited) } else { Duration::ZERO };
-        let most = self.max_consumed().unwrap_or(u64::MAX).min(context.config.fetch_max_bytes);
-        request.max_bytes = request.max_bytes.min(usize::try_from(most).unwrap_or(usize::MAX));
-        let default_lock = || Duration::from_millis(context.image().share_settings(&request.group).lock_ms);
-        let lock = request.lock.unwrap_or_else(default_lock);
+        let max_bytes = self.max_consumed().unwrap_or(u64::MAX).min(context.config.fetch_max_bytes);
+        request.max_bytes = request.max_bytes.min(usize::try_from(max_bytes).unwrap_or(usize::MAX));
+        let lock = match request.lock {
+            Some(lock) => lock,
+            None => Duration::from_millis(context.image().share_settings(&request.group).lock_ms),
+        };
 
         let mut received = self.service.shares.receive(&request, lock).await;
         let mut bytes = 0;
@@ -80,7 +86,9 @@ impl Caller {
             }
         }
         self.count(Traffic::Consumed, bytes);
-        received.partitions.extend(denied.into_iter().map(|(tp, error)| (tp, Err(error))));
+        for (tp, error) in denied {
+            received.partitions.push((tp, Err(error)));
+        }
         Ok(received)
     }
 

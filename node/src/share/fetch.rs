@@ -2,7 +2,7 @@
 
 use super::elsewhere::other_suspect;
 use super::queue::Queue;
-use super::reader::{Prepared, Reader};
+use super::reader::{FillOutcome, Prepared, Reader};
 use super::saves::SAVE_TIMEOUT;
 use super::{Acquired, Delivery, Receive, Received, Shares};
 use crate::error::ServeError;
@@ -215,20 +215,23 @@ impl Fetch<'_> {
         memory: &Reservation,
         is_first: bool,
     ) -> Result<(), ServeError> {
-        let mut part = None;
+        let mut awaited_memory = None;
         loop {
+            let wanted = self.records_left.max(1);
             let mut reader = Reader::new(queue).await?;
-            let is_filled = match reader.fill(self.records_left.max(1)).await {
+            let filled = match reader.fill(wanted).await {
+                Ok(filled) => filled,
                 // The records in front of one that cannot be read are delivered first.
                 Err(ServeError::DamagedRange(_) | ServeError::Storage(_))
                     if queue.inspect(|core| core.available() > 0) =>
                 {
-                    true
+                    FillOutcome::Complete
                 }
-                filled => filled?,
+                Err(error) => return Err(error),
             };
-            let offsets = queue.inspect(|core| core.choose(self.records_left.max(1), is_first));
-            if offsets.is_empty() && !is_filled && is_first && self.request.wait.is_zero() {
+            let offsets = queue.inspect(|core| core.choose(wanted, is_first));
+            let may_find_more = offsets.is_empty() && filled == FillOutcome::Interrupted;
+            if may_find_more && is_first && self.request.wait.is_zero() {
                 continue;
             }
             if offsets.is_empty() || queue.common.is_paused() {
@@ -240,15 +243,20 @@ impl Fetch<'_> {
                 self.deliveries.push((queue.clone(), Delivery::default()));
                 return Ok(());
             }
-            let prepared = match reader.prepare(&offsets, self.bytes_left.min(memory.room()), is_first).await
-            {
-                Err(_) if queue.inspect(|core| core.set_aside().any(|it| it == offsets[0])) => continue,
-                prepared => prepared?,
+
+            let max_bytes = self.bytes_left.min(memory.room());
+            let prepared = match reader.prepare(&offsets, max_bytes, is_first).await {
+                Ok(prepared) => prepared,
+                Err(_) if queue.inspect(|core| core.set_aside().any(|offset| offset == offsets[0])) => {
+                    continue;
+                }
+                Err(error) => return Err(error),
             };
             let bytes = prepared.bytes;
             let position = if bytes <= SMALL_BYTES { Position::Tail } else { Position::Behind };
-            let taken = part.take().or_else(|| memory.try_take(bytes, position));
-            if taken.is_some_and(|part| bytes > 0 && part.keep(bytes)) {
+            let taken = awaited_memory.take().or_else(|| memory.try_take(bytes, position));
+            let has_memory = taken.is_some_and(|part| bytes > 0 && part.keep(bytes));
+            if has_memory {
                 return self.acquire(queue, prepared);
             }
             if !is_first {
@@ -257,7 +265,7 @@ impl Fetch<'_> {
             // Other fetches go on while this one waits for memory.
             drop((reader, prepared));
             if bytes > 0 {
-                part = Some(memory.take(bytes, position).await);
+                awaited_memory = Some(memory.take(bytes, position).await);
             }
         }
     }

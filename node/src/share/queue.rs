@@ -3,7 +3,7 @@
 
 use super::Common;
 use super::letters::{self, Letter, LetterCopy};
-use super::reader::{Reader, Turn};
+use super::reader::{FillOutcome, Reader, Turn};
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use crate::partition::{FetchWaiter, Partition};
@@ -384,8 +384,8 @@ impl Queue {
                 (reported, report_at_ms) = (removed, now_ms + REPORT_MS);
             }
             match filled {
-                Ok(true) => {}
-                Ok(false) => {
+                Ok(FillOutcome::Complete) => {}
+                Ok(FillOutcome::Interrupted) => {
                     tokio::task::yield_now().await;
                     continue;
                 }

@@ -30,6 +30,15 @@ pub(super) struct Turn {
     has_leftovers: bool,
 }
 
+/// The reason why [`Reader::fill`] returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FillOutcome {
+    /// Enough records are available, or there are no more.
+    Complete,
+    /// The turn has read its bytes. Another turn may find more records.
+    Interrupted,
+}
+
 /// The right to read for a queue and to move its cursors. Fetches get it in the order of their arrival.
 pub(super) struct Reader<'a> {
     queue: &'a Queue,
@@ -89,9 +98,8 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Admits records until `wanted` are available or there are no more. Returns `false` if it stopped before
-    /// that.
-    pub async fn fill(&mut self, wanted: usize) -> Result<bool, ServeError> {
+    /// Admits records until `wanted` are available or there are no more, within the bytes of one turn.
+    pub async fn fill(&mut self, wanted: usize) -> Result<FillOutcome, ServeError> {
         let has_enough = self.turn.as_ref().is_some_and(|turn| turn.has_leftovers)
             && self.queue.inspect(|core| core.available() > 0);
         let wanted = if has_enough { 0 } else { wanted };
@@ -100,11 +108,11 @@ impl<'a> Reader<'a> {
             if let Some(offset) = unread {
                 self.read_open(offset).await?;
             } else if !self.advance(lacking).await? {
-                return Ok(true);
+                return Ok(FillOutcome::Complete);
             }
             tokio::task::coop::consume_budget().await;
         }
-        Ok(false)
+        Ok(FillOutcome::Interrupted)
     }
 
     /// Gives each cursor one turn, for at most `most` records. Returns whether one has moved.

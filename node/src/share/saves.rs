@@ -73,32 +73,39 @@ pub(super) async fn propose(
 }
 
 impl Shares {
+    /// Saves the changes of all queues, for as long as the node runs.
     pub(super) async fn save(&self) {
-        let context = &self.common.context;
-        let all = &self.common.saves;
+        let pending = &self.common.saves;
         loop {
-            let (queues, saves) = all.take();
+            let (queues, saves) = pending.take();
             if queues.is_empty() {
-                all.has_any.notified().await;
+                pending.has_any.notified().await;
                 continue;
             }
-            let now_ms = context.clock.proven_ms().unwrap_or(self.common.proven_ms.load(Ordering::Relaxed));
-            let began = tokio::time::Instant::now();
-            let saved = loop {
-                match propose(context, saves.clone(), now_ms).await {
-                    Ok(saved) => break saved,
-                    Err(error) => tracing::debug!(%error, "cannot save the progress of queues; trying again"),
-                }
-                all.is_stalled.store(began.elapsed() >= SAVE_TIMEOUT, Ordering::Relaxed);
-                tokio::time::sleep(RETRY_PAUSE).await;
-            };
+            let saved = self.propose_until_decided(saves).await;
             for (queue, is_saved) in queues.iter().zip(saved) {
                 // A refusal means another leader or a reset, which this node's image will show.
                 if is_saved { queue.saved() } else { queue.end() }
             }
-            if all.is_stalled.swap(false, Ordering::Relaxed) {
+            let was_stalled = pending.is_stalled.swap(false, Ordering::Relaxed);
+            if was_stalled {
                 self.queues.lock().values().for_each(|queue| queue.wake());
             }
+        }
+    }
+
+    /// Repeats a proposal until its outcome is known, and returns for each save whether the metadata has it.
+    async fn propose_until_decided(&self, saves: Vec<ShareSave>) -> Vec<bool> {
+        let context = &self.common.context;
+        let now_ms = context.clock.proven_ms().unwrap_or(self.common.proven_ms.load(Ordering::Relaxed));
+        let began = tokio::time::Instant::now();
+        loop {
+            match propose(context, saves.clone(), now_ms).await {
+                Ok(saved) => return saved,
+                Err(error) => tracing::debug!(%error, "cannot save the progress of queues; trying again"),
+            }
+            self.common.saves.is_stalled.store(began.elapsed() >= SAVE_TIMEOUT, Ordering::Relaxed);
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
 }

@@ -109,6 +109,8 @@ impl SharePartition {
         let has_ended = entry.ended_serial == Some(serial);
         // Receipts come from clients, and must not skip deliveries.
         let deliveries = deliveries.min(entry.deliveries.saturating_add(1));
+        // A renewal must not bring back a lock that its worker has ended, or one from before the last delivery.
+        let is_overtaken = has_ended || (entry.ended_serial.is_some() && deliveries < entry.deliveries);
         match (&entry.stage, outcome) {
             (Stage::Locked(lease), _) if lease.lock.serial == serial => {
                 self.settle_lock(offset, outcome, now)
@@ -119,16 +121,10 @@ impl SharePartition {
             (Stage::Dead(_), _) => return Err(Stale::Dead),
             (_, Outcome::Accept) => self.end_delivery(offset, deliveries, outcome, now),
             (_, Outcome::Renew)
-                if entry.ended_serial.is_none_or(|_| !has_ended && deliveries >= entry.deliveries)
-                    && self.may_lock(offset)
-                    && self.order.allows(entry.key(), offset) =>
+                if !is_overtaken && self.may_lock(offset) && self.order.allows(entry.key(), offset) =>
             {
-                self.lock(
-                    offset,
-                    Lock { member: None, serial, duration_ms: lock_ms, origin: None },
-                    deliveries,
-                    now,
-                );
+                let lock = Lock { member: None, serial, duration_ms: lock_ms, origin: None };
+                self.lock(offset, lock, deliveries, now);
             }
             // The lock went with its leader, so the end of this delivery has not been counted.
             (_, Outcome::Release { .. } | Outcome::Reject { .. }) if deliveries > entry.deliveries => {
