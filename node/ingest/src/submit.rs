@@ -145,6 +145,51 @@ impl Options {
     }
 }
 
+/// The events of a request, with the tenant and the result of [`Ingest::judge`] for each.
+struct JudgedRequest<'a> {
+    rules: &'a ActiveRules,
+    events: &'a [&'a RawValue],
+    options: &'a Options,
+    tenants: &'a [Tenant],
+    found: &'a [Found],
+}
+
+impl JudgedRequest<'_> {
+    /// Makes the record of the event with the index `at`. `suffix` extends the key that the broker compares.
+    fn record(&self, at: usize, suffix: &str) -> Record {
+        let event = self.events[at];
+        let version = self.rules.version();
+        let mut record;
+        match &self.found[at] {
+            (_, Ok(normalised)) => {
+                record = record::accepted(normalised, event, version, suffix);
+                if self.options.simulate_failure {
+                    record = record::with_simulated_failure(record);
+                }
+            }
+            (id, Err(rejection)) => {
+                let text = rejected_text(event.get(), rejection);
+                record = record::rejected(&self.tenants[at], &text, *id, rejection, version, suffix);
+                if let Some(delivery) = self.options.delivery_of(at) {
+                    record = record.header(record::DELIVERY, delivery);
+                }
+            }
+        }
+        record = record::with_upload(record, self.options.upload.clone());
+        self.rules.stamp(record)
+    }
+
+    /// Keeps the indexes of the events whose rows have this status.
+    fn with_status(&self, mut indexes: Vec<usize>, rows: Option<&Rows>, status: Status) -> Vec<usize> {
+        let Some(rows) = rows else { return Vec::new() };
+        indexes.retain(|at| {
+            let (id, _) = &self.found[*at];
+            matches!(rows.get(id), Some(Some(row)) if row.status == status)
+        });
+        indexes
+    }
+}
+
 impl Ingest {
     /// Normalises and validates the events of a request.
     async fn judge(
@@ -228,83 +273,70 @@ impl Ingest {
         let (tenants, found) = self.judge(&rules, events, &options).await?;
         let store = if let Stage::Open(store) = self.stage() { Some(store) } else { None };
         let limits = &rules.in_force.document.tenants;
-        let clock = || self.client.now_ms();
-        let admitted_ms = self.quotas.admit(limits, &tenants, store.as_deref(), clock).await?;
-        let record = |at: usize, suffix: &str| match &found[at] {
-            (_, Ok(found)) => {
-                let record = record::accepted(found, events[at], rules.version(), suffix);
-                if options.simulate_failure { record::with_simulated_failure(record) } else { record }
-            }
-            (id, Err(rejection)) => {
-                let text = rejected_text(events[at].get(), rejection);
-                let record = record::rejected(&tenants[at], &text, *id, rejection, rules.version(), suffix);
-                options
-                    .delivery_of(at)
-                    .into_iter()
-                    .fold(record, |record, delivery| record.header(record::DELIVERY, delivery))
-            }
-        };
-        let record = |at: usize, suffix: &str| {
-            rules.stamp(record::with_upload(record(at, suffix), options.upload.clone()))
-        };
-        let owned: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
-        let mut written = patience.write(self.write_events(&owned, &record)).await??;
+        let admitted_ms =
+            self.quotas.admit(limits, &tenants, store.as_deref(), || self.client.now_ms()).await?;
+
+        let request =
+            JudgedRequest { rules: &rules, events, options: &options, tenants: &tenants, found: &found };
+        let identities: Vec<_> = tenants.iter().zip(&found).map(|(tenant, (id, _))| (tenant, *id)).collect();
+        let mut written = patience
+            .write(self.write_events(&identities, &|at, suffix| request.record(at, suffix)))
+            .await??;
         if written.iter().all(Result::is_ok) {
             self.enqueued.record(arrived.elapsed());
         }
-        let refund = |tenant, is_resent| self.quotas.refund(tenant, admitted_ms, is_resent);
-        for (tenant, written) in tenants.iter().zip(&written) {
+        self.refund_unwritten(&tenants, &written, admitted_ms);
+
+        // An event that is sent again gets another attempt if its first record has failed.
+        let resent = if options.simulate_failure { Vec::new() } else { deduplicated(&written) };
+        let mut rows = None;
+        if options.wait || (!resent.is_empty() && self.store_is_up() != Some(false)) {
+            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
+        }
+        let failed = request.with_status(resent, rows.as_ref(), Status::Failed);
+        if !failed.is_empty() {
+            rows = self.retry_failed(&request, failed, &mut written, &mut patience).await?;
+        }
+
+        let rows = if options.wait { rows } else { None };
+        let mut submitted = Vec::with_capacity(events.len());
+        for ((tenant, (id, found)), written) in tenants.into_iter().zip(found).zip(written) {
+            let outcome = outcome_of(tenant, id, &found, written, rows.as_ref());
+            submitted.push(Submitted::new(id, found, outcome));
+        }
+        Ok(submitted)
+    }
+
+    /// Gives the tenants their quota back for events that added no record to the log.
+    fn refund_unwritten(&self, tenants: &[Tenant], written: &[Written], admitted_ms: i64) {
+        for (tenant, written) in tenants.iter().zip(written) {
             match written {
-                Ok(delivery) if delivery.key_deduplicated() => refund(tenant, true),
-                Err(error) if !error.may_have_happened() => refund(tenant, false),
+                Ok(delivery) if delivery.key_deduplicated() => self.quotas.refund(tenant, admitted_ms, true),
+                Err(error) if !error.may_have_happened() => self.quotas.refund(tenant, admitted_ms, false),
                 _ => {}
             }
         }
-        let is_resent = |at: &usize| written[*at].as_ref().is_ok_and(Delivery::key_deduplicated);
-        let mut retried: Vec<usize> =
-            (0..events.len()).filter(is_resent).filter(|_| !options.simulate_failure).collect();
-        let mut rows = None;
-        if options.wait || (!retried.is_empty() && self.store_is_up() != Some(false)) {
-            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
-        }
-        let has = |rows: &Option<Rows>, at: usize, status| {
-            rows.as_ref()
-                .and_then(|rows| rows.get(&found[at].0)?.as_ref())
-                .is_some_and(|row| row.status == status)
-        };
-        retried.retain(|at| has(&rows, *at, Status::Failed));
-        if !retried.is_empty() {
-            let suffix = format!("#{:016x}", self.client.fork_seed());
-            let records = retried.iter().map(|at| (*at, record(*at, &suffix))).collect();
-            patience.write(self.write_again(records, &mut written)).await??;
-            rows = patience.wait(self.rows(&tenants, &found, &written)).await.ok().flatten();
-            retried.retain(|at| has(&rows, *at, Status::Processed));
-            let marks: Vec<Record> = retried.iter().map(|at| record::letter_done(found[*at].0)).collect();
-            // A dead letter that stays open does no harm.
-            let _ = patience.wait(self.write(marks.into_iter())).await;
-        }
-        let rows = rows.filter(|_| options.wait);
-        let outcomes = tenants.into_iter().zip(found).zip(written).map(|((tenant, (id, found)), written)| {
-            let outcome = match (written, rows.as_ref().map(|rows| rows.get(&id))) {
-                (Err(error), _) => Outcome::Unwritten(error),
-                (Ok(delivery), None | Some(Some(None))) => Outcome::Accepted(delivery),
-                (Ok(delivery), Some(Some(Some(row)))) => Outcome::of_row(&delivery, row.clone()),
-                (Ok(delivery), Some(None)) => {
-                    let topic = delivery.topic.to_string();
-                    let partition = delivery.partition;
-                    let offset = delivery.offset.unwrap_or(-1);
-                    let row = StoredEvent {
-                        topic,
-                        partition,
-                        offset,
-                        ..row_of(tenant, id, &found, delivery.timestamp_ms)
-                    };
-                    Outcome::of_row(&delivery, row)
-                }
-            };
-            Submitted::new(id, found, outcome)
-        });
-        Ok(outcomes.collect())
+    }
+
+    /// Writes the events with the indexes `failed` again, and closes the dead letters of those that the store then
+    /// processes. Returns the new [`rows`](Self::rows) of the request.
+    async fn retry_failed(
+        &self,
+        request: &JudgedRequest<'_>,
+        failed: Vec<usize>,
+        written: &mut [Written],
+        patience: &mut Patience,
+    ) -> Result<Option<Rows>, NotSubmitted> {
+        let suffix = format!("#{:016x}", self.client.fork_seed());
+        let records = failed.iter().map(|at| (*at, request.record(*at, &suffix))).collect();
+        patience.write(self.write_again(records, written)).await??;
+        let rows = patience.wait(self.rows(request.tenants, request.found, written)).await.ok().flatten();
+        let processed = request.with_status(failed, rows.as_ref(), Status::Processed);
+        let marks: Vec<Record> =
+            processed.iter().map(|at| record::letter_done(request.found[*at].0)).collect();
+        // A dead letter that stays open does no harm.
+        let _ = patience.wait(self.write(marks.into_iter())).await;
+        Ok(rows)
     }
 
     /// Writes a record for each of these events. None is left out as the duplicate of a removed record.
@@ -428,6 +460,39 @@ impl Ingest {
         };
         Some(sought.into_keys().map(|id| (id, rows.remove(&id))).collect())
     }
+}
+
+/// Returns the indexes of the records that the broker did not append, because it knew their keys.
+fn deduplicated(written: &[Written]) -> Vec<usize> {
+    (0..written.len()).filter(|at| written[*at].as_ref().is_ok_and(Delivery::key_deduplicated)).collect()
+}
+
+/// Decides the outcome of one event. `rows` is `None` if the request did not wait for the store, or waited in vain.
+fn outcome_of(
+    tenant: Tenant,
+    id: EventId,
+    found: &Result<Normalised, Rejected>,
+    written: Written,
+    rows: Option<&Rows>,
+) -> Outcome {
+    let delivery = match written {
+        Ok(delivery) => delivery,
+        Err(error) => return Outcome::Unwritten(error),
+    };
+    let Some(rows) = rows else { return Outcome::Accepted(delivery) };
+    let row = match rows.get(&id) {
+        Some(Some(row)) => row.clone(),
+        // The store was asked, and returned no row.
+        Some(None) => return Outcome::Accepted(delivery),
+        // The store has the content of the record, so it was not asked.
+        None => StoredEvent {
+            topic: delivery.topic.to_string(),
+            partition: delivery.partition,
+            offset: delivery.offset.unwrap_or(-1),
+            ..row_of(tenant, id, found, delivery.timestamp_ms)
+        },
+    };
+    Outcome::of_row(&delivery, row)
 }
 
 fn lookup(tenant: &Tenant, id: EventId, found: &Result<Normalised, Rejected>) -> EventLookup {

@@ -140,16 +140,19 @@ impl Processor {
             }
             let part: Arc<[Batch]> = part.into();
             match self.attempt(&part, &extras).await {
-                Ok(found) => mismatched_offsets.extend(found),
+                Ok(mismatched) => mismatched_offsets.extend(mismatched),
                 Err(Failed::Behind(behind)) => return Err(behind),
-                Err(Failed::Because(error)) => match halves(&part) {
-                    Some((first, second)) => parts.extend([second, first]),
-                    None => {
-                        self.retry_event(&part[0], &extras, error).await?;
-                        mismatched_offsets
-                            .extend(part[0].writes.iter().map(|write| (part[0].source, write.offset)));
+                Err(Failed::Because(error)) => {
+                    if let Some((first, second)) = halves(&part) {
+                        parts.extend([second, first]);
+                        continue;
                     }
-                },
+                    let batch = &part[0];
+                    self.retry_event(batch, &extras, error).await?;
+                    for write in &batch.writes {
+                        mismatched_offsets.insert((batch.source, write.offset));
+                    }
+                }
             }
         }
         Ok(mismatched_offsets)

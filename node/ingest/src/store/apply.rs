@@ -22,6 +22,7 @@ pub(super) struct Applied {
     pub(super) due: Vec<Tenant>,
 }
 
+/// Writes the new events of the batches, their aggregates and the sources' next offsets.
 pub(super) fn apply(
     sql: &dyn Sql,
     batches: &[Batch],
@@ -30,24 +31,38 @@ pub(super) fn apply(
     let mut mismatched_offsets = Vec::new();
     let batches = &*cache.without_removed(sql, batches, &mut mismatched_offsets)?;
     let locked = sources::lock(sql, batches)?;
-    let mut owners = BTreeSet::new();
-    owners.extend(new_writes(batches, &locked).map(|write| &write.tenant));
+    let owners: BTreeSet<&Tenant> = new_writes(batches, &locked).map(|write| &write.tenant).collect();
     let states = tenants::states(sql, owners)?;
-    let state = |tenant: &Tenant| states.get(tenant).copied().unwrap_or_default();
+
+    let mut sought: Vec<_> = new_writes(batches, &locked).map(events::sought).collect();
     // A redrive does not tell whether its event is undated, and may have the time of a later arrival than the row.
-    let redriven = new_writes(batches, &locked).filter(|write| write.redriven);
-    let undated = redriven.map(|write| (&write.tenant, None, &write.id));
-    let sought = new_writes(batches, &locked).map(events::sought).chain(undated).collect();
-    let found = events::find(sql, sought, |tenant, time_ms| state(tenant).may_have_expired(time_ms))?;
-    let plan = plan(batches, &locked, found.into_iter().map(|(key, found)| (key, found.stub)).collect());
+    for redriven in new_writes(batches, &locked).filter(|write| write.redriven) {
+        sought.push((&redriven.tenant, None, &redriven.id));
+    }
+    let rows =
+        events::find(sql, sought, |tenant, time_ms| state_of(&states, tenant).may_have_expired(time_ms))?;
+    let known = rows.into_iter().map(|(key, row)| (key, row.stub)).collect();
+    let plan = plan(batches, &locked, known);
+
     sources::advance(sql, batches, &locked)?;
     events::insert_undated(sql, &plan.insert, "")?;
-    uploads::add(sql, plan.insert.iter().chain(plan.revive.iter().filter(|(_, write)| !write.redriven)))?;
+    let sent_again = plan.revive.iter().filter(|(_, write)| !write.redriven);
+    uploads::add(sql, plan.insert.iter().chain(sent_again))?;
     let appended = write(sql, &plan)?;
-    let due = appended.into_iter().filter(|(tenant, more)| state(tenant).backlog.plus(*more).is_due());
-    let due = due.map(|(tenant, _)| tenant.clone()).collect();
+
+    let mut due = Vec::new();
+    for (tenant, added) in appended {
+        if state_of(&states, tenant).backlog.plus(added).is_due() {
+            due.push(tenant.clone());
+        }
+    }
     mismatched_offsets.extend(plan.mismatched_offsets);
     Ok(Applied { mismatched_offsets, due })
+}
+
+/// Returns the state of a tenant's tables, which is the default for a new tenant.
+fn state_of(states: &BTreeMap<Tenant, tenants::State>, tenant: &Tenant) -> tenants::State {
+    states.get(tenant).copied().unwrap_or_default()
 }
 
 /// Writes the rows, aggregates and totals of a plan. Returns what it appended to `fresh`.
