@@ -241,18 +241,20 @@ impl Metadata {
     /// late refusal may be about a deleted topic, whose epochs say nothing about a new one of the same name.
     pub(crate) fn hint(&mut self, topic: TopicId, partition: i32, hint: &LeaderHint) -> bool {
         let Some(epoch) = hint.epoch else { return false };
-        let known = self.names.get(&topic).and_then(|name| self.topics.get_mut(name));
-        let Some(known) = known else { return false };
-        match known.partitions.get(partition as usize) {
-            Some(p) if p.leader_epoch < epoch || (p.leader_epoch == epoch && p.leader.is_none()) => {}
-            _ => return false,
+        let Some(name) = self.names.get(&topic) else { return false };
+        let Some(description) = self.topics.get_mut(name) else { return false };
+        let Some(known) = description.partitions.get(partition as usize) else { return false };
+        let is_newer = known.leader_epoch < epoch || (known.leader_epoch == epoch && known.leader.is_none());
+        if !is_newer {
+            return false;
         }
         if !self.addresses.contains_key(&hint.id) {
             // The broker's address is unknown, so it cannot be asked.
             return false;
         }
-        let p = &mut Arc::make_mut(known).partitions[partition as usize];
-        (p.leader, p.leader_epoch) = (Some(hint.id), epoch);
+        let known = &mut Arc::make_mut(description).partitions[partition as usize];
+        known.leader = Some(hint.id);
+        known.leader_epoch = epoch;
         true
     }
 

@@ -232,6 +232,7 @@ impl Sessions {
         (HeartbeatVerdict::Accepted, effects)
     }
 
+    /// Probes a broker at once when its session stream closes.
     pub fn stream_closed(
         &mut self,
         id: BrokerId,
@@ -253,6 +254,7 @@ impl Sessions {
         vec![probing.send(broker, now_ms)]
     }
 
+    /// Fences a broker if the probe shows that its process is gone, and otherwise schedules the next probe.
     pub fn probe_finished(
         &mut self,
         id: BrokerId,
@@ -267,11 +269,12 @@ impl Sessions {
         let Some(probing) = &mut session.probing else {
             return vec![]; // The broker has come back meanwhile.
         };
-        let dead = match outcome {
+        let is_dead = match outcome {
             ProbeOutcome::Alive { epoch } if epoch == Some(session.epoch) => {
                 probing.failed = 0;
                 false
             }
+            // Another process has the address, so the one of this session has ended.
             ProbeOutcome::Alive { .. } => true,
             // During a new controller's first session timeout only a refused connection counts.
             ProbeOutcome::Unreachable if session.never_heard => false,
@@ -281,7 +284,7 @@ impl Sessions {
             }
         };
         probing.next_ms = now_ms + self.config.probe_interval_ms;
-        if dead {
+        if is_dead {
             return fence(broker, proposals, now_ms);
         }
         if probing.failed > 0 {
@@ -395,9 +398,10 @@ impl Sessions {
     }
 }
 
+/// Proposes to fence a broker, unless it is fenced or that was proposed a moment ago.
 fn fence(broker: &Broker, proposals: &mut Proposals, now_ms: u64) -> Vec<Effect> {
-    match !broker.fenced && proposals.is_due(Subject::Fence(broker.id), now_ms) {
-        true => vec![Effect::Propose(Command::FenceBroker { id: broker.id, epoch: broker.epoch })],
-        false => vec![],
+    if broker.fenced || !proposals.is_due(Subject::Fence(broker.id), now_ms) {
+        return vec![];
     }
+    vec![Effect::Propose(Command::FenceBroker { id: broker.id, epoch: broker.epoch })]
 }

@@ -78,15 +78,17 @@ pub(super) fn register(
     Ok(Response::Registered { epoch })
 }
 
+/// Fences a broker, and elects other leaders for its partitions in the same command.
 pub(super) fn fence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta: &mut Delta) -> Applied {
     let broker = current_broker(image, id, epoch)?;
-    if !broker.fenced {
-        put_broker(image, Broker { fenced: true, ..Broker::clone(&broker) }, delta);
-        if image.metadata_version >= FENCING_INDEX_SINCE {
-            image.fenced_at.insert(id, image.index);
-        }
-        remove_from_isrs(image, id, false, delta);
+    if broker.fenced {
+        return Ok(Response::Done);
     }
+    put_broker(image, Broker { fenced: true, ..Broker::clone(&broker) }, delta);
+    if image.metadata_version >= FENCING_INDEX_SINCE {
+        image.fenced_at.insert(id, image.index);
+    }
+    remove_from_isrs(image, id, false, delta);
     Ok(Response::Done)
 }
 
@@ -212,7 +214,8 @@ fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mu
         let before = image.partitions.get(&tp).expect("listed above").clone();
         let mut partition = (*before).clone();
         let settings = settings(image, tp, &partition);
-        if partition.isr.remove(&id) && partition.isr.len() < settings.min_insync_replicas {
+        let was_in_sync = partition.isr.remove(&id);
+        if was_in_sync && partition.isr.len() < settings.min_insync_replicas {
             partition.elr.insert(id);
         }
         if partition.leader == Some(id) {

@@ -47,10 +47,20 @@ fn lead_alone(partition: &mut Partition, leader: BrokerId) {
     partition.elr.remove(&leader);
 }
 
+/// Returns the first replica of `among` whose broker is unfenced. It prefers brokers that do not give up leadership.
 fn first_alive(image: &Image, partition: &Partition, among: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
-    let alive = |b: &&BrokerId| among(**b) && image.brokers.get(*b).is_some_and(|b| !b.fenced);
-    let alive = || partition.replicas.iter().filter(alive);
-    alive().find(|b| !image.gives_up_leadership(**b)).or_else(|| alive().next()).copied()
+    let mut fallback = None;
+    for &id in &partition.replicas {
+        let is_alive = image.brokers.get(&id).is_some_and(|broker| !broker.fenced);
+        if !among(id) || !is_alive {
+            continue;
+        }
+        if !image.gives_up_leadership(id) {
+            return Some(id);
+        }
+        fallback = fallback.or(Some(id));
+    }
+    fallback
 }
 
 /// If the elected replica leads already, there is no new leader epoch; only the partition epoch is raised.
