@@ -124,10 +124,7 @@ impl Partition {
         batches: CommittedBatches,
     ) -> Result<CopyEnds, CopyError> {
         self.prepare_append().await;
-        let mut deferred = DeferredActions::default();
-        let appended = self.append_copied(&mut self.state.lock(), epoch, batches, &mut deferred);
-        self.carry_out(deferred);
-        appended
+        self.event(|state, deferred| self.append_copied(state, epoch, batches, deferred))
     }
 
     fn append_copied(

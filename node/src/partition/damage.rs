@@ -12,21 +12,18 @@ impl Partition {
     /// Checks whether a read, the scrub or recovery has marked the log as damaged, and reports it.
     pub fn check_for_damage(&self) {
         let now_ms = self.context.now_ms();
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
+        self.event(|state, deferred| {
             let image = self.context.image();
-            self.tend_ranges(&mut state);
-            self.note_damage(&mut state, &image);
+            self.tend_ranges(state);
+            self.note_damage(state, &image);
             if state.replica.is_damaged() {
                 // From detection until the report is committed, the replica neither leads nor fetches.
-                self.end_role(&mut state, &mut deferred);
+                self.end_role(state, deferred);
             }
             if let Some(agreed) = image.partition(self.tp) {
-                self.report_damage(&mut state, agreed, now_ms, &mut deferred);
+                self.report_damage(state, agreed, now_ms, deferred);
             }
-        }
-        self.carry_out(deferred);
+        });
     }
 
     pub(super) fn note_damage(&self, state: &mut State, image: &Image) {

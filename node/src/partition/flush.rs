@@ -6,12 +6,10 @@ use strandline_core::partition::Effects;
 impl Partition {
     /// The log's flush listener: called when more records are durable.
     pub(super) fn flushed(&self) {
-        let mut deferred = DeferredActions::default();
-        self.note_flushed(&mut self.state.lock(), &mut deferred);
-        if let Some(fetcher) = deferred.acknowledge.take() {
-            fetcher.mark_flushed(self.tp);
-        }
-        self.carry_out(deferred);
+        self.event(|state, deferred| {
+            self.note_flushed(state, deferred);
+            deferred.acknowledge_with_flush = deferred.acknowledge.take();
+        });
     }
 
     /// Tells the role the log's own flushed end, because the log ignores flushes that a truncation has overtaken.

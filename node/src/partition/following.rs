@@ -1,6 +1,6 @@
 //! The partition as a follower: requests to the leader's broker and the handling of its responses.
 
-use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
+use super::{Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::partition::replica::Fetcher;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -199,14 +199,15 @@ impl Partition {
 
     /// Processes a response from `leader` and its batches.
     pub fn replica_data(&self, leader: BrokerId, data: &ReplicaDataPartition, batches: &Bytes) -> NextFetch {
-        let mut state = self.state.lock();
-        let before = visible_end(&state);
-        let then = self.take_data(&mut state, leader, data, batches);
-        // Wakes consumers that read from this follower.
-        let wake = if visible_end(&state) == before { Vec::new() } else { state.waiters.take() };
-        drop(state);
-        self.carry_out(DeferredActions { wake, ..DeferredActions::default() });
-        then
+        self.event(|state, deferred| {
+            let before = visible_end(state);
+            let next_fetch = self.take_data(state, leader, data, batches);
+            if visible_end(state) != before {
+                // Consumers may read from this follower.
+                deferred.wake = state.waiters.take();
+            }
+            next_fetch
+        })
     }
 
     fn take_data(

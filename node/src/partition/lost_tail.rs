@@ -16,11 +16,12 @@ impl Partition {
         let (_, learnt_in) = state.known_high_watermark();
         let agreed = self.context.image().partition(self.tp).cloned();
         let is_accepted = agreed.is_some_and(|agreed| agreed.unclean_epoch > learnt_in);
-        let mut deferred = DeferredActions::default();
+        // The task carries these out, and `finish_cut` schedules the tick.
+        let mut deferred = DeferredActions { skips_tick: true, ..DeferredActions::default() };
         self.end_role(state, &mut deferred);
         state.rewind.is_running = true;
         crate::env::spawn(async move {
-            partition.perform(deferred);
+            partition.carry_out(deferred);
             let topic = &partition.topic;
             let number = partition.tp.partition;
             let last = partition.log.log_end().plus(-1);

@@ -1,9 +1,9 @@
 //! One replica of one partition on this node: the deciding `core::partition` connected to the partition's
 //! log.
 //!
-//! Every event locks the state briefly, lets the core decide, and collects the consequences in
-//! [`DeferredActions`]: responses to producers, wake-ups and proposals. They are carried out after the lock
-//! is released. Lock order: partition state, then the log's own lock, then the queue of a replication session
+//! Every event runs through [`Partition::event`]: it locks the state briefly, lets the core decide, and collects the
+//! consequences in [`DeferredActions`]: responses to producers, wake-ups and proposals. They are carried out after the
+//! lock is released. Lock order: partition state, then the log's own lock, then the queue of a replication session
 //! or fetcher. No lock is held across an await or a read from disk.
 //!
 //! Invariants, which `check_invariants` asserts after each event:
@@ -17,6 +17,7 @@ pub mod broker;
 mod copy;
 mod damage;
 mod delete_records;
+mod event;
 mod feed;
 mod fence;
 mod flush;
@@ -58,29 +59,26 @@ pub use wait::FetchWaiter;
 use crate::context::Context;
 use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
-use crate::partition::replica::{Fetcher, Fetchers};
+use crate::partition::replica::Fetchers;
 use bytes::Bytes;
 use copy::AppliedLink;
+use event::DeferredActions;
 use following::Following;
 use leading::Leading;
 use rewind::RewindState;
 use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
-use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::tier::RemoteLog;
-use strandline_metadata::{Command, Image, Response, Topic};
+use strandline_metadata::{Image, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
 use transactions::Confirmations;
 use wait::Waiters;
 
-/// Time for which a proposal about this partition is retried before the core learns that it failed.
-const ALTER_DEADLINE: Duration = Duration::from_secs(5);
 /// Pause before a role that ended because the local log failed begins again.
 const ROLE_RETRY_MS: u64 = 1_000;
 
@@ -135,18 +133,6 @@ enum RoleState {
     Idle,
     Leader(Box<Leading>),
     Follower(Box<Following>),
-}
-
-/// Consequences of an event, carried out after the lock is released.
-#[derive(Default)]
-#[must_use]
-struct DeferredActions {
-    done: Vec<(Completion, ProduceResult)>,
-    wake: Vec<Weak<FetchWaiter>>,
-    propose: Option<Command>,
-    confirm: Vec<Confirmation>,
-    /// The fetcher that has a flushed end to send. It needs the lock as soon as it wakes.
-    acknowledge: Option<Arc<Fetcher>>,
 }
 
 impl std::fmt::Debug for Partition {
@@ -230,29 +216,28 @@ impl Partition {
     /// ends and the new one begins.
     pub fn apply(&self, image: &Image, agreed: &strandline_metadata::Partition) {
         let now_ms = self.context.now_ms();
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
+        self.event(|state, deferred| {
             // A retry may have applied a newer image before the task that follows the metadata gets to it.
             if state.stopped || image.index < state.image_index {
+                deferred.skips_tick = true;
                 return;
             }
-            (state.image_index, state.leader_epoch) = (image.index, agreed.leader_epoch);
-            self.apply_rewind(&mut state, image, agreed.unclean_epoch);
-            self.apply_link(&mut state, image);
-            self.apply_remote(&mut state, image);
+            state.image_index = image.index;
+            state.leader_epoch = agreed.leader_epoch;
+            self.apply_rewind(state, image, agreed.unclean_epoch);
+            self.apply_link(state, image);
+            self.apply_remote(state, image);
             if let Some(topic) = image.topics.get(&self.tp.topic) {
-                self.apply_settings(&mut state, image, topic, agreed);
+                self.apply_settings(state, image, topic, agreed);
             }
-            self.note_damage(&mut state, image);
-            self.update_role(&mut state, image, agreed, now_ms, &mut deferred);
-            self.tend_tier(&mut state, image);
-            self.report_damage(&mut state, agreed, now_ms, &mut deferred);
+            self.note_damage(state, image);
+            self.update_role(state, image, agreed, now_ms, deferred);
+            self.tend_tier(state, image);
+            self.report_damage(state, agreed, now_ms, deferred);
             if image.transactions.closing_count() > 0 || self.log.has_transactions() {
-                self.look_for_outcomes(&mut state, now_ms, &mut deferred);
+                self.look_for_outcomes(state, now_ms, deferred);
             }
-        }
-        self.carry_out(deferred);
+        });
     }
 
     fn update_role(
@@ -382,57 +367,6 @@ impl Partition {
         }
     }
 
-    /// Ends an event, after the lock is released. The next tick checks whether the event has started a time-out.
-    fn carry_out(&self, deferred: DeferredActions) {
-        self.schedule_tick();
-        self.perform(deferred);
-    }
-
-    fn perform(&self, deferred: DeferredActions) {
-        self.check_invariants();
-        for (completion, result) in deferred.done {
-            completion.complete(result);
-        }
-        for waiter in deferred.wake {
-            if let Some(waiter) = waiter.upgrade() {
-                waiter.wake();
-            }
-        }
-        if let Some(fetcher) = deferred.acknowledge {
-            fetcher.mark_dirty(self.tp);
-        }
-        if !deferred.confirm.is_empty() {
-            self.confirmations.add(&deferred.confirm);
-        }
-        if let Some(command) = deferred.propose {
-            self.propose(command);
-        }
-    }
-
-    /// Sends a proposal in its own task. The core's resend pause limits how many there are.
-    fn propose(&self, command: Command) {
-        let Some(partition) = self.this.upgrade() else { return };
-        crate::env::spawn(async move {
-            let answer = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
-            let now_ms = partition.context.now_ms();
-            let mut deferred = DeferredActions::default();
-            {
-                let mut state = partition.state.lock();
-                let effects = match (&mut state.role, &answer) {
-                    (RoleState::Leader(leading), Ok(Response::Partition(agreed))) => {
-                        leading.core.alter_answer(Ok(agreed), now_ms)
-                    }
-                    (RoleState::Leader(leading), Err(ServeError::Rejected(rejection))) => {
-                        leading.core.alter_answer(Err(rejection), now_ms)
-                    }
-                    _ => Effects::default(),
-                };
-                partition.follow_up(&mut state, effects, &mut deferred);
-            }
-            partition.carry_out(deferred);
-        });
-    }
-
     /// Stops following after a failure of the local log. The role begins again after a pause.
     fn give_up_following(&self, state: &mut State) {
         let mut deferred = DeferredActions::default();
@@ -504,14 +438,11 @@ impl Partition {
 
     /// Ends the role for good. Waiting requests get an unknown outcome.
     pub fn stop(&self) {
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
+        self.event(|state, deferred| {
             state.stopped = true;
-            self.clear_rewind_problem(&mut state);
-            self.end_role(&mut state, &mut deferred);
+            self.clear_rewind_problem(state);
+            self.end_role(state, deferred);
             deferred.wake.extend(state.waiters.take());
-        }
-        self.carry_out(deferred);
+        });
     }
 }

@@ -94,15 +94,13 @@ impl Partition {
             }
             checked => checked,
         };
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
-            let (in_order, checked) = match self.pass_fence(&mut state, &batch, leader_epoch) {
+        self.event(|state, deferred| {
+            let (in_order, checked) = match self.pass_fence(state, &batch, leader_epoch) {
                 Ok(duplicate) => (state.keep_order(&batch, false), duplicate.map_or(checked, Err)),
                 Err(refusal) => (Err(refusal), checked),
             };
             let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
-            let append = |()| self.append(&mut state, offered, acks, leader_epoch, &mut deferred);
+            let append = |()| self.append(state, offered, acks, leader_epoch, deferred);
             let appended = match (in_order.and_then(append), doubt) {
                 // The log reports refused ids only after it has checked the producer's sequence.
                 (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {
@@ -119,8 +117,7 @@ impl Partition {
                     _ => deferred.done.push((completion, Ok(produced))),
                 },
             }
-        }
-        self.carry_out(deferred);
+        });
     }
 
     /// Checks a batch, off the runtime's workers if it or its request decompresses to much. The second value replaces

@@ -2,7 +2,7 @@
 
 use super::feed::{ColdRead, Feed, Outstanding};
 use super::leading::Leading;
-use super::{DeferredActions, Partition, RoleState};
+use super::{Partition, RoleState};
 use crate::partition::replica::{self, ReplicaSession};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -19,9 +19,7 @@ const MAX_COLD_BYTES: usize = 1 << 20;
 impl Partition {
     /// Processes a follower's fetch request or acknowledgement.
     pub fn replica_fetch(&self, session: &Arc<ReplicaSession>, fetch: &ReplicaFetchPartition) {
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
+        self.event(|state, deferred| {
             let now_ms = self.context.now_ms();
             let epoch = LeaderEpoch(fetch.leader_epoch);
             let effects = match &mut state.role {
@@ -74,9 +72,8 @@ impl Partition {
                     Effects::default()
                 }
             };
-            self.follow_up(&mut state, effects, &mut deferred);
-        }
-        self.carry_out(deferred);
+            self.follow_up(state, effects, deferred);
+        });
     }
 
     fn answer_follower(

@@ -18,22 +18,17 @@ impl Partition {
         deadline_ms: u64,
         completion: Completion,
     ) {
-        let mut deferred = DeferredActions::default();
         // Checked before locking, so that large batches delay neither followers nor consumers.
         let checked = self.log.check_backup(backup).map(|checked| checked.resuming(resumes));
-        {
-            let mut state = self.state.lock();
-            match self.append_backup(&mut state, checked, leader_epoch, &mut deferred) {
-                Err(error) => deferred.done.push((completion, Err(error))),
-                Ok((produced, end)) => match &mut state.role {
-                    RoleState::Leader(leading) if !leading.core.is_acknowledged(Acks::All, end) => {
-                        leading.wait(Acks::All, Waiting { end, produced, deadline_ms, completion });
-                    }
-                    _ => deferred.done.push((completion, Ok(produced))),
-                },
-            }
-        }
-        self.carry_out(deferred);
+        self.event(|state, deferred| match self.append_backup(state, checked, leader_epoch, deferred) {
+            Err(error) => deferred.done.push((completion, Err(error))),
+            Ok((produced, end)) => match &mut state.role {
+                RoleState::Leader(leading) if !leading.core.is_acknowledged(Acks::All, end) => {
+                    leading.wait(Acks::All, Waiting { end, produced, deadline_ms, completion });
+                }
+                _ => deferred.done.push((completion, Ok(produced))),
+            },
+        });
     }
 
     /// Returns the answer and the log end offset that must be durable before it is sent.

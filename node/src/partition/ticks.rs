@@ -117,24 +117,22 @@ impl Partition {
             self.check_for_damage();
         }
         self.retry_role_if_due(now_ms);
-        let mut deferred = DeferredActions::default();
-        let next_ms = {
-            let mut state = self.state.lock();
-            self.tend_ranges(&mut state);
-            self.end_due_transactions(&mut state, now_ms, &mut deferred);
+        let next_ms = self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.tend_ranges(state);
+            self.end_due_transactions(state, now_ms, deferred);
             // Logs whose appends are durable at once send no flush notification.
-            self.note_flushed(&mut state, &mut deferred);
-            let effects = self.tick_role(&mut state, now_ms, &mut deferred);
-            self.follow_up(&mut state, effects, &mut deferred);
-            self.end_rewind_if_due(&mut state, now_ms, &mut deferred);
+            self.note_flushed(state, deferred);
+            let effects = self.tick_role(state, now_ms, deferred);
+            self.follow_up(state, effects, deferred);
+            self.end_rewind_if_due(state, now_ms, deferred);
             if state.replica.is_damaged()
                 && let Some(agreed) = self.context.image().partition(self.tp)
             {
-                self.report_damage(&mut state, agreed, now_ms, &mut deferred);
+                self.report_damage(state, agreed, now_ms, deferred);
             }
-            self.next_tick_ms(&state, now_ms)
-        };
-        self.perform(deferred);
+            self.next_tick_ms(state, now_ms)
+        });
         if !self.log.is_ready_to_append() {
             self.schedule.unloaded.lock().insert(self.tp);
             self.schedule.has_unloaded.notify_one();

@@ -2,7 +2,7 @@
 
 use super::sources::{Answer, Source};
 use crate::partition::replica::copies;
-use crate::partition::{DeferredActions, Partition, RoleState};
+use crate::partition::{Partition, RoleState};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
@@ -105,9 +105,7 @@ impl Partition {
     /// Treats the log as having lost its end at `part`, if only replication can replace it. Returns whether it did.
     fn cut_if_needed(&self, part: &Part, sources: &[Source], image: &Image, agreed: &Agreed) -> bool {
         let from = part.range.offsets.start;
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
+        self.event(|state, deferred| {
             let now = self.context.image();
             let is_current =
                 now.partition(self.tp).is_some_and(|it| it.partition_epoch == agreed.partition_epoch)
@@ -117,6 +115,7 @@ impl Partition {
                 if leading.core.epoch() == agreed.leader_epoch && from >= leading.core.high_watermark());
             let is_member = |id| agreed.isr.contains(&id) || agreed.elr.contains(&id);
             let reason = if !is_current {
+                deferred.skips_tick = true;
                 return false;
             } else if is_above_high_watermark && self.was_never_replicated(part, image, agreed) {
                 "they were never acknowledged, and followers wait for them"
@@ -125,19 +124,19 @@ impl Partition {
             {
                 "the replicas that have them run an older release"
             } else {
+                deferred.skips_tick = true;
                 return false;
             };
             tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), %from, reason,
                 "the log will be cut at damaged records");
             // Under the lock, so that the high watermark cannot pass them any more.
             self.log.mark_damaged(from);
-            self.note_damage(&mut state, &now);
+            self.note_damage(state, &now);
             if state.replica.is_damaged() {
-                self.end_role(&mut state, &mut deferred);
+                self.end_role(state, deferred);
             }
-        }
-        self.carry_out(deferred);
-        true
+            true
+        })
     }
 
     /// Whether other replicas show that no earlier leader has acknowledged `part` either. The high watermark does not:

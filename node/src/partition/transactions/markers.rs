@@ -20,9 +20,7 @@ const ABORT_DEADLINE_MS: u64 = 10_000;
 impl Partition {
     /// Reacts to a change of the partition's closing transactions.
     pub fn closing_changed(&self) {
-        let mut deferred = DeferredActions::default();
-        self.look_for_outcomes(&mut self.state.lock(), self.context.now_ms(), &mut deferred);
-        self.carry_out(deferred);
+        self.event(|state, deferred| self.look_for_outcomes(state, self.context.now_ms(), deferred));
     }
 
     /// Writes the markers that the image asks for. Ticks try again if that is not possible now.
@@ -173,11 +171,9 @@ impl Partition {
         let (answer, answered) = oneshot::channel();
         let call = ProduceCall::new(1, Box::new(move |mut results| drop(answer.send(results.pop()))));
         let completion = call.completion(0);
-        let mut deferred = DeferredActions::default();
-        {
-            let mut state = self.state.lock();
-            let ended = self.end_unless_agreed(&mut state, producer, epoch, &mut deferred);
-            match ended.and_then(|()| self.leading(&mut state, None)) {
+        self.event(|state, deferred| {
+            let ended = self.end_unless_agreed(state, producer, epoch, deferred);
+            match ended.and_then(|()| self.leading(state, None)) {
                 Ok(leading) => {
                     let end = self.log.log_end();
                     let log_start = leading.core.log_start();
@@ -194,8 +190,7 @@ impl Partition {
                 }
                 Err(error) => deferred.done.push((completion, Err(error))),
             }
-        }
-        self.carry_out(deferred);
+        });
         answered.await.ok().flatten().unwrap_or(Err(ServeError::Deposed)).map(drop)
     }
 

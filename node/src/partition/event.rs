@@ -1,0 +1,91 @@
+//! The sequence that every event of a partition follows: lock, decide, unlock, carry out.
+//!
+//! Responses, wake-ups and proposals run foreign code or wake tasks that need the lock at once. So an event only
+//! collects them under the lock, in [`DeferredActions`].
+
+use super::replica::Fetcher;
+use super::{Completion, FetchWaiter, Partition, ProduceResult, RoleState, State};
+use crate::error::ServeError;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+use strandline_core::partition::Effects;
+use strandline_core::partition::transactions::Confirmation;
+use strandline_metadata::{Command, Response};
+
+/// Time for which a proposal about this partition is retried before the core learns that it failed.
+const ALTER_DEADLINE: Duration = Duration::from_secs(5);
+
+/// Consequences of an event, carried out after the lock is released.
+#[derive(Default)]
+#[must_use]
+pub(super) struct DeferredActions {
+    pub done: Vec<(Completion, ProduceResult)>,
+    pub wake: Vec<Weak<FetchWaiter>>,
+    pub propose: Option<Command>,
+    pub confirm: Vec<Confirmation>,
+    /// The fetcher that has a flushed end to send. It needs the lock as soon as it wakes.
+    pub acknowledge: Option<Arc<Fetcher>>,
+    /// Like `acknowledge`, but the fetcher sends one message for all partitions of the journal's flush.
+    pub acknowledge_with_flush: Option<Arc<Fetcher>>,
+    /// By default the next tick checks whether the event has started a time-out. An event sets this if it has
+    /// changed nothing, or if it schedules that tick itself.
+    pub skips_tick: bool,
+}
+
+impl Partition {
+    /// Runs one event: calls `decide` under the lock, and then carries out the actions that it has deferred.
+    pub(super) fn event<T>(&self, decide: impl FnOnce(&mut State, &mut DeferredActions) -> T) -> T {
+        let mut deferred = DeferredActions::default();
+        let mut state = self.state.lock();
+        let outcome = decide(&mut state, &mut deferred);
+        drop(state);
+        self.carry_out(deferred);
+        outcome
+    }
+
+    /// Ends an event. The caller must not hold the lock.
+    pub(super) fn carry_out(&self, deferred: DeferredActions) {
+        if let Some(fetcher) = deferred.acknowledge_with_flush {
+            fetcher.mark_flushed(self.tp);
+        }
+        if !deferred.skips_tick {
+            self.schedule_tick();
+        }
+        self.check_invariants();
+        for (completion, result) in deferred.done {
+            completion.complete(result);
+        }
+        for waiter in deferred.wake {
+            if let Some(waiter) = waiter.upgrade() {
+                waiter.wake();
+            }
+        }
+        if let Some(fetcher) = deferred.acknowledge {
+            fetcher.mark_dirty(self.tp);
+        }
+        if !deferred.confirm.is_empty() {
+            self.confirmations.add(&deferred.confirm);
+        }
+        if let Some(command) = deferred.propose {
+            self.propose(command);
+        }
+    }
+
+    /// Sends a proposal in its own task. The core's resend pause limits how many there are.
+    fn propose(&self, command: Command) {
+        let Some(partition) = self.this.upgrade() else { return };
+        crate::env::spawn(async move {
+            let answer = partition.context.metadata.propose(command, ALTER_DEADLINE).await;
+            let now_ms = partition.context.now_ms();
+            partition.event(|state, deferred| {
+                let RoleState::Leader(leading) = &mut state.role else { return };
+                let effects = match &answer {
+                    Ok(Response::Partition(agreed)) => leading.core.alter_answer(Ok(agreed), now_ms),
+                    Err(ServeError::Rejected(rejection)) => leading.core.alter_answer(Err(rejection), now_ms),
+                    _ => Effects::default(),
+                };
+                partition.follow_up(state, effects, deferred);
+            });
+        });
+    }
+}
