@@ -3,12 +3,21 @@
 //! A leader decides by the state that it has applied, under the lock with which it appends. A new state comes with a
 //! new leader epoch, so the records of one epoch are all copied or all written by clients.
 
-use super::schema_ids::Postponed;
+use super::admission::{Postponed, producer_of};
+use super::produce::FirstCopy;
 use super::{Partition, RoleState, State};
 use crate::error::ServeError;
 use strandline_metadata::links::{LinkKind, LinkState};
-use strandline_record::{BatchHeader, LeaderEpoch, Offset};
-use strandline_storage::AppendError;
+use strandline_record::{LeaderEpoch, Offset};
+
+/// The reason why a batch is not refused.
+pub(super) enum FenceCheck {
+    /// The topic takes clients' writes.
+    Open,
+    /// The batch was appended before the topic closed. After a refusal, its producer would write it again on the other
+    /// cluster.
+    Repeated(FirstCopy),
+}
 
 impl Partition {
     /// Checks that the topic takes clients' writes. Only the leader answers for that.
@@ -19,37 +28,33 @@ impl Partition {
         Err(closed.refusal(self.topic.clone(), link.unwrap_or_default()).into())
     }
 
-    /// Like [`Partition::check_open`], for a produced batch. Returns [`AppendError::Duplicate`] for one that was appended
-    /// before the topic closed: its producer would otherwise write it again on the other cluster.
+    /// Like [`Partition::check_open`], for a produced batch.
     pub(super) fn pass_fence(
         &self,
         state: &mut State,
         batch: &[u8],
         epoch: Option<LeaderEpoch>,
-    ) -> Result<Option<AppendError>, ServeError> {
-        let Err(refusal) = self.check_open(state, epoch) else { return Ok(None) };
+    ) -> Result<FenceCheck, ServeError> {
+        let Err(refusal) = self.check_open(state, epoch) else { return Ok(FenceCheck::Open) };
         let closed = state.link.state;
         let leading = self.leading(state, epoch)?;
-        match (closed, BatchHeader::parse(batch).ok().and_then(|header| header.producer())) {
-            (Some(LinkState::Returning), Some(_)) => self.log.duplicate_of(batch).map(Some).ok_or(refusal),
-            (Some(LinkState::Copying), Some(_)) => match self.log.duplicate_of(batch) {
-                Some(duplicate @ AppendError::Duplicate { last_offset, .. })
-                    if self.is_handed_over(last_offset) =>
-                {
-                    Ok(Some(duplicate))
-                }
-                _ => Err(refusal),
-            },
+        let Some(stamp) = producer_of(batch) else { return Err(refusal) };
+        let first_copy = match closed {
+            Some(LinkState::Returning) => FirstCopy::find(&self.log, batch),
+            Some(LinkState::Copying) => {
+                FirstCopy::find(&self.log, batch).filter(|first| self.is_handed_over(first.last_offset()))
+            }
             // The log takes any sequence from a new producer, so a later batch could overtake this one when the topic
             // opens. An error only says that an earlier batch is noted already.
-            (Some(LinkState::Closing), Some(stamp)) => {
+            Some(LinkState::Closing) => {
                 if matches!(self.log.producer_transaction(stamp.id), Ok(None)) {
-                    let _ = leading.postponed.admit(stamp, true);
+                    let _ = leading.postponed.postpone(stamp);
                 }
-                Err(refusal)
+                None
             }
-            _ => Err(refusal),
-        }
+            Some(LinkState::Open) | None => None,
+        };
+        first_copy.map(FenceCheck::Repeated).ok_or(refusal)
     }
 
     /// Whether the other cluster had the record that a client wrote at this offset when the topic began to copy. Kafka had

@@ -1,8 +1,8 @@
 //! State of a replica while it leads: the deciding [`Leader`], the produce requests that wait for
 //! acknowledgement, and the followers' streams.
 
+use super::admission::Postponed;
 use super::feed::Feed;
-use super::schema_ids::Postponed;
 use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
 use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
@@ -161,8 +161,13 @@ impl Partition {
         self.follow_up(state, effects, deferred);
     }
 
+    /// Checks that this node leads in the leader epoch that the client named. Locks the state.
+    pub(super) fn check_leads(&self, asked: Option<LeaderEpoch>) -> Result<(), ServeError> {
+        self.leading(&mut self.state.lock(), asked).map(|_| ())
+    }
+
     /// Checks that `epoch`, in which something was read without the lock, has not ended.
     pub(super) fn still_leads(&self, epoch: LeaderEpoch) -> Result<(), ServeError> {
-        self.leading(&mut self.state.lock(), Some(epoch)).map(|_| ())
+        self.check_leads(Some(epoch))
     }
 }

@@ -13,6 +13,7 @@
 //! * The log's retention bound is never above the high watermark of the role. It is lowered together with it,
 //!   under the lock, and raised from time to time.
 
+mod admission;
 pub mod broker;
 mod copy;
 mod damage;
@@ -23,7 +24,6 @@ mod fence;
 mod flush;
 mod follower_reads;
 mod following;
-mod intake;
 mod invariants;
 mod leading;
 mod lookup;
@@ -39,18 +39,18 @@ pub mod replica;
 mod replicate;
 mod restore;
 mod rewind;
-mod schema_ids;
 mod share;
 mod ticks;
 mod tier;
 pub mod transactions;
 mod wait;
 
+pub use admission::ProduceScope;
 pub use copy::{CopyEnds, OwnBatches, ReadUpTo};
 pub use following::NextFetch;
 pub use metrics::{LeaderMetrics, PartitionMetrics};
 pub use offsets::{PartitionOffsets, ReplicaRole};
-pub use produce::{Acks, Completion, ProduceCall, ProduceResult, ProduceScope, Produced};
+pub use produce::{Acks, Completion, ProduceCall, ProduceResult, Produced};
 pub use read::{Fetched, ReadRequest};
 pub use ticks::Schedule;
 pub use transactions::{Enlistment, TransactionFlow};
@@ -60,14 +60,14 @@ use crate::context::Context;
 use crate::context::meters::TopicMeters;
 use crate::error::ServeError;
 use crate::partition::replica::Fetchers;
+use admission::Admission;
 use bytes::Bytes;
 use copy::AppliedLink;
 use event::DeferredActions;
 use following::Following;
 use leading::Leading;
 use rewind::RewindState;
-use schema_ids::{AcceptedIds, CatchUp};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
@@ -97,13 +97,7 @@ pub struct Partition {
     state: Mutex<State>,
     /// Held during a round of the repair of damaged ranges, also across awaits. No event takes it.
     repair_round: tokio::sync::Mutex<()>,
-    /// Whether the topic has a `dedup.key`.
-    deduplicates: AtomicBool,
-    /// Whether the topic checks the schema ids of keys or values.
-    checks_schema_ids: AtomicBool,
-    /// Whether the topic compresses batches or limits timestamps.
-    has_intake_rules: AtomicBool,
-    accepted_ids: Mutex<AcceptedIds>,
+    admission: Admission,
     meters: Arc<TopicMeters>,
     this: Weak<Partition>,
 }
@@ -153,14 +147,14 @@ impl Partition {
         image: &Image,
     ) -> Result<Arc<Self>, ServeError> {
         let settings = TopicSettings::with_defaults(&topic.configs, &context.topic_defaults(image), 1);
-        let has_intake_rules = AtomicBool::new(settings.has_intake_rules());
         let log = context
             .store
             .open_log(tp, &tier::log_config(&settings))
             .map_err(|error| ServeError::NotOpened(error.to_string()))?;
         let saved = context.store.saved_high_watermark(tp).map(|saved| (saved.offset, saved.epoch));
         let replica = Replica::new(context.id, tp, log.log_start(), saved, log.damaged().is_some());
-        let deduplicates = AtomicBool::new(settings.log.dedup.is_some());
+        let admission = Admission::default();
+        admission.configure(&settings, &topic.configs);
         let meters = context.meters.topic(&topic.name);
         let partition = Arc::new_cyclic(|this: &Weak<Partition>| Partition {
             tp,
@@ -188,10 +182,7 @@ impl Partition {
             }),
             context,
             log,
-            deduplicates,
-            has_intake_rules,
-            checks_schema_ids: AtomicBool::new(schema_ids::checks_any(topic)),
-            accepted_ids: Mutex::default(),
+            admission,
             meters,
             this: this.clone(),
         });
@@ -342,11 +333,9 @@ impl Partition {
         }
         if settings != state.settings {
             self.log.set_config(tier::log_config(&settings));
-            self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
-            self.has_intake_rules.store(settings.has_intake_rules(), Ordering::Relaxed);
             state.settings = settings;
         }
-        self.checks_schema_ids.store(schema_ids::checks_any(topic), Ordering::Relaxed);
+        self.admission.configure(&state.settings, &topic.configs);
     }
 
     /// Adds the core's effects to `deferred`, with the produce requests and readers that can now be answered.
@@ -394,25 +383,23 @@ impl Partition {
 
     /// Whether the topic has a `dedup.key`.
     pub fn has_dedup_key(&self) -> bool {
-        self.deduplicates.load(Ordering::Relaxed)
+        self.admission.deduplicates()
     }
 
     /// Whether idempotency keys still have to be read from the log.
     pub fn has_keys_to_read(&self) -> bool {
-        self.deduplicates.load(Ordering::Relaxed)
-            && self.log.damaged().is_none()
-            && self.log.dedup_is_behind()
+        self.has_dedup_key() && self.log.damaged().is_none() && self.log.dedup_is_behind()
     }
 
     /// Whether this replica would refuse records as the leader until more idempotency keys have been read. A damaged log
     /// takes no role, and its keys are read only after its repair.
     pub fn lacks_keys(&self) -> bool {
-        self.deduplicates.load(Ordering::Relaxed) && self.log.damaged().is_none() && self.log.lacks_keys()
+        self.has_dedup_key() && self.log.damaged().is_none() && self.log.lacks_keys()
     }
 
     /// Saves idempotency keys for the next start. Returns whether there may be more.
     pub async fn save_keys(&self) -> bool {
-        if !self.deduplicates.load(Ordering::Relaxed) || !self.log.has_unsaved_keys() {
+        if !self.has_dedup_key() || !self.log.has_unsaved_keys() {
             return false;
         }
         let saved =

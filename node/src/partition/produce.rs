@@ -3,27 +3,19 @@
 //! One [`ProduceCall`] gathers the results of all batches of a request, so that a request costs one wake-up,
 //! however many partitions it names.
 
+use super::admission::{BatchCheck, Offer, ProduceScope, Verdict, producer_of};
+use super::fence::FenceCheck;
 use super::leading::Waiting;
-use super::{CatchUp, DeferredActions, Enlistment, Partition, RoleState};
+use super::{DeferredActions, Enlistment, Partition, RoleState, State};
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use strandline_core::partition::ProduceRefusal;
-use strandline_limits::aside;
-use strandline_record::{BatchHeader, Compression, LeaderEpoch, Offset, SchemaIdJudge};
+use strandline_record::{IntakeRules, LeaderEpoch, Offset};
 use strandline_storage::lock::Mutex;
-use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord};
+use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord, PartitionLog};
 
 pub use strandline_record::Acks;
-
-/// Decompressed bytes of a batch, and of a request, that are checked on a worker of the runtime.
-const QUICK_BATCH_BYTES: usize = 4 << 20;
-const QUICK_REQUEST_BYTES: usize = 16 << 20;
-/// Decompressed bytes of a request after which its further compressed batches must be sent again.
-const REQUEST_BYTES_MAX: usize = 256 << 20;
-/// The same as a time off the workers, because tiny records and headers take far longer than their bytes.
-const REQUEST_MS_MAX: u64 = 750;
 
 /// An acknowledged batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,35 +33,19 @@ pub struct Produced {
 
 pub type ProduceResult = Result<Produced, ServeError>;
 
-/// State that the batches of one produce request share.
-#[derive(Debug, Default)]
-pub struct ProduceScope {
-    catch_up: CatchUp,
-    /// Without it, transactional batches are refused.
-    pub transaction: Option<Enlistment>,
-    is_dead_letter: bool,
-    was_accepted: bool,
-    decompressed_bytes: usize,
-    costly_since_ms: Option<u64>,
+/// A batch that is in the log, and may not be durable yet.
+pub(super) struct Appended {
+    pub answer: Produced,
+    /// The log end offset that must be durable before the answer is sent.
+    pub end: Offset,
 }
 
-impl ProduceScope {
-    /// A scope in which schema ids are not checked: a wrong id may be the reason why a record is dead.
-    pub fn for_dead_letters() -> Self {
-        ProduceScope { is_dead_letter: true, ..ProduceScope::for_accepted_records() }
-    }
-
-    /// A scope without limits of timestamps and sizes, for records that a cluster has accepted earlier.
-    pub fn for_accepted_records() -> Self {
-        ProduceScope { was_accepted: true, ..ProduceScope::default() }
-    }
-}
-
-/// A batch on its way into the log.
-struct Offered<'a> {
-    checked: Result<CheckedBatches, AppendError>,
-    bytes: &'a Bytes,
-    transaction: Option<&'a Enlistment>,
+/// A leader that takes a batch.
+#[derive(Clone, Copy)]
+struct Target {
+    epoch: LeaderEpoch,
+    /// The log start that clients see.
+    log_start: Offset,
 }
 
 impl Partition {
@@ -85,169 +61,107 @@ impl Partition {
         scope: &mut ProduceScope,
         completion: Completion,
     ) {
+        let offer = Offer { batch: &batch, acks, leader_epoch };
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let (checked, doubt) = self.check_new_batch(&batch, acks, leader_epoch, scope).await;
-        let checked = match checked {
-            // Boxed, so that the usual request does not carry this future.
-            Ok(checked) if self.has_intake_rules.load(Ordering::Relaxed) => {
-                Box::pin(self.apply_intake_rules(checked, !scope.was_accepted)).await
-            }
-            checked => checked,
-        };
-        self.event(|state, deferred| {
-            let (in_order, checked) = match self.pass_fence(state, &batch, leader_epoch) {
-                Ok(duplicate) => (state.keep_order(&batch, false), duplicate.map_or(checked, Err)),
-                Err(refusal) => (Err(refusal), checked),
-            };
-            let offered = Offered { checked, bytes: &batch, transaction: scope.transaction.as_ref() };
-            let append = |()| self.append(state, offered, acks, leader_epoch, deferred);
-            let appended = match (in_order.and_then(append), doubt) {
-                // The log reports refused ids only after it has checked the producer's sequence.
-                (Err(ServeError::InvalidRecords(_)), Some(doubt)) => {
-                    state.keep_order(&batch, true).and(Err(doubt))
-                }
-                (appended, _) => appended,
-            };
-            match appended {
-                Err(error) => deferred.done.push((completion, Err(error))),
-                Ok((produced, end)) => match &mut state.role {
-                    RoleState::Leader(leading) if !leading.core.is_acknowledged(acks, end) => {
-                        leading.wait(acks, Waiting { end, produced, deadline_ms, completion });
-                    }
-                    _ => deferred.done.push((completion, Ok(produced))),
-                },
-            }
+        let verdict = BatchCheck::new(self, offer).run(scope).await;
+        let transaction = scope.transaction.as_ref();
+        self.event(|state, deferred| match self.append(state, offer, verdict, transaction, deferred) {
+            Ok(appended) => state.answer_when_durable(appended, acks, deadline_ms, completion, deferred),
+            Err(error) => deferred.done.push((completion, Err(error))),
         });
     }
 
-    /// Checks a batch, off the runtime's workers if it or its request decompresses to much. The second value replaces
-    /// a refusal of records that a retry may not get.
-    async fn check_new_batch(
-        &self,
-        batch: &Bytes,
-        acks: Acks,
-        leader_epoch: Option<LeaderEpoch>,
-        scope: &mut ProduceScope,
-    ) -> (Result<CheckedBatches, AppendError>, Option<ServeError>) {
-        let is_compressed =
-            BatchHeader::parse(batch).is_ok_and(|header| header.compression() != Compression::None);
-        if is_compressed && scope.decompressed_bytes >= REQUEST_BYTES_MAX {
-            let why = format!(
-                "the request decompresses to more than {REQUEST_BYTES_MAX} bytes; send this batch again"
-            );
-            return (Err(AppendError::InvalidRecords(Vec::new())), Some(ServeError::ClusterNotReady(why)));
-        }
-        // A busy node must not drop records that their producer would not send again.
-        if is_compressed && scope.decompressed_bytes > QUICK_REQUEST_BYTES && !matches!(acks, Acks::None) {
-            let now_ms = self.context.now_ms();
-            if now_ms > *scope.costly_since_ms.get_or_insert(now_ms) + REQUEST_MS_MAX {
-                let why = "the request takes too long to decompress; send this batch again".to_owned();
-                return (
-                    Err(AppendError::InvalidRecords(Vec::new())),
-                    Some(ServeError::ClusterNotReady(why)),
-                );
-            }
-        }
-        let mut effort = Some(QUICK_BATCH_BYTES);
-        loop {
-            if is_compressed && (effort.is_none() || scope.decompressed_bytes > QUICK_REQUEST_BYTES) {
-                aside::begin().await;
-                scope.costly_since_ms.get_or_insert(self.context.now_ms());
-            }
-            let (mut checked, doubt) =
-                if self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter {
-                    self.check_with_schema_ids(batch, leader_epoch, &mut scope.catch_up, effort).await
-                } else {
-                    (self.check_batch(batch, None, effort), None)
-                };
-            if is_compressed {
-                let most = effort.unwrap_or(REQUEST_BYTES_MAX);
-                scope.decompressed_bytes += checked.as_ref().map_or(most, CheckedBatches::records_bytes);
-            }
-            match &mut checked {
-                Err(AppendError::Unchecked) => {
-                    effort = None;
-                    continue;
-                }
-                Ok(checked) if !scope.was_accepted => checked.limit_headers(),
-                _ => {}
-            }
-            return (checked, doubt);
-        }
-    }
-
-    pub(super) fn check_batch(
-        &self,
-        batch: &Bytes,
-        judge: Option<&mut dyn SchemaIdJudge>,
-        effort_bytes: Option<usize>,
-    ) -> Result<CheckedBatches, AppendError> {
-        // Two batches could need two answers: the first a duplicate, the second missing.
-        if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
-            return Err(AppendError::Invalid(
-                "a produce request may carry only one batch per partition".to_owned(),
-            ));
-        }
-        self.log.check_batches_with(batch, judge, effort_bytes)
-    }
-
-    /// Appends a batch. Returns the answer and the log end offset that must be durable before it is sent.
+    /// Decides about a batch under the lock, and appends it unless the log has it already.
     fn append(
         &self,
-        state: &mut super::State,
-        Offered { mut checked, bytes, transaction }: Offered<'_>,
-        acks: Acks,
-        leader_epoch: Option<LeaderEpoch>,
+        state: &mut State,
+        offer: Offer<'_>,
+        verdict: Verdict,
+        transaction: Option<&Enlistment>,
         deferred: &mut DeferredActions,
-    ) -> Result<(Produced, Offset), ServeError> {
-        let leading = self.leading(state, leader_epoch)?;
+    ) -> Result<Appended, ServeError> {
+        let fence = self.pass_fence(state, offer.batch, offer.leader_epoch)?;
+        state.check_order(offer.batch)?;
+        let target = self.check_takes_batch(state, offer)?;
+        if let FenceCheck::Repeated(first_copy) = fence {
+            return Ok(first_copy.answer_again(target.log_start));
+        }
+        match verdict {
+            Verdict::Checked(batches) => self.write(state, offer, batches, transaction, target, deferred),
+            Verdict::Doubtful(batches, retry) => {
+                // The log reports refused ids only after it has checked the producer's sequence.
+                match self.write(state, offer, batches, transaction, target, deferred) {
+                    Err(ServeError::InvalidRecords(_)) => Err(state.postpone(offer.batch, retry)),
+                    written => written,
+                }
+            }
+            Verdict::Postponed(retry) => Err(state.postpone(offer.batch, retry)),
+            Verdict::Refused(error) => Err(self.append_error(error)),
+        }
+    }
+
+    /// Checks that this replica leads, and that its replicas and its disk allow an append.
+    fn check_takes_batch(&self, state: &mut State, offer: Offer<'_>) -> Result<Target, ServeError> {
+        let leading = self.leading(state, offer.leader_epoch)?;
         if self.is_cut_off() {
             return Err(ServeError::CutOff);
         }
-        leading.core.check_produce(acks).map_err(|refusal| match refused(refusal) {
+        match leading.core.check_produce(offer.acks) {
+            Ok(()) => {}
             // Disks fill together, and followers with a full one leave the ISR: the disk is the cause to name.
-            ServeError::NotEnoughReplicas { .. } if self.context.store.is_full() => ServeError::StorageFull,
-            error => error,
-        })?;
+            Err(ProduceRefusal::NotEnoughReplicas { .. }) if self.context.store.is_full() => {
+                return Err(ServeError::StorageFull);
+            }
+            Err(refusal) => return Err(refused(refusal)),
+        }
         let epoch = leading.core.epoch();
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
-        self.check_duplicates_are_known(state, bytes)?;
-        if let Some(stamp) = checked.as_ref().ok().and_then(CheckedBatches::transactional)
+        self.check_duplicates_are_known(state, offer.batch)?;
+        Ok(Target { epoch, log_start })
+    }
+
+    /// Hands checked batches to the log, after the markers that must precede them.
+    fn write(
+        &self,
+        state: &mut State,
+        offer: Offer<'_>,
+        batches: CheckedBatches,
+        transaction: Option<&Enlistment>,
+        target: Target,
+        deferred: &mut DeferredActions,
+    ) -> Result<Appended, ServeError> {
+        if let Some(stamp) = batches.transactional()
             && let Err(refusal) = self.admit_to_transaction(state, stamp, transaction, deferred)
         {
-            checked = Err(self.repetition(bytes, transaction, &refusal).ok_or(refusal)?);
+            let first_copy = self.repetition(offer.batch, transaction, &refusal).ok_or(refusal)?;
+            return Ok(first_copy.answer_again(target.log_start));
         }
         let now_ms = self.context.clock.wall_ms();
-        match checked.and_then(|checked| self.log.append_as_leader(checked, epoch, now_ms)) {
-            // Every record was a duplicate: the answer waits until the first copies are durable.
-            Ok(appended) if !appended.written => {
-                let end = appended.last_offset.plus(1);
-                Ok((Produced { duplicate: true, ..produced(appended, log_start) }, end))
-            }
-            Ok(appended) => {
-                let records = appended.last_offset.0 - appended.base_offset.0 + 1;
-                // Records skipped because of their `dedup.key` do not count as produced.
-                let new = (records as u64).saturating_sub(appended.repeats.len() as u64);
-                self.meters.produced.add(new, bytes.len());
-                let end = appended.last_offset.plus(1);
-                self.log_grew(state, end, deferred);
-                Ok((produced(appended, log_start), end))
-            }
-            // The answer waits until the first copy is durable, like the answer to the first request.
+        let outcome = match self.log.append_as_leader(batches, target.epoch, now_ms) {
+            Ok(outcome) => outcome,
             Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) => {
-                let produced = Produced {
-                    base_offset,
-                    log_append_time_ms: log_append_time,
-                    log_start,
-                    duplicate: true,
-                    repeats: Vec::new(),
-                };
-                Ok((produced, last_offset.plus(1)))
+                let first_copy = FirstCopy { base_offset, last_offset, log_append_time };
+                return Ok(first_copy.answer_again(target.log_start));
             }
-            Err(error) => Err(self.append_error(error)),
+            Err(error) => return Err(self.append_error(error)),
+        };
+        let end = outcome.last_offset.plus(1);
+        // If `dedup.key` has skipped every record, the answer only waits until the first copies are durable.
+        if outcome.written {
+            let records = (end.0 - outcome.base_offset.0) as u64;
+            let new_records = records.saturating_sub(outcome.repeats.len() as u64);
+            self.meters.produced.add(new_records, offer.batch.len());
+            self.log_grew(state, end, deferred);
         }
+        Ok(Appended { answer: produced(outcome, target.log_start), end })
+    }
+
+    /// Returns the topic's rules for new batches, and `max.message.bytes`. Locks the state.
+    pub(super) fn intake_rules(&self) -> (IntakeRules, usize) {
+        let state = self.state.lock();
+        (state.settings.intake, state.settings.log.max_message_bytes)
     }
 
     pub(super) fn append_error(&self, error: AppendError) -> ServeError {
@@ -279,6 +193,80 @@ impl Partition {
     }
 }
 
+impl State {
+    /// Answers at once if the batch is as durable as `acks` asks for. Otherwise the leader keeps it waiting.
+    pub(super) fn answer_when_durable(
+        &mut self,
+        appended: Appended,
+        acks: Acks,
+        deadline_ms: u64,
+        completion: Completion,
+        deferred: &mut DeferredActions,
+    ) {
+        let Appended { answer, end } = appended;
+        if let RoleState::Leader(leading) = &mut self.role
+            && !leading.core.is_acknowledged(acks, end)
+        {
+            leading.wait(acks, Waiting { end, produced: answer, deadline_ms, completion });
+        } else {
+            deferred.done.push((completion, Ok(answer)));
+        }
+    }
+
+    /// Refuses a batch that would overtake a postponed one of its producer.
+    fn check_order(&mut self, batch: &[u8]) -> Result<(), ServeError> {
+        let RoleState::Leader(leading) = &mut self.role else { return Ok(()) };
+        leading.postponed.check_order(batch)
+    }
+
+    /// Notes that the producer has to send a batch again, and returns its error: usually `retry`.
+    fn postpone(&mut self, batch: &[u8], retry: ServeError) -> ServeError {
+        if let RoleState::Leader(leading) = &mut self.role
+            && let Some(stamp) = producer_of(batch)
+            && let Err(out_of_order) = leading.postponed.postpone(stamp)
+        {
+            return out_of_order;
+        }
+        retry
+    }
+}
+
+/// The place in the log of a batch that its producer has sent again.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct FirstCopy {
+    base_offset: Offset,
+    last_offset: Offset,
+    log_append_time: Option<i64>,
+}
+
+impl FirstCopy {
+    /// Looks for a batch among the last ones of its producer.
+    pub fn find(log: &Arc<PartitionLog>, batch: &[u8]) -> Option<Self> {
+        match log.duplicate_of(batch)? {
+            AppendError::Duplicate { base_offset, last_offset, log_append_time } => {
+                Some(FirstCopy { base_offset, last_offset, log_append_time })
+            }
+            _ => None,
+        }
+    }
+
+    pub fn last_offset(self) -> Offset {
+        self.last_offset
+    }
+
+    /// The answer waits until the first copy is durable, like the answer to the first request.
+    fn answer_again(self, log_start: Offset) -> Appended {
+        let answer = Produced {
+            base_offset: self.base_offset,
+            log_append_time_ms: self.log_append_time,
+            log_start,
+            duplicate: true,
+            repeats: Vec::new(),
+        };
+        Appended { answer, end: self.last_offset.plus(1) }
+    }
+}
+
 /// The error for a produce request that the leader state refuses.
 pub(super) fn refused(refusal: ProduceRefusal) -> ServeError {
     match refusal {
@@ -300,7 +288,7 @@ fn produced(appended: AppendOutcome, log_start: Offset) -> Produced {
         base_offset,
         log_append_time_ms: appended.log_append_time,
         log_start,
-        duplicate: false,
+        duplicate: !appended.written,
         repeats: appended.repeats,
     }
 }
@@ -309,10 +297,10 @@ type OnDone = Box<dyn FnOnce(Vec<ProduceResult>) + Send>;
 
 /// Collects one result for each batch of a request, in any order, and calls back when it has all of them.
 pub struct ProduceCall {
-    state: Mutex<State>,
+    state: Mutex<CallState>,
 }
 
-struct State {
+struct CallState {
     results: Vec<Option<ProduceResult>>,
     missing: usize,
     done: Option<OnDone>,
@@ -322,7 +310,7 @@ impl ProduceCall {
     /// `done` is called exactly once, on the thread that reports the last of `batches` (> 0) results.
     pub fn new(batches: usize, done: OnDone) -> Arc<Self> {
         assert!(batches > 0, "a request without batches is answered by its front");
-        let state = State { results: vec![None; batches], missing: batches, done: Some(done) };
+        let state = CallState { results: vec![None; batches], missing: batches, done: Some(done) };
         Arc::new(ProduceCall { state: Mutex::new(state) })
     }
 

@@ -1,11 +1,10 @@
 //! Restoring a backup: the leader appends its batches at their own offsets, and answers when they are durable
 //! on every in-sync replica, as for a produce request with `acks=all`.
 
-use super::leading::Waiting;
-use super::produce::refused;
-use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, State};
+use super::produce::{Appended, refused};
+use super::{Acks, Completion, DeferredActions, Partition, Produced, State};
 use crate::error::ServeError;
-use strandline_record::{LeaderEpoch, Offset};
+use strandline_record::LeaderEpoch;
 use strandline_storage::{AppendError, BackupBatches, CheckedBackup};
 
 impl Partition {
@@ -21,24 +20,18 @@ impl Partition {
         // Checked before locking, so that large batches delay neither followers nor consumers.
         let checked = self.log.check_backup(backup).map(|checked| checked.resuming(resumes));
         self.event(|state, deferred| match self.append_backup(state, checked, leader_epoch, deferred) {
+            Ok(appended) => state.answer_when_durable(appended, Acks::All, deadline_ms, completion, deferred),
             Err(error) => deferred.done.push((completion, Err(error))),
-            Ok((produced, end)) => match &mut state.role {
-                RoleState::Leader(leading) if !leading.core.is_acknowledged(Acks::All, end) => {
-                    leading.wait(Acks::All, Waiting { end, produced, deadline_ms, completion });
-                }
-                _ => deferred.done.push((completion, Ok(produced))),
-            },
         });
     }
 
-    /// Returns the answer and the log end offset that must be durable before it is sent.
     fn append_backup(
         &self,
         state: &mut State,
         checked: Result<CheckedBackup, AppendError>,
         leader_epoch: Option<LeaderEpoch>,
         deferred: &mut DeferredActions,
-    ) -> Result<(Produced, Offset), ServeError> {
+    ) -> Result<Appended, ServeError> {
         self.check_open(state, leader_epoch)?;
         let leading = self.leading(state, leader_epoch)?;
         leading.core.check_produce(Acks::All).map_err(refused)?;
@@ -54,13 +47,13 @@ impl Partition {
         if appended.written {
             self.log_grew(state, end, deferred);
         }
-        let produced = Produced {
+        let answer = Produced {
             base_offset: appended.base_offset,
             log_append_time_ms: None,
             log_start,
             duplicate: !appended.written,
             repeats: Vec::new(),
         };
-        Ok((produced, end))
+        Ok(Appended { answer, end })
     }
 }

@@ -2,8 +2,8 @@
 
 use super::{Enlistment, TransactionFlow};
 use crate::error::ServeError;
+use crate::partition::produce::FirstCopy;
 use crate::partition::{DeferredActions, Partition, State};
-use std::sync::atomic::Ordering;
 use strandline_core::partition::transactions::check_batch;
 use strandline_metadata::transactions::ProducerIdentity;
 use strandline_record::ProducerStamp;
@@ -22,7 +22,7 @@ impl Partition {
             let why = "the batch is transactional, but its request names no transactional id";
             return Err(ServeError::NotInTransaction(why.to_owned()));
         };
-        if self.deduplicates.load(Ordering::Relaxed) {
+        if self.has_dedup_key() {
             return Err(ServeError::TransactionWithDedup);
         }
         let image = self.image_of_leadership(state)?;
@@ -35,7 +35,7 @@ impl Partition {
             let error = enlistment.refusal(self.tp, identity, rejection);
             // The log does not know the producer's sequence, so the next batch could overtake this one.
             if takes_any_sequence() && matches!(error, ServeError::TransactionUnverified(_)) {
-                self.leading(state, None)?.postponed.admit(stamp, true)?;
+                self.leading(state, None)?.postponed.postpone(stamp)?;
             }
             return Err(error);
         }
@@ -48,15 +48,15 @@ impl Partition {
         Ok(())
     }
 
-    /// Returns [`AppendError::Duplicate`] for a refused batch that repeats one of a transaction which its producer has
+    /// Returns the first copy of a refused batch that repeats one of a transaction which its producer has
     /// ended. A producer whose epoch has ended gets the refusal instead, and so learns of that.
     pub(in crate::partition) fn repetition(
         &self,
         batch: &[u8],
         enlistment: Option<&Enlistment>,
         refusal: &ServeError,
-    ) -> Option<AppendError> {
+    ) -> Option<FirstCopy> {
         enlistment.filter(|_| matches!(refusal, ServeError::NotInTransaction(_)))?;
-        self.log.duplicate_of(batch)
+        FirstCopy::find(&self.log, batch)
     }
 }

@@ -22,7 +22,6 @@ pub use strandline_metadata::transactions::TransactionFlow;
 use super::{Acks, Partition, RoleState, State};
 use crate::error::ServeError;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use strandline_core::partition::transactions::{LoggedProducer, Markers};
 use strandline_metadata::Image;
 use strandline_record::{Offset, ProducerId};
@@ -50,7 +49,7 @@ impl Partition {
     /// Whether the partition may be added to a transaction. One that refuses batches for lack of replicas could not
     /// confirm the marker either.
     fn takes_transactions(&self) -> bool {
-        !self.deduplicates.load(Ordering::Relaxed)
+        !self.has_dedup_key()
             && matches!(&self.state.lock().role, RoleState::Leader(leading) if leading.core.check_produce(Acks::All).is_ok())
     }
 

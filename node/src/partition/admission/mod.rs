@@ -1,0 +1,229 @@
+//! The checks of a produced batch that come before the partition's lock, so that a large batch delays neither
+//! followers nor consumers.
+//!
+//! ```text
+//!   the request's budget ──► records and schema ids ──► limits and codec of the topic ──► Verdict
+//! ```
+//!
+//! No check answers the producer. The leader uses the [`Verdict`] only after its own checks, and the log refuses single
+//! records only after it has checked the producer's sequence: a retry gets the answer of its first copy.
+
+mod budget;
+mod intake;
+mod order;
+mod schema_ids;
+
+pub(super) use order::{Postponed, producer_of};
+
+use super::{Acks, Enlistment, Partition};
+use crate::error::ServeError;
+use budget::{DecompressionBudget, Effort};
+use bytes::Bytes;
+use schema_ids::{AcceptedIds, CatchUp};
+use std::sync::atomic::{AtomicBool, Ordering};
+use strandline_limits::aside;
+use strandline_metadata::TopicConfigs;
+use strandline_metadata::configs::{TopicSettings, checks_schema_ids};
+use strandline_record::{BatchHeader, Compression, LeaderEpoch, RecordPart, SchemaIdJudge};
+use strandline_storage::lock::Mutex;
+use strandline_storage::{AppendError, CheckedBatches};
+
+/// A batch as its producer has sent it.
+#[derive(Clone, Copy)]
+pub(super) struct Offer<'a> {
+    pub batch: &'a Bytes,
+    pub acks: Acks,
+    /// The leader epoch known to the producer.
+    pub leader_epoch: Option<LeaderEpoch>,
+}
+
+/// The outcome of the checks of one batch.
+pub(super) enum Verdict {
+    /// The batch goes to the log, which may still refuse some of its records.
+    Checked(CheckedBatches),
+    /// Like `Checked`, but an image that may be outdated has refused a schema id. Unless the log recognizes the batch
+    /// as a retry, the producer gets this error and sends it again.
+    Doubtful(CheckedBatches, ServeError),
+    /// The batch was not checked. The producer gets this error and sends it again.
+    Postponed(ServeError),
+    /// The log cannot take the batch.
+    Refused(AppendError),
+}
+
+impl Verdict {
+    fn of(checked: Result<CheckedBatches, AppendError>) -> Self {
+        match checked {
+            Ok(batches) => Verdict::Checked(batches),
+            Err(error) => Verdict::Refused(error),
+        }
+    }
+
+    fn batches(&mut self) -> Option<&mut CheckedBatches> {
+        match self {
+            Verdict::Checked(batches) | Verdict::Doubtful(batches, _) => Some(batches),
+            Verdict::Postponed(_) | Verdict::Refused(_) => None,
+        }
+    }
+}
+
+/// State that the batches of one produce request share.
+#[derive(Debug, Default)]
+pub struct ProduceScope {
+    /// Without it, transactional batches are refused.
+    pub transaction: Option<Enlistment>,
+    is_dead_letter: bool,
+    was_accepted: bool,
+    catch_up: CatchUp,
+    budget: DecompressionBudget,
+}
+
+impl ProduceScope {
+    /// A scope in which schema ids are not checked: a wrong id may be the reason why a record is dead.
+    pub fn for_dead_letters() -> Self {
+        ProduceScope { is_dead_letter: true, ..ProduceScope::for_accepted_records() }
+    }
+
+    /// A scope without limits of timestamps and sizes, for records that a cluster has accepted earlier.
+    pub fn for_accepted_records() -> Self {
+        ProduceScope { was_accepted: true, ..ProduceScope::default() }
+    }
+}
+
+/// The optional checks that a topic asks for. They mirror its settings, so that a batch learns them without the lock.
+#[derive(Debug, Default)]
+pub(super) struct Admission {
+    deduplicates: AtomicBool,
+    checks_schema_ids: AtomicBool,
+    has_intake_rules: AtomicBool,
+    accepted_ids: Mutex<AcceptedIds>,
+}
+
+impl Admission {
+    /// Takes the topic's effective settings, and its own keys.
+    pub fn configure(&self, settings: &TopicSettings, configs: &TopicConfigs) {
+        let checks_keys = checks_schema_ids(configs, RecordPart::Key);
+        let checks_values = checks_schema_ids(configs, RecordPart::Value);
+        self.deduplicates.store(settings.log.dedup.is_some(), Ordering::Relaxed);
+        self.has_intake_rules.store(settings.has_intake_rules(), Ordering::Relaxed);
+        self.checks_schema_ids.store(checks_keys || checks_values, Ordering::Relaxed);
+    }
+
+    /// Whether the topic has a `dedup.key`.
+    pub fn deduplicates(&self) -> bool {
+        self.deduplicates.load(Ordering::Relaxed)
+    }
+
+    /// Whether the schema ids of a request's keys or values are checked.
+    fn checks_schema_ids(&self, scope: &ProduceScope) -> bool {
+        self.checks_schema_ids.load(Ordering::Relaxed) && !scope.is_dead_letter
+    }
+
+    /// Whether the topic compresses batches or limits their records.
+    fn has_intake_rules(&self) -> bool {
+        self.has_intake_rules.load(Ordering::Relaxed)
+    }
+}
+
+/// The checks of one batch.
+pub(super) struct BatchCheck<'a> {
+    partition: &'a Partition,
+    offer: Offer<'a>,
+    is_compressed: bool,
+}
+
+impl<'a> BatchCheck<'a> {
+    pub fn new(partition: &'a Partition, offer: Offer<'a>) -> Self {
+        let header = BatchHeader::parse(offer.batch);
+        let is_compressed = header.is_ok_and(|header| header.compression() != Compression::None);
+        BatchCheck { partition, offer, is_compressed }
+    }
+
+    /// Runs all checks. Waits only for a schema id that this node does not know, and for compression.
+    pub async fn run(&self, scope: &mut ProduceScope) -> Verdict {
+        if self.is_compressed
+            && let Err(retry) = scope.budget.check(self.offer.acks, self.partition.context.now_ms())
+        {
+            return Verdict::Postponed(retry);
+        }
+        let mut verdict = self.attempt(Effort::Quick, scope).await;
+        if matches!(verdict, Verdict::Refused(AppendError::Unchecked)) {
+            verdict = self.attempt(Effort::Full, scope).await;
+        }
+        let Some(batches) = verdict.batches() else { return verdict };
+        let has_limits = !scope.was_accepted;
+        if has_limits {
+            batches.limit_headers();
+        }
+        if self.partition.admission.has_intake_rules() {
+            // Boxed, so that the usual request does not carry this future.
+            return Box::pin(self.apply_intake_rules(verdict, has_limits)).await;
+        }
+        verdict
+    }
+
+    /// Checks the records, off the runtime's workers if the batch or its request decompresses to much.
+    async fn attempt(&self, effort: Effort, scope: &mut ProduceScope) -> Verdict {
+        if self.is_compressed && scope.budget.is_costly(effort) {
+            aside::begin().await;
+            scope.budget.begin_costly_work(self.partition.context.now_ms());
+        }
+        let mut verdict = if self.partition.admission.checks_schema_ids(scope) {
+            self.check_with_schema_ids(effort, &mut scope.catch_up).await
+        } else {
+            Verdict::of(self.check_records(None, effort))
+        };
+        if self.is_compressed {
+            match verdict.batches() {
+                Some(batches) => scope.budget.spend(batches.records_bytes()),
+                None => scope.budget.spend_all_of(effort),
+            }
+        }
+        verdict
+    }
+
+    fn check_records(
+        &self,
+        judge: Option<&mut dyn SchemaIdJudge>,
+        effort: Effort,
+    ) -> Result<CheckedBatches, AppendError> {
+        let batch = self.offer.batch;
+        // Two batches could need two answers: the first a duplicate, the second missing.
+        if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
+            let why = "a produce request may carry only one batch per partition";
+            return Err(AppendError::Invalid(why.to_owned()));
+        }
+        self.partition.log.check_batches_with(batch, judge, effort.limit_bytes())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn configure(admission: &Admission, keys: &[(&str, &str)]) {
+        let configs: TopicConfigs = keys.iter().map(|&(key, value)| (key.into(), value.into())).collect();
+        admission.configure(&TopicSettings::from_configs(&configs, 1), &configs);
+    }
+
+    #[test]
+    fn optional_checks_begin_and_end_with_the_keys_of_the_topic() {
+        let admission = Admission::default();
+        let scope = ProduceScope::default();
+        configure(&admission, &[("compression.type", "zstd"), ("confluent.key.schema.validation", "true")]);
+        assert!(admission.has_intake_rules());
+        assert!(admission.checks_schema_ids(&scope));
+        assert!(!admission.deduplicates());
+
+        configure(&admission, &[]);
+        assert!(!admission.has_intake_rules());
+        assert!(!admission.checks_schema_ids(&scope));
+    }
+
+    #[test]
+    fn only_dead_letters_may_have_any_schema_id() {
+        let admission = Admission::default();
+        configure(&admission, &[("confluent.value.schema.validation", "true")]);
+        assert!(admission.checks_schema_ids(&ProduceScope::for_accepted_records()));
+        assert!(!admission.checks_schema_ids(&ProduceScope::for_dead_letters()));
+    }
+}
