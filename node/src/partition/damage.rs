@@ -1,9 +1,9 @@
 //! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its
 //! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
 
-use super::{DeferredActions, Partition, ROLE_RETRY_MS, State};
+use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::error::ServeError;
-use strandline_core::partition::DamageChange;
+use strandline_core::partition::{DamageChange, Leader};
 use strandline_metadata::{Command, Image};
 use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::RepairError;
@@ -24,6 +24,33 @@ impl Partition {
                 self.report_damage(state, agreed, now_ms, deferred);
             }
         });
+    }
+
+    /// Treats the log as having lost its end at `from`, if `decide` agrees, and returns whether it did. `decide` gets
+    /// the newest image, and the leader state if this replica leads. It runs under the lock, so that the high watermark
+    /// cannot pass `from` any more.
+    pub(super) fn lose_end_if(
+        &self,
+        from: Offset,
+        decide: impl FnOnce(&Image, Option<&Leader>) -> bool,
+    ) -> bool {
+        self.event(|state, deferred| {
+            let image = self.context.image();
+            let leader = match &state.role {
+                RoleState::Leader(leading) => Some(&leading.core),
+                RoleState::Follower(_) | RoleState::Idle => None,
+            };
+            if !decide(&image, leader) {
+                deferred.skips_tick = true;
+                return false;
+            }
+            self.log.mark_damaged(from);
+            self.note_damage(state, &image);
+            if state.replica.is_damaged() {
+                self.end_role(state, deferred);
+            }
+            true
+        })
     }
 
     pub(super) fn note_damage(&self, state: &mut State, image: &Image) {

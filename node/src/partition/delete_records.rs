@@ -98,8 +98,7 @@ impl Partition {
         let log_start = self.log.log_start();
         if log_start > leading.core.log_start() {
             leading.core.log_start_moved(log_start);
-            leading.feeds.values().for_each(|feed| feed.session.mark_ready(self.tp));
-            state.waiters.wake_all();
+            state.wake_readers(self.tp);
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, S
 use std::collections::{BTreeMap, VecDeque};
 use strandline_core::partition::Leader;
 use strandline_core::partition::transactions::Confirmation;
-use strandline_record::{BrokerId, LeaderEpoch, Offset};
+use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
 pub struct Leading {
     pub core: Leader,
@@ -101,6 +101,18 @@ fn take_front(
 ) {
     let count = queue.iter().take_while(|waiting| acknowledged(waiting.end)).count();
     done.extend(queue.drain(..count).map(|waiting| (waiting.completion, Ok(waiting.produced))));
+}
+
+impl State {
+    /// Wakes the followers' streams and the consumers that wait for this replica. For rare events.
+    pub(super) fn wake_readers(&mut self, tp: TopicPartition) {
+        if let RoleState::Leader(leading) = &self.role {
+            for feed in leading.feeds.values() {
+                feed.session.mark_ready(tp);
+            }
+        }
+        self.waiters.wake_all();
+    }
 }
 
 impl Partition {

@@ -66,6 +66,7 @@ use copy::AppliedLink;
 use event::DeferredActions;
 use following::Following;
 use leading::Leading;
+use repair::RepairState;
 use rewind::RewindState;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
@@ -114,7 +115,7 @@ struct State {
     retry_role_at_ms: Option<u64>,
     link: AppliedLink,
     rewind: RewindState,
-    repair: Option<repair::Repair>,
+    repair: RepairState,
     /// The offset from which `orphaned/` has a copy of a log that is about to be cut at its lost end.
     kept_from: Option<Offset>,
     /// The agreed part of the log that is in the bucket; `None` unless the topic is tiered.
@@ -174,7 +175,7 @@ impl Partition {
                 retry_role_at_ms: None,
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
-                repair: None,
+                repair: RepairState::default(),
                 kept_from: None,
                 remote: image.remote_log(tp).cloned(),
                 waiters: Waiters::default(),

@@ -118,7 +118,7 @@ impl Partition {
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
-        self.check_duplicates_are_known(state, offer.batch)?;
+        self.check_duplicates_are_known(&state.repair, offer.batch)?;
         Ok(Target { epoch, log_start })
     }
 

@@ -155,7 +155,7 @@ impl Partition {
         let read = match read {
             // The request stays outstanding, and the repair makes the partition ready again.
             Err(ReadError::DamagedRange { .. }) => {
-                self.begin_repair(&mut state);
+                self.begin_repair(&mut state.repair);
                 Ok(Vec::new())
             }
             read => read,

@@ -5,10 +5,9 @@
 //!    ones copy that gap in their round, as they would by themselves if the order were interrupted.
 
 use super::sources::addressed;
-use super::{DamagedRange, RangeState};
+use super::{DamagedRange, RangeState, Repairer, describe};
 use crate::context::Context;
 use crate::error::ServeError;
-use crate::partition::Partition;
 use crate::partition::broker::Broker;
 use futures::future::try_join_all;
 use std::time::Duration;
@@ -119,7 +118,11 @@ pub async fn repair_ranges(
     let partition = broker.partition(tp).ok_or_else(|| Status::unavailable("it has not opened the log"))?;
     let deadline =
         if request.give_up.is_empty() { SURVEY_DEADLINE - IMAGE_DEADLINE } else { GIVE_UP_DEADLINE };
-    match tokio::time::timeout(deadline, Box::pin(partition.settle(&request.give_up))).await {
+    let settle = async {
+        let repairer = Repairer::acquire(&partition).await;
+        repairer.settle(&request.give_up).await
+    };
+    match tokio::time::timeout(deadline, Box::pin(settle)).await {
         Ok(settled) => settled.map_err(Status::unavailable),
         // A long copy must not look like a node that is down.
         Err(_) if request.give_up.is_empty() => {
@@ -130,10 +133,11 @@ pub async fn repair_ranges(
     }
 }
 
-impl Partition {
+impl Repairer<'_> {
+    /// Makes a round, names what is lost, and gives up those of the lost offsets that are in `give_up`.
     async fn settle(&self, give_up: &[LostOffsets]) -> Result<RepairRangesReply, String> {
-        let _exclusive = self.repair_round.lock().await;
-        let examined = self.on_disk(|log| {
+        let partition = self.partition;
+        let examined = partition.on_disk(|log| {
             log.examine_holes();
             Ok(())
         });
@@ -141,7 +145,7 @@ impl Partition {
         let mut reply = RepairRangesReply::default();
         for range in self.round().await {
             let DamagedRange { offsets, state: RangeState::Lost } = range else {
-                reply.undecided = Some(self.describe(&range));
+                reply.undecided = Some(describe(partition, &range));
                 continue;
             };
             reply.lost.push(LostOffsets { from: offsets.start.0, to: offsets.end.0 });
@@ -151,8 +155,8 @@ impl Partition {
                     continue;
                 }
                 let loss =
-                    self.on_disk(move |log| log.accept_loss(both)).await.map_err(|it| it.to_string())?;
-                tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), offsets = ?loss.lost,
+                    partition.on_disk(move |log| log.accept_loss(both)).await.map_err(|it| it.to_string())?;
+                tracing::warn!(topic = %partition.topic, partition = partition.tp.partition.get(), offsets = ?loss.lost,
                     aborted = ?loss.aborted, kept_in = ?loss.kept_in, "an operator has accepted the loss of records");
                 reply
                     .given_up
@@ -161,9 +165,9 @@ impl Partition {
             }
         }
         self.settle_remote(give_up, &mut reply).await?;
-        self.wake_readers(&mut self.state.lock());
+        partition.announce_repair();
         for offsets in give_up {
-            self.read_back(offsets).await.map_err(|error| self.read_error(error).to_string())?;
+            self.read_back(offsets).await.map_err(|error| partition.read_error(error).to_string())?;
         }
         Ok(reply)
     }
@@ -174,19 +178,22 @@ impl Partition {
         give_up: &[LostOffsets],
         reply: &mut RepairRangesReply,
     ) -> Result<(), String> {
+        let partition = self.partition;
         let ordered: Vec<_> = give_up.iter().map(|it| Offset(it.from)..Offset(it.to)).collect();
-        if let Err(why) = self.check_bucket().await {
+        if let Err(why) = partition.check_bucket().await {
             let why = format!("waiting for the bucket, which may have a copy: {why}");
-            if ordered.iter().any(|offsets| self.is_remote(offsets.start)) {
+            if ordered.iter().any(|offsets| partition.is_remote(offsets.start)) {
                 return Err(why);
             }
             reply.undecided.get_or_insert(why);
             return Ok(());
         }
         let wire = |it: std::ops::Range<Offset>| LostOffsets { from: it.start.0, to: it.end.0 };
-        reply.lost.extend(self.tier_status().map(|it| it.lost()).unwrap_or_default().into_iter().map(wire));
+        reply
+            .lost
+            .extend(partition.tier_status().map(|it| it.lost()).unwrap_or_default().into_iter().map(wire));
         if !ordered.is_empty() {
-            let given_up = Box::pin(self.give_up_remote(&ordered)).await?;
+            let given_up = Box::pin(partition.give_up_remote(&ordered)).await?;
             reply.given_up.extend(given_up.into_iter().map(wire));
         }
         Ok(())
@@ -194,10 +201,11 @@ impl Partition {
 
     /// Reads those of the offsets that this log includes.
     async fn read_back(&self, offsets: &LostOffsets) -> Result<(), ReadError> {
-        let mut next = self.log.log_start().max(Offset(offsets.from));
-        let end = self.log.log_end();
+        let partition = self.partition;
+        let mut next = partition.log.log_start().max(Offset(offsets.from));
+        let end = partition.log.log_end();
         while next < end.min(Offset(offsets.to)) {
-            let read = self.on_reader(move |log| log.read(next, READ_BYTES, true, end)).await?;
+            let read = partition.on_reader(move |log| log.read(next, READ_BYTES, true, end)).await?;
             if read.next_offset <= next {
                 return Err(ReadError::Failed(format!("there is no batch at offset {next}")));
             }

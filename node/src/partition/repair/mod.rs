@@ -11,31 +11,33 @@
 mod loss;
 mod removal;
 mod sources;
+mod state;
 mod survey;
 
 pub use loss::{accept_loss, repair_ranges};
 pub use removal::without_risky_removals;
 pub use sources::read_range;
+pub(super) use state::RepairState;
 pub use survey::{DamagedRange, RangeState};
 
-use super::{Partition, RoleState, State};
+use super::admission::producer_of;
+use super::{Partition, State};
 use crate::error::ServeError;
 use sources::{Answer, Source};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_record::{BatchHeader, Offset};
+use strandline_record::Offset;
 use strandline_storage::{PartitionLog, RepairError};
 use strandline_wire::shell;
-use tokio::sync::{Notify, Semaphore};
+use survey::Survey;
+use tokio::sync::{MutexGuard, Notify, Semaphore};
 
 /// First and longest pause between two rounds.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(8);
 /// Rounds that a node has under way.
 const ROUNDS_MAX: usize = 4;
-/// Longest time for which a repair holds back batches that may be duplicates of damaged ones.
-const HOLD_MS: u64 = 10_000;
 
 /// The turns of a node's partitions at repairs.
 #[derive(Debug)]
@@ -47,17 +49,7 @@ impl Default for RepairTurns {
     }
 }
 
-/// The state of a partition's repair task, while that runs.
-pub(super) struct Repair {
-    began_ms: u64,
-    /// The ranges that have been logged and counted.
-    known: Vec<Range<Offset>>,
-    /// The result of the last round.
-    surveyed: Vec<DamagedRange>,
-    /// Ends the pause when there is further damage.
-    due: Arc<Notify>,
-}
-
+/// The partition's side: only these methods see its state.
 impl Partition {
     /// Starts the repair of ranges that the log has found since the last call.
     pub(super) fn tend_ranges(&self, state: &mut State) {
@@ -65,87 +57,142 @@ impl Partition {
         if ranges.is_empty() || state.stopped {
             return;
         }
-        let repair = self.begin_repair(state);
-        for range in ranges.iter().filter(|range| !repair.known.iter().any(|known| covers(known, range))) {
+        self.begin_repair(&mut state.repair);
+        for range in state.repair.note_ranges(ranges) {
             tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), from = %range.start,
                 to = %range.end, "records are damaged on this disk; looking for a good copy");
             self.context.meters.partitions.damage_found.inc();
-            repair.due.notify_one();
         }
-        repair.known = ranges;
     }
 
     /// Starts the task unless it runs. It wakes followers and readers after each round, and when it ends.
-    pub(super) fn begin_repair<'a>(&self, state: &'a mut State) -> &'a mut Repair {
-        state.repair.get_or_insert_with(|| {
-            let due = Arc::new(Notify::new());
-            if let Some(partition) = self.this.upgrade() {
-                let due = due.clone();
-                crate::env::spawn(async move {
-                    partition.context.unless_stopping(partition.keep_repairing(&due)).await;
-                });
-            }
-            Repair { began_ms: self.context.now_ms(), known: Vec::new(), surveyed: Vec::new(), due }
-        })
+    pub(super) fn begin_repair(&self, repair: &mut RepairState) {
+        let Some(due) = repair.begin(self.context.now_ms()) else { return };
+        let Some(partition) = self.this.upgrade() else { return };
+        crate::env::spawn(async move {
+            partition.context.unless_stopping(keep_repairing(&partition, &due)).await;
+        });
     }
 
-    async fn keep_repairing(&self, due: &Notify) {
-        let mut pause = PAUSE;
-        loop {
-            let exclusive = self.repair_round.lock().await;
-            Box::pin(self.round()).await;
-            drop(exclusive);
-            self.wake_readers(&mut self.state.lock());
-            // Also between rounds that find further damage, so that a failing disk is not kept busy.
-            tokio::time::sleep(PAUSE).await;
-            {
-                let mut state = self.state.lock();
-                if state.stopped || self.log.damaged_ranges().is_empty() {
-                    state.repair = None;
-                    return self.wake_readers(&mut state);
-                }
-            }
-            let _ = tokio::time::timeout(pause - PAUSE, due.notified()).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+    /// Ends the repair if nothing is left to do, and returns whether it did. Locks the state.
+    fn end_repair_if_done(&self) -> bool {
+        let mut state = self.state.lock();
+        let is_done = state.stopped || self.log.damaged_ranges().is_empty();
+        if is_done {
+            state.repair.end();
+            state.wake_readers(self.tp);
         }
+        is_done
     }
 
-    fn wake_readers(&self, state: &mut State) {
-        if let RoleState::Leader(leading) = &state.role {
-            leading.feeds.values().for_each(|feed| feed.session.mark_ready(self.tp));
+    /// Lets followers and consumers try damaged offsets again. Locks the state.
+    fn announce_repair(&self) {
+        self.state.lock().wake_readers(self.tp);
+    }
+
+    /// See [`RepairState::note_survey`]. Locks the state.
+    fn note_survey(&self, surveyed: &[DamagedRange]) -> Vec<DamagedRange> {
+        self.state.lock().repair.note_survey(surveyed)
+    }
+
+    /// The offsets that this replica cannot read, with what the last round has learnt about them.
+    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
+        let state = self.state.lock();
+        state.repair.classify(self.log.damaged_ranges())
+    }
+
+    /// Returns the error for a reader that has met a damaged range, and starts its repair. Locks the state.
+    pub(super) fn range_error(&self, offsets: Range<Offset>) -> ServeError {
+        self.tend_ranges(&mut self.state.lock());
+        let known = self.damaged_ranges().into_iter().find(|known| known.offsets.contains(&offsets.start));
+        let range = known.unwrap_or(DamagedRange { offsets, state: RangeState::Copying });
+        ServeError::DamagedRange(describe(self, &range))
+    }
+
+    /// Refuses a batch whose first copy may be in a damaged range, while the repair is likely to succeed soon.
+    pub(super) fn check_duplicates_are_known(
+        &self,
+        repair: &RepairState,
+        batch: &[u8],
+    ) -> Result<(), ServeError> {
+        if !self.log.has_incomplete_state() {
+            return Ok(());
         }
-        state.waiters.wake_all();
+        let may_be_duplicate = self.has_dedup_key() || producer_of(batch).is_some();
+        if !may_be_duplicate || !repair.may_succeed_soon(self.context.now_ms()) {
+            return Ok(());
+        }
+        let Some(offsets) = self.log.damaged_ranges().pop() else { return Ok(()) };
+        let range = DamagedRange { offsets, state: RangeState::Copying };
+        Err(ServeError::DamagedRange(describe(self, &range)))
     }
 
-    /// Repairs what has a copy, and returns the rest. The caller holds `repair_round`.
+    /// Runs a step of a repair on a reader thread.
+    pub(super) async fn on_disk<T: Send + 'static>(
+        &self,
+        step: impl FnOnce(&Arc<PartitionLog>) -> Result<T, RepairError> + Send + 'static,
+    ) -> Result<T, RepairError> {
+        let done = self.on_reader(move |log| Ok(step(log))).await;
+        done.map_err(|error| RepairError::Failed(error.to_string()))?
+    }
+}
+
+/// The task of a partition with damaged ranges.
+async fn keep_repairing(partition: &Partition, due: &Notify) {
+    let mut pause = PAUSE;
+    loop {
+        let repairer = Repairer::acquire(partition).await;
+        Box::pin(repairer.round()).await;
+        drop(repairer);
+        partition.announce_repair();
+        // Also between rounds that find further damage, so that a failing disk is not kept busy.
+        tokio::time::sleep(PAUSE).await;
+        if partition.end_repair_if_done() {
+            return;
+        }
+        let _ = tokio::time::timeout(pause - PAUSE, due.notified()).await;
+        pause = (pause * 2).min(PAUSE_MAX);
+    }
+}
+
+/// The right to change the damaged ranges of a log. The task and an operator's order take turns at it.
+struct Repairer<'a> {
+    partition: &'a Partition,
+    _exclusive: MutexGuard<'a, ()>,
+}
+
+impl<'a> Repairer<'a> {
+    async fn acquire(partition: &'a Partition) -> Self {
+        Repairer { partition, _exclusive: partition.repair_round.lock().await }
+    }
+
+    /// Repairs what has a copy, and returns the rest.
     async fn round(&self) -> Vec<DamagedRange> {
-        let _turn = self.schedule.repairs.0.acquire().await;
-        let image = self.context.image();
-        let Some(agreed) = image.partition(self.tp) else { return Vec::new() };
-        let mut sources = Source::all(self, &image, agreed);
+        let partition = self.partition;
+        let _turn = partition.schedule.repairs.0.acquire().await;
+        let image = partition.context.image();
+        let Some(agreed) = image.partition(partition.tp) else { return Vec::new() };
+        let mut sources = Source::all(partition, &image, agreed);
         // The gap of an accepted loss is copied only where no source has the records.
         for takes_loss in [false, true] {
             for source in &mut sources {
                 self.copy_from(source, takes_loss).await;
             }
         }
-        let surveyed = self.survey(&mut sources, &image, agreed).await;
-        if let Some(repair) = &mut self.state.lock().repair {
-            let new = surveyed.iter().filter(|range| !repair.surveyed.contains(range));
-            for range in new.filter(|range| range.state == RangeState::Lost) {
-                tracing::error!("{}", self.describe(range));
-            }
-            repair.surveyed.clone_from(&surveyed);
+        let surveyed = Survey::new(partition, sources, &image, agreed).run().await;
+        for lost in partition.note_survey(&surveyed) {
+            tracing::error!("{}", describe(partition, &lost));
         }
         surveyed
     }
 
     async fn copy_from(&self, source: &mut Source, takes_loss: bool) {
+        let partition = self.partition;
         let mut from = Offset::ZERO;
-        while source.responds() && self.log.damaged_ranges().iter().any(|range| range.end > from) {
+        while source.responds() && partition.log.damaged_ranges().iter().any(|range| range.end > from) {
             let before = from;
             if let Err(error) = self.copy_segment(source, &mut from, takes_loss).await {
-                tracing::debug!(partition = %self.tp, %source, %error, "cannot use a copy of damaged records");
+                tracing::debug!(partition = %partition.tp, %source, %error, "cannot use a copy of damaged records");
                 source.unusable = Some(error.to_string());
             }
             if from <= before {
@@ -161,109 +208,54 @@ impl Partition {
         from: &mut Offset,
         takes_loss: bool,
     ) -> Result<(), RepairError> {
+        let partition = self.partition;
         let first = *from;
-        let Some(mut repair) = self.on_disk(move |log| log.begin_repair(first, takes_loss)).await? else {
+        let Some(mut repair) = partition.on_disk(move |log| log.begin_repair(first, takes_loss)).await?
+        else {
             return Ok(());
         };
         *from = repair.end();
         let mut pushed = Ok::<(), RepairError>(());
         while let Some(wanted) = repair.wanted().filter(|_| pushed.is_ok()) {
-            match source.read(self, wanted).await {
+            match source.read(partition, wanted).await {
                 Answer::Has { batches, purged_to, compacted_to } => {
                     repair.source_compacted_to(compacted_to);
                     let push = move |_: &_| Ok((repair.push(&batches, purged_to), repair));
-                    (pushed, repair) = self.on_disk(push).await?;
+                    (pushed, repair) = partition.on_disk(push).await?;
                 }
                 Answer::Lacks { until, .. } => {
                     let skip = move |_: &_| {
                         repair.skip_to(until);
                         Ok(repair)
                     };
-                    repair = self.on_disk(skip).await?;
+                    repair = partition.on_disk(skip).await?;
                 }
                 Answer::Silent(_) => break,
             }
         }
-        let offsets = self.on_disk(move |_| repair.finish()).await?;
+        let offsets = partition.on_disk(move |_| repair.finish()).await?;
         if offsets > 0 {
-            tracing::info!(topic = %self.topic, partition = self.tp.partition.get(), offsets, %source,
+            tracing::info!(topic = %partition.topic, partition = partition.tp.partition.get(), offsets, %source,
                 "repaired damaged records");
-            self.context.meters.partitions.damage_repaired.inc();
+            partition.context.meters.partitions.damage_repaired.inc();
         }
         pushed
     }
-
-    pub(super) async fn on_disk<T: Send + 'static>(
-        &self,
-        step: impl FnOnce(&Arc<PartitionLog>) -> Result<T, RepairError> + Send + 'static,
-    ) -> Result<T, RepairError> {
-        let done = self.on_reader(move |log| Ok(step(log))).await;
-        done.map_err(|error| RepairError::Failed(error.to_string()))?
-    }
-
-    /// The offsets that this replica cannot read, with what the last round has learnt about them.
-    pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
-        let state = self.state.lock();
-        let surveyed = state.repair.as_ref().map_or(&[][..], |repair| &repair.surveyed);
-        let mut all = Vec::new();
-        for Range { mut start, end } in self.log.damaged_ranges() {
-            while start < end {
-                let (until, state) = match surveyed.iter().find(|known| known.offsets.end > start) {
-                    Some(known) if known.offsets.start <= start => (known.offsets.end, known.state.clone()),
-                    next => (next.map_or(end, |known| known.offsets.start), RangeState::Copying),
-                };
-                all.push(DamagedRange { offsets: start..until.min(end), state });
-                start = until;
-            }
-        }
-        all
-    }
-
-    /// Returns the error for a reader that has met a damaged range, and starts its repair. Locks the state.
-    pub(super) fn range_error(&self, offsets: Range<Offset>) -> ServeError {
-        self.tend_ranges(&mut self.state.lock());
-        let known = self.damaged_ranges().into_iter().find(|known| known.offsets.contains(&offsets.start));
-        let range = known.unwrap_or(DamagedRange { offsets, state: RangeState::Copying });
-        ServeError::DamagedRange(self.describe(&range))
-    }
-
-    fn describe(&self, DamagedRange { offsets, state }: &DamagedRange) -> String {
-        let topic = &self.topic;
-        let partition = self.tp.partition;
-        let id = self.context.id;
-        let next = match state {
-            RangeState::Lost => format!(
-                "`strandline topic accept-loss --yes {}` gives them up, so that readers pass them",
-                shell::operand(&format!("{topic}:{partition}"))
-            ),
-            RangeState::Copying | RangeState::Waiting(_) => "try again".to_owned(),
-        };
-        let first = offsets.start;
-        let last = offsets.end.plus(-1);
-        format!("offsets {first} to {last} of {topic}-{partition} are damaged on node {id}: {state}; {next}")
-    }
-
-    /// Refuses a batch whose first copy may be in a damaged range, while the repair is likely to succeed soon.
-    pub(super) fn check_duplicates_are_known(&self, state: &State, batch: &[u8]) -> Result<(), ServeError> {
-        if !self.log.has_incomplete_state() {
-            return Ok(());
-        }
-        let is_checked =
-            self.has_dedup_key() || BatchHeader::parse(batch).is_ok_and(|header| header.producer().is_some());
-        let is_late = state.repair.as_ref().is_some_and(|repair| {
-            self.context.now_ms() >= repair.began_ms + HOLD_MS
-                || repair.surveyed.iter().any(|range| range.state == RangeState::Lost)
-        });
-        match self.log.damaged_ranges().pop() {
-            Some(offsets) if is_checked && !is_late => {
-                let range = DamagedRange { offsets, state: RangeState::Copying };
-                Err(ServeError::DamagedRange(self.describe(&range)))
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
-fn covers(outer: &Range<Offset>, inner: &Range<Offset>) -> bool {
-    outer.start <= inner.start && inner.end <= outer.end
+/// Describes a range for readers and operators.
+fn describe(partition: &Partition, DamagedRange { offsets, state }: &DamagedRange) -> String {
+    let topic = &partition.topic;
+    let number = partition.tp.partition;
+    let id = partition.context.id;
+    let next = match state {
+        RangeState::Lost => format!(
+            "`strandline topic accept-loss --yes {}` gives them up, so that readers pass them",
+            shell::operand(&format!("{topic}:{number}"))
+        ),
+        RangeState::Copying | RangeState::Waiting(_) => "try again".to_owned(),
+    };
+    let first = offsets.start;
+    let last = offsets.end.plus(-1);
+    format!("offsets {first} to {last} of {topic}-{number} are damaged on node {id}: {state}; {next}")
 }

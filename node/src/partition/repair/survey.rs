@@ -1,11 +1,12 @@
 //! Finds out why offsets are still damaged after all sources were tried, and whether the log must be cut there.
 
 use super::sources::{Answer, Source};
+use crate::partition::Partition;
 use crate::partition::replica::copies;
-use crate::partition::{Partition, RoleState};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
+use strandline_core::partition::Leader;
 use strandline_metadata::{Image, MetadataVersion, Partition as Agreed};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::peer::read_range_reply::Outcome;
@@ -48,24 +49,33 @@ struct Part {
     not_received: BTreeSet<BrokerId>,
 }
 
-impl Partition {
+/// The questions of one round to its sources.
+pub(super) struct Survey<'a> {
+    partition: &'a Partition,
+    sources: Vec<Source>,
+    image: &'a Image,
+    agreed: &'a Agreed,
+}
+
+impl<'a> Survey<'a> {
     /// `image` must be older than all answers of the sources.
-    pub(super) async fn survey(
-        &self,
-        sources: &mut [Source],
-        image: &Image,
-        agreed: &Agreed,
-    ) -> Vec<DamagedRange> {
+    pub fn new(partition: &'a Partition, sources: Vec<Source>, image: &'a Image, agreed: &'a Agreed) -> Self {
+        Survey { partition, sources, image, agreed }
+    }
+
+    /// Returns the state of each offset that is still damaged, up to a cut.
+    pub async fn run(mut self) -> Vec<DamagedRange> {
         let mut surveyed = Vec::<DamagedRange>::new();
         let mut parts = 0;
-        for mut rest in self.log.damaged_ranges() {
+        for mut rest in self.partition.log.damaged_ranges() {
             while !rest.is_empty() && parts < PARTS_MAX {
-                let part = self.ask_all(sources, rest.clone(), agreed).await;
-                if !part.has_copy && self.cut_if_needed(&part, sources, image, agreed) {
+                let part = self.ask_all(rest.clone()).await;
+                if !part.has_copy && self.cut_if_needed(&part) {
                     return surveyed;
                 }
                 let range = part.range;
-                (rest.start, parts) = (range.offsets.end, parts + 1);
+                rest.start = range.offsets.end;
+                parts += 1;
                 match surveyed.last_mut() {
                     Some(last) if last.offsets.end == range.offsets.start && last.state == range.state => {
                         last.offsets.end = range.offsets.end;
@@ -77,11 +87,11 @@ impl Partition {
         surveyed
     }
 
-    async fn ask_all(&self, sources: &mut [Source], mut offsets: Range<Offset>, agreed: &Agreed) -> Part {
+    async fn ask_all(&mut self, mut offsets: Range<Offset>) -> Part {
         let mut state = RangeState::Lost;
         let mut not_received = BTreeSet::new();
-        for source in sources {
-            match source.read(self, offsets.clone()).await {
+        for source in &mut self.sources {
+            match source.read(self.partition, offsets.clone()).await {
                 Answer::Has { .. } => {
                     let state = RangeState::Waiting(match &source.unusable {
                         Some(why) => format!("cannot use the copy of {source}: {why}"),
@@ -92,7 +102,7 @@ impl Partition {
                 Answer::Lacks { until, why } => {
                     offsets.end = offsets.end.min(until);
                     not_received.extend(source.node.filter(|_| why == Outcome::NotReceived));
-                    if why != Outcome::Damaged && source.node == agreed.leader {
+                    if why != Outcome::Damaged && source.node == self.agreed.leader {
                         state = RangeState::Waiting("the leader's log no longer includes them".to_owned());
                     }
                 }
@@ -103,49 +113,58 @@ impl Partition {
     }
 
     /// Treats the log as having lost its end at `part`, if only replication can replace it. Returns whether it did.
-    fn cut_if_needed(&self, part: &Part, sources: &[Source], image: &Image, agreed: &Agreed) -> bool {
+    fn cut_if_needed(&self, part: &Part) -> bool {
+        let partition = self.partition;
         let from = part.range.offsets.start;
-        self.event(|state, deferred| {
-            let now = self.context.image();
-            let is_current =
-                now.partition(self.tp).is_some_and(|it| it.partition_epoch == agreed.partition_epoch)
-                    && self.log.damaged().is_none()
-                    && self.log.damaged_ranges().iter().any(|range| range.contains(&from));
-            let is_above_high_watermark = matches!(&state.role, RoleState::Leader(leading)
-                if leading.core.epoch() == agreed.leader_epoch && from >= leading.core.high_watermark());
-            let is_member = |id| agreed.isr.contains(&id) || agreed.elr.contains(&id);
-            let reason = if !is_current {
-                deferred.skips_tick = true;
-                return false;
-            } else if is_above_high_watermark && self.was_never_replicated(part, image, agreed) {
-                "they were never acknowledged, and followers wait for them"
-            } else if now.metadata_version < MetadataVersion::V12
-                && sources.iter().any(|source| source.is_old && source.node.is_some_and(is_member))
-            {
-                "the replicas that have them run an older release"
-            } else {
-                deferred.skips_tick = true;
-                return false;
-            };
-            tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), %from, reason,
+        partition.lose_end_if(from, |newest, leader| {
+            let Some(reason) = self.reason_to_cut(part, newest, leader) else { return false };
+            tracing::warn!(topic = %partition.topic, partition = partition.tp.partition.get(), %from, reason,
                 "the log will be cut at damaged records");
-            // Under the lock, so that the high watermark cannot pass them any more.
-            self.log.mark_damaged(from);
-            self.note_damage(state, &now);
-            if state.replica.is_damaged() {
-                self.end_role(state, deferred);
-            }
             true
         })
     }
 
+    fn reason_to_cut(&self, part: &Part, newest: &Image, leader: Option<&Leader>) -> Option<&'static str> {
+        let from = part.range.offsets.start;
+        if !self.is_current(from, newest) {
+            return None;
+        }
+        let is_above_high_watermark = leader.is_some_and(|leader| {
+            leader.epoch() == self.agreed.leader_epoch && from >= leader.high_watermark()
+        });
+        if is_above_high_watermark && self.was_never_replicated(part) {
+            return Some("they were never acknowledged, and followers wait for them");
+        }
+        if newest.metadata_version < MetadataVersion::V12 && self.has_member_of_older_release() {
+            return Some("the replicas that have them run an older release");
+        }
+        None
+    }
+
+    /// Whether the replicas and the damage at `from` are still those that the sources were asked about.
+    fn is_current(&self, from: Offset, newest: &Image) -> bool {
+        let log = &self.partition.log;
+        let newest = newest.partition(self.partition.tp);
+        newest.is_some_and(|newest| newest.partition_epoch == self.agreed.partition_epoch)
+            && log.damaged().is_none()
+            && log.damaged_ranges().iter().any(|range| range.contains(&from))
+    }
+
+    /// Whether an in-sync or eligible replica cannot be asked for ranges.
+    fn has_member_of_older_release(&self) -> bool {
+        let mut old_nodes =
+            self.sources.iter().filter(|source| source.is_old).filter_map(|source| source.node);
+        old_nodes.any(|id| self.agreed.isr.contains(&id) || self.agreed.elr.contains(&id))
+    }
+
     /// Whether other replicas show that no earlier leader has acknowledged `part` either. The high watermark does not:
     /// after a restart or an unclean election it may be far behind.
-    fn was_never_replicated(&self, part: &Part, image: &Image, agreed: &Agreed) -> bool {
+    fn was_never_replicated(&self, part: &Part) -> bool {
+        let Survey { partition, image, agreed, .. } = *self;
         let lacks = |id: &BrokerId| part.not_received.contains(id);
-        let is_other = |id: &&BrokerId| **id != self.context.id && !copies(image, self.tp, **id);
+        let is_other = |id: &&BrokerId| **id != partition.context.id && !copies(image, partition.tp, **id);
         let mut others = agreed.replicas.iter().filter(is_other).peekable();
-        let is_of_this_epoch = self.log.epoch_at(part.range.offsets.start) == Some(agreed.leader_epoch);
+        let is_of_this_epoch = partition.log.epoch_at(part.range.offsets.start) == Some(agreed.leader_epoch);
         // One eligible replica is no proof, because it may have lost its end in a crash.
         let all_lack = others.peek().is_some() && others.all(lacks);
         agreed.isr.iter().any(lacks) || all_lack && (is_of_this_epoch || agreed.elr.iter().any(lacks))
