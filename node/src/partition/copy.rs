@@ -3,18 +3,16 @@
 //! Every change of a topic's link state begins a leader epoch. So the caller reads [`CopyEnds`] once, names that epoch in
 //! each later call, and starts again when a call is refused because of it.
 
+use super::link::NOTHING_UNCOPIED;
 use super::{DeferredActions, FetchWaiter, Fetched, Partition, ReadRequest, State};
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::time::Duration;
-use strandline_metadata::Image;
 use strandline_metadata::links::LinkState;
 use strandline_record::{
     AbortedTransaction, CommittedBatches, Conversion, Isolation, LeaderEpoch, Offset, committed_in_log,
 };
-use strandline_storage::{AppendError, PartitionLog};
-
-const NOTHING_UNCOPIED: Offset = Offset(i64::MAX);
+use strandline_storage::AppendError;
 
 /// The state of a leader at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,33 +79,6 @@ pub enum CopyError {
     /// been appended.
     #[error(transparent)]
     Partition(#[from] ServeError),
-}
-
-/// The topic's place in a link, as this replica has applied it.
-#[derive(Debug, Default)]
-pub(super) struct AppliedLink {
-    pub state: Option<LinkState>,
-    /// `Some` while records go back to the other cluster: retention and compaction stay below this offset.
-    uncopied: Option<Offset>,
-}
-
-impl AppliedLink {
-    pub fn pulls(&self) -> bool {
-        self.state.is_some_and(LinkState::pulls)
-    }
-
-    /// Moves the offset that retention and compaction wait for. Does nothing unless the topic has a way back.
-    pub fn set_uncopied(&mut self, log: &PartitionLog, first: Offset) {
-        if self.uncopied.is_some_and(|known| known != first) {
-            self.uncopied = Some(first);
-            log.set_uncopied(self.uncopied);
-        }
-    }
-
-    /// The offset from which the way back may still need the records.
-    pub fn uncopied(&self) -> Offset {
-        self.uncopied.unwrap_or(NOTHING_UNCOPIED)
-    }
 }
 
 impl Partition {
@@ -225,23 +196,13 @@ impl Partition {
         Ok(())
     }
 
-    /// Takes the topic's place in a link from a new image, before the role changes.
-    pub(super) fn apply_link(&self, state: &mut State, image: &Image) {
-        state.link.state = image.links.state(self.tp.topic);
-        let pushes = image.links.pushes(self.tp.topic);
-        if pushes != state.link.uncopied.is_some() {
-            state.link.uncopied = pushes.then_some(Offset::ZERO);
-            self.log.set_uncopied(state.link.uncopied);
-        }
-    }
-
     fn check_pulls(&self, state: &mut State, epoch: LeaderEpoch) -> Result<(), CopyError> {
         self.leading(state, Some(epoch))?;
         if state.link.pulls() { Ok(()) } else { Err(CopyError::NotPulling) }
     }
 
     fn ends_in(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<CopyEnds, ServeError> {
-        let link_state = state.link.state;
+        let link_state = state.link.state();
         let is_compacted = state.settings.log.compaction.is_some();
         // Retention tells the core only afterwards.
         let log_start = state.log_start(self.log.log_start());

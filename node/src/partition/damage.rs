@@ -1,6 +1,7 @@
 //! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its
 //! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
 
+use super::cut::LogCut;
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};
 use crate::error::ServeError;
 use strandline_core::partition::{DamageChange, Leader};
@@ -121,9 +122,9 @@ impl Partition {
 
     /// Copies the segments from `from` on in the background. The image is applied again afterwards.
     fn keep_before_repair(&self, state: &mut State, from: Offset) {
-        let Some(partition) = self.this.upgrade() else { return };
-        state.rewind.is_running = true;
+        let Some(cut) = LogCut::begin(self, &mut state.cut) else { return };
         crate::env::spawn(async move {
+            let partition = cut.partition();
             let kept = partition.on_disk(move |log| log.keep_segments(from)).await;
             let in_sync = partition.context.image().partition(partition.tp).map_or(0, |it| it.isr.len());
             let kept = match kept {
@@ -136,7 +137,7 @@ impl Partition {
                 kept => kept.map_err(|error| ServeError::Storage(error.to_string())),
             };
             partition.state.lock().kept_from = kept.is_ok().then_some(from);
-            partition.finish_cut(from, None, kept);
+            cut.finish(from, kept);
         });
     }
 }

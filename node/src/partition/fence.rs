@@ -19,13 +19,13 @@ pub(super) enum FenceCheck {
     Repeated(FirstCopy),
 }
 
+/// The partition's side: only these methods see its state.
 impl Partition {
     /// Checks that the topic takes clients' writes. Only the leader answers for that.
     pub(super) fn check_open(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<(), ServeError> {
-        let Some(closed) = state.link.state.filter(|state| *state != LinkState::Open) else { return Ok(()) };
+        let Some(closed) = state.link.closed_state() else { return Ok(()) };
         self.leading(state, epoch)?;
-        let link = self.context.image().links.topic(self.tp.topic).map(|topic| topic.link.clone());
-        Err(closed.refusal(self.topic.clone(), link.unwrap_or_default()).into())
+        Err(Fence { partition: self, closed }.refusal())
     }
 
     /// Like [`Partition::check_open`], for a produced batch.
@@ -35,35 +35,64 @@ impl Partition {
         batch: &[u8],
         epoch: Option<LeaderEpoch>,
     ) -> Result<FenceCheck, ServeError> {
-        let Err(refusal) = self.check_open(state, epoch) else { return Ok(FenceCheck::Open) };
-        let closed = state.link.state;
+        let Some(closed) = state.link.closed_state() else { return Ok(FenceCheck::Open) };
         let leading = self.leading(state, epoch)?;
-        let Some(stamp) = producer_of(batch) else { return Err(refusal) };
-        let first_copy = match closed {
-            Some(LinkState::Returning) => FirstCopy::find(&self.log, batch),
-            Some(LinkState::Copying) => {
-                FirstCopy::find(&self.log, batch).filter(|first| self.is_handed_over(first.last_offset()))
+        let fence = Fence { partition: self, closed };
+        if let Some(first_copy) = fence.first_copy(batch) {
+            return Ok(FenceCheck::Repeated(first_copy));
+        }
+        fence.keep_order(batch, &mut leading.postponed);
+        Err(fence.refusal())
+    }
+}
+
+/// The rules of a leader whose topic is not open.
+struct Fence<'a> {
+    partition: &'a Partition,
+    closed: LinkState,
+}
+
+impl Fence<'_> {
+    fn refusal(&self) -> ServeError {
+        let partition = self.partition;
+        let image = partition.context.image();
+        let link = image.links.topic(partition.tp.topic).map(|topic| topic.link.clone());
+        self.closed.refusal(partition.topic.clone(), link.unwrap_or_default()).into()
+    }
+
+    /// Returns the first copy of a batch, if the other cluster has it or will get it.
+    fn first_copy(&self, batch: &[u8]) -> Option<FirstCopy> {
+        producer_of(batch)?;
+        match self.closed {
+            LinkState::Returning => FirstCopy::find(&self.partition.log, batch),
+            LinkState::Copying => {
+                let first_copy = FirstCopy::find(&self.partition.log, batch)?;
+                self.is_handed_over(first_copy.last_offset()).then_some(first_copy)
             }
-            // The log takes any sequence from a new producer, so a later batch could overtake this one when the topic
-            // opens. An error only says that an earlier batch is noted already.
-            Some(LinkState::Closing) => {
-                if matches!(self.log.producer_transaction(stamp.id), Ok(None)) {
-                    let _ = leading.postponed.postpone(stamp);
-                }
-                None
-            }
-            Some(LinkState::Open) | None => None,
-        };
-        first_copy.map(FenceCheck::Repeated).ok_or(refusal)
+            LinkState::Closing | LinkState::Open => None,
+        }
     }
 
     /// Whether the other cluster had the record that a client wrote at this offset when the topic began to copy. Kafka had
     /// all of them. After a promotion, a mirror may be about to cut the record.
     fn is_handed_over(&self, offset: Offset) -> bool {
-        let image = self.context.image();
-        let Some((link, linked)) = image.links.of_topic(self.tp.topic) else { return false };
-        let end = linked.handed_over_at.get(self.tp.partition.0 as usize);
+        let tp = self.partition.tp;
+        let image = self.partition.context.image();
+        let Some((link, linked)) = image.links.of_topic(tp.topic) else { return false };
+        let end = linked.handed_over_at.get(tp.partition.0 as usize);
         link.kind == LinkKind::Kafka || end.is_some_and(|end| offset < *end)
+    }
+
+    /// Notes a refused batch of a new producer while the topic is about to open. The log takes any sequence from such a
+    /// producer, so a later batch could overtake this one.
+    fn keep_order(&self, batch: &[u8], postponed: &mut Postponed) {
+        if self.closed == LinkState::Closing
+            && let Some(stamp) = producer_of(batch)
+            && matches!(self.partition.log.producer_transaction(stamp.id), Ok(None))
+        {
+            // An error only says that an earlier batch is noted already.
+            let _ = postponed.postpone(stamp);
+        }
     }
 }
 
@@ -73,7 +102,7 @@ impl State {
     pub(super) fn take_waiting_producers(&mut self, next: LeaderEpoch) -> Postponed {
         match &mut self.role {
             RoleState::Leader(leading)
-                if self.link.state.is_some() && leading.core.epoch().0 + 1 == next.0 =>
+                if self.link.state().is_some() && leading.core.epoch().0 + 1 == next.0 =>
             {
                 std::mem::take(&mut leading.postponed)
             }

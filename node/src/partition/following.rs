@@ -236,7 +236,7 @@ impl Partition {
             && from < visible.min(self.log.log_end())
             // The leader keeps the records that a link cuts.
             && !state.link.pulls()
-            && state.rewind.agreed.is_none()
+            && state.rewind.agreed().is_none()
         {
             self.keep_tail(state, from, answer.leader_epoch);
             return NextFetch::None;

@@ -27,7 +27,7 @@ impl Partition {
             }
         };
         assert!(!state.stopped, "{tp}: a stopped replica has a role");
-        assert!(!state.rewind.is_running, "{tp}: a replica has a role while its log is being cut");
+        assert!(!state.cut.is_running(), "{tp}: a replica has a role while its log is being cut");
         assert!(
             epoch >= state.leader_epoch,
             "{tp}: a role of epoch {epoch} outlives epoch {}",

@@ -6,21 +6,22 @@
 //!   leader: its log ends below its saved high watermark ──► a problem names the offsets
 //! ```
 
+use super::cut::LogCut;
 use super::{DeferredActions, Partition, State};
 use strandline_record::{LeaderEpoch, Offset};
 
 impl Partition {
     /// Stops following in `epoch` until the records from `from` on are in `orphaned/`.
     pub(super) fn keep_tail(&self, state: &mut State, from: Offset, epoch: LeaderEpoch) {
-        let Some(partition) = self.this.upgrade() else { return };
+        let Some(cut) = LogCut::begin(self, &mut state.cut) else { return };
         let (_, learnt_in) = state.known_high_watermark();
         let agreed = self.context.image().partition(self.tp).cloned();
         let is_accepted = agreed.is_some_and(|agreed| agreed.unclean_epoch > learnt_in);
-        // The task carries these out, and `finish_cut` schedules the tick.
+        // The task carries these out, and the end of the cut schedules the tick.
         let mut deferred = DeferredActions { skips_tick: true, ..DeferredActions::default() };
         self.end_role(state, &mut deferred);
-        state.rewind.is_running = true;
         crate::env::spawn(async move {
+            let partition = cut.partition().clone();
             partition.carry_out(deferred);
             let topic = &partition.topic;
             let number = partition.tp.partition;
@@ -38,10 +39,10 @@ impl Partition {
                 Err(error) if is_accepted => {
                     tracing::warn!(%error, "{lacks}, and this node cannot keep them")
                 }
-                Err(error) => return partition.finish_cut(from, None, Err(partition.read_error(error))),
+                Err(error) => return cut.finish(from, Err(partition.read_error(error))),
             }
             partition.state.lock().replica.lower_high_watermark(from);
-            partition.finish_cut(from, None, Ok(()));
+            cut.finish(from, Ok(()));
         });
     }
 

@@ -7,7 +7,7 @@
 //! or fetcher. No lock is held across an await or a read from disk.
 //!
 //! Invariants, which `check_invariants` asserts after each event:
-//! * A replica has at most one role, and none once it is stopped or while a rewind cuts its log.
+//! * A replica has at most one role, and none once it is stopped or while a task cuts its log.
 //! * A role of an older leader epoch answers nothing once [`Partition::apply`] has seen a newer one.
 //! * The log's end changes only under the state lock, so the role knows it.
 //! * The log's retention bound is never above the high watermark of the role. It is lowered together with it,
@@ -16,6 +16,7 @@
 mod admission;
 pub mod broker;
 mod copy;
+mod cut;
 mod damage;
 mod delete_records;
 mod event;
@@ -26,6 +27,7 @@ mod follower_reads;
 mod following;
 mod invariants;
 mod leading;
+mod link;
 mod lookup;
 mod lost_tail;
 mod metrics;
@@ -62,12 +64,12 @@ use crate::error::ServeError;
 use crate::partition::replica::Fetchers;
 use admission::Admission;
 use bytes::Bytes;
-use copy::AppliedLink;
+use cut::CutState;
 use event::DeferredActions;
 use following::Following;
 use leading::Leading;
+use link::{AppliedLink, RewindState};
 use repair::RepairState;
-use rewind::RewindState;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
@@ -115,6 +117,7 @@ struct State {
     retry_role_at_ms: Option<u64>,
     link: AppliedLink,
     rewind: RewindState,
+    cut: CutState,
     repair: RepairState,
     /// The offset from which `orphaned/` has a copy of a log that is about to be cut at its lost end.
     kept_from: Option<Offset>,
@@ -175,6 +178,7 @@ impl Partition {
                 retry_role_at_ms: None,
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
+                cut: CutState::default(),
                 repair: RepairState::default(),
                 kept_from: None,
                 remote: image.remote_log(tp).cloned(),
@@ -217,7 +221,7 @@ impl Partition {
             state.image_index = image.index;
             state.leader_epoch = agreed.leader_epoch;
             self.apply_rewind(state, image, agreed.unclean_epoch);
-            self.apply_link(state, image);
+            state.link.apply(image, self.tp.topic, &self.log);
             self.apply_remote(state, image);
             if let Some(topic) = image.topics.get(&self.tp.topic) {
                 self.apply_settings(state, image, topic, agreed);
@@ -240,7 +244,7 @@ impl Partition {
         now_ms: u64,
         deferred: &mut DeferredActions,
     ) {
-        if state.rewind.is_running {
+        if state.cut.is_running() {
             return;
         }
         let registered = self.context.broker_epoch();
@@ -428,7 +432,7 @@ impl Partition {
     pub fn stop(&self) {
         self.event(|state, deferred| {
             state.stopped = true;
-            self.clear_rewind_problem(state);
+            state.cut.clear_problem(&self.context, self.tp);
             self.end_role(state, deferred);
             deferred.wake.extend(state.waiters.take());
         });

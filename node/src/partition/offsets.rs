@@ -79,7 +79,7 @@ impl Partition {
         let state = self.state.lock();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
-        if state.stopped || state.rewind.is_running || !matches!(state.role, RoleState::Idle) {
+        if state.stopped || state.cut.is_running() || !matches!(state.role, RoleState::Idle) {
             return None;
         }
         // A replica that has fetched its lost tail again may lead with it only once that is durable.

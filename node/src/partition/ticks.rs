@@ -187,7 +187,7 @@ impl Partition {
         match &state.role {
             RoleState::Leader(leading) => {
                 let is_waiting = !(leading.waiting_all.is_empty() && leading.waiting_leader.is_empty());
-                if is_waiting || leading.core.needs_ticks() || state.rewind.agreed.is_some() {
+                if is_waiting || leading.core.needs_ticks() || state.rewind.agreed().is_some() {
                     return Some(now_ms);
                 }
                 leading.transactions.due_ms(self.log.has_transactions())

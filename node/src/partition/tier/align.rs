@@ -5,6 +5,7 @@
 //! replaces.
 
 use crate::error::ServeError;
+use crate::partition::cut::LogCut;
 use crate::partition::{Fetched, Partition, ReadRequest, State};
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,37 +30,44 @@ impl Partition {
     /// Begins the next step, if one is due before this replica leads in `epoch`. The image is applied again
     /// after it.
     pub(in crate::partition) fn begin_aligning(&self, state: &mut State, epoch: LeaderEpoch) -> bool {
-        let (Some(remote), Some(partition)) = (state.remote.clone(), self.this.upgrade()) else {
-            return false;
-        };
+        let Some(remote) = state.remote.clone() else { return false };
         let local = self.log.log_start()..self.log.log_end();
-        let rewind = state.rewind.agreed.filter(|rewind| {
+        let rewind = state.rewind.agreed().filter(|rewind| {
             // Tiering may have begun after the cut, when the log start had passed the offset again.
             let is_cut = self.log.epoch_start_above(LeaderEpoch(rewind.leader_epoch.get() - 1)).is_some();
             remote.end() > rewind.offset || local.start > rewind.offset && !is_cut
         });
         let restart = conflict(&remote, local.clone(), &self.log.epochs_in(local));
         let Some(step) = restart.map(Step::Restart).or(rewind.map(Step::Rewind)) else { return false };
-        state.rewind.is_running = true;
+        let Some(cut) = LogCut::begin(self, &mut state.cut) else { return false };
         crate::env::spawn(async move {
+            let partition = cut.partition();
             let (offset, result) = match step {
-                Step::Restart(from) => (from, partition.restart_log(from, remote.end(), epoch).await),
-                Step::Rewind(rewind) => (rewind.offset, partition.rewind_remote(remote, rewind, epoch).await),
+                Step::Restart(from) => (from, partition.restart_log(&cut, from, remote.end(), epoch).await),
+                Step::Rewind(rewind) => {
+                    (rewind.offset, partition.rewind_remote(&cut, remote, rewind, epoch).await)
+                }
             };
-            partition.finish_cut(offset, None, result);
+            cut.finish(offset, result);
         });
         true
     }
 
     /// Keeps the records from `from` on in `orphaned/`, and begins an empty log at the remote `end`.
-    async fn restart_log(&self, from: Offset, end: Offset, epoch: LeaderEpoch) -> Result<(), ServeError> {
+    async fn restart_log(
+        &self,
+        cut: &LogCut,
+        from: Offset,
+        end: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), ServeError> {
         let log_end = self.log.log_end();
         if from < log_end {
             self.on_reader(move |log| log.keep_lost(from, epoch))
                 .await
                 .map_err(|error| self.read_error(error))?;
         }
-        self.change_idle_log(|log| log.reset_to(end))?;
+        cut.change_log(|log| log.reset_to(end))?;
         tracing::warn!(topic = %self.topic, partition = self.tp.partition.get(), %log_end, remote_end = %end,
             set_aside = log_end.get() - from.get(),
             "the log does not continue the one in the bucket, so it begins again at the remote end");
@@ -69,6 +77,7 @@ impl Partition {
     /// Keeps the records that a rewind cuts from both tiers, and lowers the remote end and the local start.
     async fn rewind_remote(
         &self,
+        cut: &LogCut,
         remote: Arc<RemoteLog>,
         rewind: Rewind,
         epoch: LeaderEpoch,
@@ -84,7 +93,7 @@ impl Partition {
             .await?;
         }
         if end < self.log.log_start() {
-            self.change_idle_log(|log| log.reset_to(end))?;
+            cut.change_log(|log| log.reset_to(end))?;
         }
         Ok(())
     }

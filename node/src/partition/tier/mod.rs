@@ -243,6 +243,11 @@ impl Partition {
         });
     }
 
+    /// The agreed end of the records in the bucket; 0 unless the topic is tiered. Locks the state.
+    pub(super) fn remote_end(&self) -> Offset {
+        self.state.lock().remote.as_ref().map_or(Offset::ZERO, |remote| remote.end())
+    }
+
     /// Lets the leader of a tiered partition apply its retention.
     pub fn check_tiers(&self) {
         if let Some(leader) = self.state.lock().tier_leader() {
@@ -326,7 +331,7 @@ impl TierLeader {
             remote: state.remote.clone().filter(|remote| remote.tier == self.dir.tier)?,
             settings: state.settings.tier?,
             retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
-            bound: state.rewind.agreed.map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
+            bound: state.rewind.agreed().map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
         })
     }
 
