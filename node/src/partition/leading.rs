@@ -7,9 +7,9 @@ use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
 use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
 use std::collections::{BTreeMap, VecDeque};
-use strandline_core::partition::Leader;
 use strandline_core::partition::transactions::Confirmation;
-use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
+use strandline_core::partition::{Effects, Leader};
+use strandline_record::{BrokerId, LeaderEpoch, Offset, ProducerStamp, TopicPartition};
 
 pub struct Leading {
     pub core: Leader,
@@ -62,10 +62,7 @@ impl Leading {
 
     /// Moves the markers that the high watermark has passed to `confirm`.
     pub fn take_confirmations(&mut self, confirm: &mut Vec<Confirmation>) {
-        while let Some(confirmation) = self.transactions.markers.next_confirmation(self.core.high_watermark())
-        {
-            confirm.push(confirmation);
-        }
+        self.transactions.take_confirmations(self.core.high_watermark(), confirm);
     }
 
     /// Moves the batches past their deadline to `done`. They were appended and perhaps replicated, but are
@@ -101,6 +98,47 @@ fn take_front(
 ) {
     let count = queue.iter().take_while(|waiting| acknowledged(waiting.end)).count();
     done.extend(queue.drain(..count).map(|waiting| (waiting.completion, Ok(waiting.produced))));
+}
+
+/// The operations on the leader that transactions may use during one event. Each fails or does nothing unless the
+/// replica leads at that moment.
+pub(super) struct Leadership<'a> {
+    partition: &'a Partition,
+    state: &'a mut State,
+    deferred: &'a mut DeferredActions,
+}
+
+impl<'a> Leadership<'a> {
+    pub fn new(partition: &'a Partition, state: &'a mut State, deferred: &'a mut DeferredActions) -> Self {
+        Leadership { partition, state, deferred }
+    }
+
+    pub fn epoch(&mut self) -> Result<LeaderEpoch, ServeError> {
+        Ok(self.leading()?.core.epoch())
+    }
+
+    pub fn transactions(&mut self) -> Result<&mut LeaderTransactions, ServeError> {
+        Ok(&mut self.leading()?.transactions)
+    }
+
+    /// See [`Postponed::postpone`].
+    pub fn postpone(&mut self, stamp: ProducerStamp) -> Result<(), ServeError> {
+        self.leading()?.postponed.postpone(stamp)
+    }
+
+    /// See [`Partition::log_grew`].
+    pub fn log_grew(&mut self, end: Offset) {
+        self.partition.log_grew(self.state, end, self.deferred);
+    }
+
+    /// Answers the batches and confirms the markers that are below the high watermark.
+    pub fn take_acknowledged(&mut self) {
+        self.partition.follow_up(self.state, Effects::default(), self.deferred);
+    }
+
+    fn leading(&mut self) -> Result<&mut Leading, ServeError> {
+        self.partition.leading(self.state, None)
+    }
 }
 
 impl State {

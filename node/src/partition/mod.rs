@@ -312,8 +312,11 @@ impl Partition {
         state.link.set_uncopied(&self.log, Offset::ZERO);
         match std::mem::replace(&mut state.role, RoleState::Idle) {
             RoleState::Idle => return,
-            RoleState::Leader(mut leading) => {
-                self.release_markers(&mut leading.transactions);
+            RoleState::Leader(leading) => {
+                if leading.transactions.kept_marker().is_some() {
+                    // Retention and compaction may pass the markers of a leadership that has ended.
+                    self.log.set_unconfirmed_marker(None);
+                }
                 state.replica.stop_leading(&leading.core);
                 leading.abandon(&mut deferred.done);
             }

@@ -6,6 +6,7 @@
 use super::admission::{BatchCheck, Offer, ProduceScope, Verdict, producer_of};
 use super::fence::FenceCheck;
 use super::leading::Waiting;
+use super::transactions::repetition;
 use super::{DeferredActions, Enlistment, Partition, RoleState, State};
 use crate::error::ServeError;
 use bytes::Bytes;
@@ -132,11 +133,12 @@ impl Partition {
         target: Target,
         deferred: &mut DeferredActions,
     ) -> Result<Appended, ServeError> {
-        if let Some(stamp) = batches.transactional()
-            && let Err(refusal) = self.admit_to_transaction(state, stamp, transaction, deferred)
-        {
-            let first_copy = self.repetition(offer.batch, transaction, &refusal).ok_or(refusal)?;
-            return Ok(first_copy.answer_again(target.log_start));
+        if let Some(stamp) = batches.transactional() {
+            let admitted = self.transaction_writer(state, deferred).admit_to_transaction(stamp, transaction);
+            if let Err(refusal) = admitted {
+                let first_copy = repetition(&self.log, offer.batch, transaction, &refusal).ok_or(refusal)?;
+                return Ok(first_copy.answer_again(target.log_start));
+            }
         }
         let now_ms = self.context.clock.wall_ms();
         let outcome = match self.log.append_as_leader(batches, target.epoch, now_ms) {

@@ -1,62 +1,72 @@
 //! The check of a transactional batch, under the partition's lock.
 
-use super::{Enlistment, TransactionFlow};
+use super::{Enlistment, TransactionFlow, TransactionWriter};
 use crate::error::ServeError;
 use crate::partition::produce::FirstCopy;
-use crate::partition::{DeferredActions, Partition, State};
-use strandline_core::partition::transactions::check_batch;
+use std::sync::Arc;
+use strandline_core::partition::transactions::{LoggedProducer, check_batch};
 use strandline_metadata::transactions::ProducerIdentity;
-use strandline_record::ProducerStamp;
-use strandline_storage::AppendError;
+use strandline_record::{ProducerId, ProducerStamp};
+use strandline_storage::{AppendError, PartitionLog};
 
-impl Partition {
+impl TransactionWriter<'_> {
     /// Checks that the log may take a transactional batch next, and writes the markers that must precede it.
-    pub(in crate::partition) fn admit_to_transaction(
-        &self,
-        state: &mut State,
+    pub fn admit_to_transaction(
+        &mut self,
         stamp: ProducerStamp,
         enlistment: Option<&Enlistment>,
-        deferred: &mut DeferredActions,
     ) -> Result<(), ServeError> {
+        let partition = self.partition;
         let Some(enlistment) = enlistment else {
             let why = "the batch is transactional, but its request names no transactional id";
             return Err(ServeError::NotInTransaction(why.to_owned()));
         };
-        if self.has_dedup_key() {
+        if partition.has_dedup_key() {
             return Err(ServeError::TransactionWithDedup);
         }
-        let image = self.image_of_leadership(state)?;
-        let logged = self.end_earlier_transactions(state, &image, stamp.id, deferred)?;
-        let takes_any_sequence =
-            || logged.is_none_or(|logged| logged.open.is_none() && self.log.has_only_markers_of(stamp.id));
+        let image = self.image()?;
+        let logged = self.end_earlier_transactions(&image, stamp.id)?;
         let identity = ProducerIdentity { id: stamp.id, epoch: stamp.epoch };
-        if let Err(rejection) = check_batch(&image.transactions, self.tp, (&enlistment.id, identity), logged)
-        {
-            let error = enlistment.refusal(self.tp, identity, rejection);
+        let checked = check_batch(&image.transactions, partition.tp, (&enlistment.id, identity), logged);
+        if let Err(rejection) = checked {
+            let error = enlistment.refusal(partition.tp, identity, rejection);
             // The log does not know the producer's sequence, so the next batch could overtake this one.
-            if takes_any_sequence() && matches!(error, ServeError::TransactionUnverified(_)) {
-                self.leading(state, None)?.postponed.postpone(stamp)?;
+            if self.takes_any_sequence(stamp.id, logged)
+                && matches!(error, ServeError::TransactionUnverified(_))
+            {
+                self.leader.postpone(stamp)?;
             }
             return Err(error);
         }
         // Each of these transactions has its own epoch, and the log forgets no producer with an open one.
-        if enlistment.flow == TransactionFlow::Implicit && stamp.base_sequence != 0 && takes_any_sequence() {
+        let must_begin_at_zero = enlistment.flow == TransactionFlow::Implicit;
+        if must_begin_at_zero && stamp.base_sequence != 0 && self.takes_any_sequence(stamp.id, logged) {
             let producer = stamp.id.get();
             let found = stamp.base_sequence;
-            return Err(self.append_error(AppendError::OutOfOrderSequence { producer, expected: 0, found }));
+            return Err(partition.append_error(AppendError::OutOfOrderSequence {
+                producer,
+                expected: 0,
+                found,
+            }));
         }
         Ok(())
     }
 
-    /// Returns the first copy of a refused batch that repeats one of a transaction which its producer has
-    /// ended. A producer whose epoch has ended gets the refusal instead, and so learns of that.
-    pub(in crate::partition) fn repetition(
-        &self,
-        batch: &[u8],
-        enlistment: Option<&Enlistment>,
-        refusal: &ServeError,
-    ) -> Option<FirstCopy> {
-        enlistment.filter(|_| matches!(refusal, ServeError::NotInTransaction(_)))?;
-        FirstCopy::find(&self.log, batch)
+    /// Whether the log has no batch of the producer with which it could compare a sequence.
+    fn takes_any_sequence(&self, producer: ProducerId, logged: Option<LoggedProducer>) -> bool {
+        let Some(logged) = logged else { return true };
+        logged.open.is_none() && self.partition.log.has_only_markers_of(producer)
     }
+}
+
+/// Returns the first copy of a refused batch that repeats one of a transaction which its producer has ended. A producer
+/// whose epoch has ended gets the refusal instead, and so learns of that.
+pub(in crate::partition) fn repetition(
+    log: &Arc<PartitionLog>,
+    batch: &[u8],
+    enlistment: Option<&Enlistment>,
+    refusal: &ServeError,
+) -> Option<FirstCopy> {
+    let has_ended = enlistment.is_some() && matches!(refusal, ServeError::NotInTransaction(_));
+    if has_ended { FirstCopy::find(log, batch) } else { None }
 }

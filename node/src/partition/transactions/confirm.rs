@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_core::partition::transactions::Confirmation;
 use strandline_metadata::Command;
 use strandline_metadata::transactions::WrittenMarker;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 /// Time for which a confirmation that no transaction waits for collects others. A Raft entry for each would delay
 /// the producer's next transaction, which needs two or three itself. A producer that starts waits this long for its
@@ -45,21 +45,24 @@ impl Confirmations {
     /// Proposes confirmations until the node stops. The next leaders then confirm the markers that are left.
     pub async fn run(self: Arc<Self>, context: Arc<Context>) {
         let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
-        let next_turn = || async {
-            self.has_any.notified().await;
-            let _ = tokio::time::timeout(LINGER, self.is_urgent.notified()).await;
-            in_flight.clone().acquire_owned().await.expect("the semaphore is never closed")
-        };
-        while let Some(turn) = context.unless_stopping(next_turn()).await {
+        while let Some(turn) = context.unless_stopping(self.next_turn(&in_flight)).await {
             let markers = self.take();
-            if !markers.is_empty() {
-                let context = context.clone();
-                crate::env::spawn(async move {
-                    context.unless_stopping(confirm(&context, markers)).await;
-                    drop(turn);
-                });
+            if markers.is_empty() {
+                continue;
             }
+            let context = context.clone();
+            crate::env::spawn(async move {
+                context.unless_stopping(confirm(&context, markers)).await;
+                drop(turn);
+            });
         }
+    }
+
+    /// Waits for a marker, for others to share its command, and until a further command may be proposed.
+    async fn next_turn(&self, in_flight: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+        self.has_any.notified().await;
+        let _ = tokio::time::timeout(LINGER, self.is_urgent.notified()).await;
+        in_flight.clone().acquire_owned().await.expect("the semaphore is never closed")
     }
 
     fn take(&self) -> Vec<WrittenMarker> {
