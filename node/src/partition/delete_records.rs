@@ -38,13 +38,16 @@ impl Partition {
                 end: high_watermark,
             });
         }
-        state.remote.is_none().then(|| self.move_local_start(&mut state, to)).transpose()
+        if state.tier.is_tiered() {
+            return Ok(None);
+        }
+        self.move_local_start(&mut state, to).map(Some)
     }
 
     /// Raises the log start to `to`, which is at most the high watermark, and returns it. That of a tiered partition
     /// rises later, once it is agreed.
     pub(super) fn move_log_start(&self, state: &mut State, to: Offset) -> Result<Offset, ServeError> {
-        if state.remote.is_none() {
+        if !state.tier.is_tiered() {
             return self.move_local_start(state, to);
         }
         self.request_trim(state, to);

@@ -53,7 +53,7 @@ impl Partition {
                 EARLIEST => return Ok((Some(log_start), -1, epoch)),
                 EARLIEST_LOCAL => return Ok((Some(local_start.max(log_start)), -1, epoch)),
                 LATEST_TIERED => {
-                    let last = state.remote.as_ref().and_then(|log| log.runs.last());
+                    let last = state.tier.remote().and_then(|log| log.runs.last());
                     return Ok((last.map(|run| run.end.plus(-1)), -1, epoch));
                 }
                 _ if !is_current => return Err(ServeError::OffsetNotAvailable),
@@ -75,7 +75,7 @@ impl Partition {
         };
         let found = self.on_reader(find).await;
         self.still_leads(epoch)?;
-        let is_tiered = self.state.lock().remote.is_some();
+        let is_tiered = self.state.lock().tier.is_tiered();
         let mut found = found.map_err(|error| match error {
             // Local retention has overtaken the search.
             ReadError::OutOfRange { .. } if is_tiered => ServeError::OffsetNotAvailable,

@@ -6,6 +6,18 @@
 //! lock is released. Lock order: partition state, then the log's own lock, then the queue of a replication session
 //! or fetcher. No lock is held across an await or a read from disk.
 //!
+//! Each feature keeps its part of [`State`] in a type with private fields, which unit tests build without a node. Its
+//! work is done by further types. They use the log, the context and a few operations of the partition, and never lock
+//! or see the state.
+//!
+//! | Feature | State | Work |
+//! |---|---|---|
+//! | [`admission`] | `Admission`, outside the lock; `Postponed` | `BatchCheck` |
+//! | [`repair`] | `RepairState` | `Repairer`, `Survey` |
+//! | links: [`mod@link`], [`fence`], [`rewind`] | `AppliedLink`, `RewindState` | `Fence`, `Rewinder` |
+//! | [`transactions`] | `LeaderTransactions` | `TransactionWriter` |
+//! | [`tier`] | `AppliedTier` | `TierLeader`, `Aligner` |
+//!
 //! Invariants, which `check_invariants` asserts after each event:
 //! * A replica has at most one role, and none once it is stopped or while a task cuts its log.
 //! * A role of an older leader epoch answers nothing once [`Partition::apply`] has seen a newer one.
@@ -74,11 +86,11 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role, RoleChange};
 use strandline_metadata::configs::TopicSettings;
-use strandline_metadata::tier::RemoteLog;
 use strandline_metadata::{Image, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
+use tier::AppliedTier;
 use transactions::Confirmations;
 use wait::Waiters;
 
@@ -121,8 +133,7 @@ struct State {
     repair: RepairState,
     /// The offset from which `orphaned/` has a copy of a log that is about to be cut at its lost end.
     kept_from: Option<Offset>,
-    /// The agreed part of the log that is in the bucket; `None` unless the topic is tiered.
-    remote: Option<Arc<RemoteLog>>,
+    tier: AppliedTier,
     waiters: Waiters,
     stopped: bool,
 }
@@ -181,7 +192,7 @@ impl Partition {
                 cut: CutState::default(),
                 repair: RepairState::default(),
                 kept_from: None,
-                remote: image.remote_log(tp).cloned(),
+                tier: AppliedTier::new(image.remote_log(tp).cloned()),
                 waiters: Waiters::default(),
                 stopped: false,
             }),

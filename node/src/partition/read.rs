@@ -313,9 +313,13 @@ impl Partition {
                 fetched.fill(found);
                 return Ok(());
             };
-            match &miss {
-                Miss::Loading(load) if timeout_at(deadline, load.ended()).await.is_ok() => {}
-                _ => return Err(ReadError::Failed(ServeError::Bucket(miss.to_string()).to_string())),
+            let has_loaded = match &miss {
+                Miss::Loading(load) => timeout_at(deadline, load.ended()).await.is_ok(),
+                Miss::Failed(_) => false,
+            };
+            if !has_loaded {
+                let error = ServeError::Bucket(miss.to_string());
+                return Err(ReadError::Failed(error.to_string()));
             }
         }
     }

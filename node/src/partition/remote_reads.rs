@@ -21,10 +21,10 @@ impl Partition {
     /// Returns the records between log start and local start, if any. A follower has none: its local
     /// start comes from the leader, and may be ahead of its image.
     pub(super) fn remote_part(&self, state: &State) -> Option<RemotePart<'_>> {
-        let log = state.remote.as_ref().filter(|_| !matches!(state.role, RoleState::Follower(_)))?;
+        let log = state.tier.remote().filter(|_| !matches!(state.role, RoleState::Follower(_)))?;
         let remote = &self.context.remote;
         let local_start = self.log.log_start();
-        (state.log_start_as_leader(local_start) < local_start).then(|| {
+        (state.tier.log_start_as_leader(local_start) < local_start).then(|| {
             let dir = remote.dir(&self.context.image(), self.tp, log.tier);
             RemotePart { remote, dir, log: log.clone(), local_start }
         })

@@ -3,7 +3,6 @@
 
 use super::cleanup::{missing, objects_of};
 use super::{TierLeader, View};
-use crate::partition::Partition;
 use bytes::Bytes;
 use futures::future::try_join_all;
 use std::ops::Range;
@@ -46,41 +45,37 @@ pub(super) enum Depth {
     Blocks,
 }
 
-impl Partition {
-    /// Lists the partition's objects now, so that [`Partition::tier_status`] has all holes. Does nothing unless this
-    /// replica leads a tiered partition.
-    pub async fn check_bucket(&self) -> Result<(), String> {
-        let Some(leader) = self.state.lock().tier_leader() else { return Ok(()) };
+impl TierLeader {
+    /// Lists all objects now, for a client that waits.
+    pub(super) async fn check_all_names(&self) -> Result<(), String> {
         let check = async {
-            let _exclusive = leader.checking.lock().await;
-            leader.examine(ALL, Depth::Names).await
+            let _exclusive = self.checking.lock().await;
+            self.examine(ALL, Depth::Names).await
         };
         let checked = timeout(CLIENT_DEADLINE, Box::pin(check)).await;
-        leader.check_due.notify_one();
+        self.check_due.notify_one();
         checked.unwrap_or_else(|_| Err(format!("the bucket was not listed within {CLIENT_DEADLINE:?}")))
     }
 
     /// Has the object of a failed read checked, and returns the text for the reader.
-    pub(in crate::partition) fn remote_read_failed(&self, offset: Offset, why: String) -> String {
-        let Some(leader) = self.state.lock().tier_leader() else { return why };
-        let mut progress = leader.progress.lock();
+    pub(super) fn read_failed(&self, offset: Offset, why: String) -> String {
+        let partition = &self.partition;
+        let mut progress = self.progress.lock();
         if let Some(hole) = progress.holes.iter().find(|hole| hole.offsets.contains(&offset)) {
-            let target = format!("{}:{}", self.topic, self.tp.partition);
+            let target = format!("{}:{}", partition.topic, partition.tp.partition);
             return format!(
                 "{why}; put it back, or give up the offsets {} to {} with `strandline topic accept-loss --yes {}`",
                 hole.offsets.start,
-                hole.offsets.end.min(self.log.log_start()).plus(-1),
+                hole.offsets.end.min(partition.log.log_start()).plus(-1),
                 shell::operand(&target)
             );
         }
         if progress.suspects.len() < SUSPECTS_MAX && progress.suspects.insert(offset) {
-            leader.check_due.notify_one();
+            self.check_due.notify_one();
         }
         why
     }
-}
 
-impl TierLeader {
     /// Checks and mends whatever is due, until the leadership ends.
     pub(super) async fn keep_checking(&self) {
         let mut pause = PAUSE;

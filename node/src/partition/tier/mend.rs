@@ -7,7 +7,6 @@
 use super::check::{Depth, Hole, overlap};
 use super::upload::{Object, read_batches};
 use super::{TierLeader, View};
-use crate::partition::Partition;
 use bytes::Bytes;
 use std::ops::Range;
 use strandline_bucket::{Contents, ObjectName, encode};
@@ -37,28 +36,22 @@ impl Draft {
     }
 }
 
-impl Partition {
+impl TierLeader {
     /// Turns the holes within `ordered` that no disk can fill into gaps, and returns their offsets.
-    pub(in crate::partition) async fn give_up_remote(
-        &self,
-        ordered: &[Range<Offset>],
-    ) -> Result<Vec<Range<Offset>>, String> {
-        let Some(leader) = self.state.lock().tier_leader() else { return Ok(Vec::new()) };
-        let _exclusive = leader.checking.lock().await;
+    pub(super) async fn give_up(&self, ordered: &[Range<Offset>]) -> Result<Vec<Range<Offset>>, String> {
+        let _exclusive = self.checking.lock().await;
         let mut given_up = Vec::new();
-        while let Some(view) = leader.view() {
-            let holes = leader.holes(&view);
-            let local_start = self.log.log_start();
+        while let Some(view) = self.view() {
+            let holes = self.holes(&view);
+            let local_start = self.partition.log.log_start();
             let lost = |hole: &Hole| hole.offsets.start..hole.offsets.end.min(local_start);
             let is_ordered = |hole: &&Hole| !lost(hole).is_empty() && covers(ordered, &lost(hole));
             let Some(hole) = holes.iter().find(is_ordered) else { break };
-            given_up.extend(leader.mend(hole, lost(hole), ordered).await?);
+            given_up.extend(self.mend(hole, lost(hole), ordered).await?);
         }
         Ok(given_up)
     }
-}
 
-impl TierLeader {
     /// Replaces one object from the disk, if that is possible. The caller holds `checking`.
     pub(super) async fn upload_again(&self) -> Result<(), String> {
         let Some(view) = self.view() else { return Ok(()) };

@@ -14,16 +14,21 @@
 //! `ops/docs/internals/design/tiering.md` has the rules.
 
 mod align;
+mod applied;
 mod check;
 mod cleanup;
 mod mend;
 mod retention;
 mod upload;
 
+pub(super) use applied::AppliedTier;
+
+use super::cut::LogCut;
 use super::{FetchWaiter, Partition, RoleState, State};
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::env::throttle::Throttle;
 use crate::error::ServeError;
+use align::{Aligner, Step};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -167,19 +172,9 @@ pub(super) fn log_config(settings: &TopicSettings) -> LogConfig {
 impl State {
     /// The log start that clients see, given the start of the local log.
     pub(super) fn log_start(&self, local_start: Offset) -> Offset {
-        match &self.remote {
-            // The local start comes from a leader, and may have passed uploads that this image still lacks.
-            Some(remote) if !matches!(self.role, RoleState::Leader(_)) => remote.log_start,
-            _ => self.log_start_as_leader(local_start),
-        }
-    }
-
-    /// The log start of a replica that leads or is about to. Its image has every run below its local start.
-    pub(super) fn log_start_as_leader(&self, local_start: Offset) -> Offset {
-        match &self.remote {
-            Some(remote) if remote.runs.is_empty() => remote.log_start.max(local_start),
-            Some(remote) => remote.log_start,
-            None => local_start,
+        match self.role {
+            RoleState::Leader(_) => self.tier.log_start_as_leader(local_start),
+            RoleState::Follower(_) | RoleState::Idle => self.tier.log_start_as_follower(local_start),
         }
     }
 
@@ -189,13 +184,13 @@ impl State {
     }
 }
 
+/// The partition's side: only these methods see its state. First the steps of its events, then the requests that it
+/// passes on to the leader's task, then the operations that the tasks use.
 impl Partition {
     /// Takes the remote log from a new image, before the role changes.
     pub(super) fn apply_remote(&self, state: &mut State, image: &Image) {
-        let start = |state: &State| state.remote.as_ref().map(|remote| remote.log_start);
-        let before = start(state);
-        state.remote = image.remote_log(self.tp).cloned();
-        if start(state) != before {
+        let has_new_start = state.tier.apply(image.remote_log(self.tp).cloned());
+        if has_new_start {
             state.waiters.wake_all();
             if let Some(leader) = state.tier_leader() {
                 leader.cleanup_due.notify_one();
@@ -203,96 +198,31 @@ impl Partition {
         }
     }
 
+    /// Begins the next step of [`align`], if one is due before this replica leads in `epoch`. The image is applied
+    /// again after it.
+    pub(super) fn begin_aligning(&self, state: &mut State, epoch: LeaderEpoch) -> bool {
+        let Some(remote) = state.tier.remote().cloned() else { return false };
+        let Some(step) = Step::due(&remote, &self.log, state.rewind.agreed()) else { return false };
+        let Some(cut) = LogCut::begin(self, &mut state.cut) else { return false };
+        crate::env::spawn(Aligner::new(cut, remote, epoch).carry_out(step));
+        true
+    }
+
     /// Starts, wakes or ends the leader's task, after an image was applied.
     pub(super) fn tend_tier(&self, state: &mut State, image: &Image) {
-        let tier = state.remote.as_ref().map(|remote| remote.tier);
+        let tier = state.tier.remote().map(|remote| remote.tier);
         let RoleState::Leader(leading) = &mut state.role else { return };
         leading.tier.take_if(|task| Some(task.tier) != tier);
         // A leadership has one task for each tier: a second one would use the names of runs again.
         if let Some(task) = &leading.tier {
-            return task.leader.upgrade().map_or((), |leader| leader.upload_due.wake());
-        }
-        let (Some(tier), Some(partition)) = (tier, self.this.upgrade()) else { return };
-        // Epochs repeat if an older copy of the cluster's data is put back. The time makes the later runs sort last.
-        let time_ms = self.context.clock.wall_ms().clamp(0, 1 << 43) as u64;
-        let number = (time_ms << 20) | (self.context.random_u64() >> 44);
-        let leader = Arc::new(TierLeader {
-            partition,
-            epoch: leading.core.epoch(),
-            dir: self.context.remote.dir(image, self.tp, tier),
-            progress: Mutex::new(Progress { run_numbers: number..number, ..Progress::default() }),
-            upload_due: FetchWaiter::new(),
-            retention_due: Notify::new(),
-            cleanup_due: Notify::new(),
-            check_due: Notify::new(),
-            checking: Default::default(),
-        });
-        let stop = CancellationToken::new();
-        leading.tier =
-            Some(TierTask { tier, leader: Arc::downgrade(&leader), _stop: stop.clone().drop_guard() });
-        crate::env::spawn(async move {
-            // Each loop returns only when the leadership is over.
-            tokio::select! {
-                biased;
-                () = stop.cancelled() => {}
-                () = leader.upload() => {}
-                () = leader.retain() => {}
-                () = leader.clean_up() => {}
-                () = leader.keep_checking() => {}
+            if let Some(leader) = task.leader.upgrade() {
+                leader.upload_due.wake();
             }
-        });
-    }
-
-    /// The agreed end of the records in the bucket; 0 unless the topic is tiered. Locks the state.
-    pub(super) fn remote_end(&self) -> Offset {
-        self.state.lock().remote.as_ref().map_or(Offset::ZERO, |remote| remote.end())
-    }
-
-    /// Lets the leader of a tiered partition apply its retention.
-    pub fn check_tiers(&self) {
-        if let Some(leader) = self.state.lock().tier_leader() {
-            leader.retention_due.notify_one();
+        } else if let Some(tier) = tier
+            && let Some(partition) = self.this.upgrade()
+        {
+            leading.tier = Some(TierTask::start(partition, leading.core.epoch(), tier, image));
         }
-    }
-
-    /// Returns the state of uploads and local retention; `None` unless this replica leads a tiered partition.
-    pub fn tier_status(&self) -> Option<TierStatus> {
-        let leader = self.state.lock().tier_leader()?;
-        let view = leader.view()?;
-        let backlog_bytes = self.log.bytes_from(view.remote.end());
-        let holes = leader.holes(&view);
-        let damage = holes.first().map(|hole| match hole.object {
-            Some((name, _)) => format!("{} in the bucket is damaged", leader.dir.object(hole.run, &name)),
-            None => {
-                let offset = hole.offsets.start;
-                let path = leader.dir.run(hole.run);
-                format!("the bucket lacks the object with offset {offset} in {path}")
-            }
-        });
-        let adjacent = holes.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
-        let missing = adjacent.map(|some| some[0].offsets.start..some[some.len() - 1].offsets.end).collect();
-        let upload_error = leader.upload_error();
-        let now_ms = self.context.now_ms();
-        let progress = leader.progress.lock();
-        Some(TierStatus {
-            local_start: self.log.log_start(),
-            backlog_bytes,
-            backlog_age_ms: progress.waiting_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
-            held_by: progress.held_by,
-            upload_error,
-            damage,
-            missing,
-            upkeep_error: progress.check_error.clone().or_else(|| progress.cleanup_error.clone()),
-        })
-    }
-
-    /// Whether uploads work, but are so far behind that a pull or a restore should wait for them.
-    pub fn uploads_are_behind(&self) -> bool {
-        let Some(leader) = self.state.lock().tier_leader() else { return false };
-        let max = BACKLOG_OBJECTS_MAX * self.context.remote.sizes.object_bytes as u64;
-        let is_uploading = leader.progress.lock().is_uploading;
-        is_uploading
-            && self.tier_status().is_some_and(|it| it.upload_error.is_none() && it.backlog_bytes > max)
     }
 
     /// Refuses an append while uploads fail and the disk is nearly full, so that other topics keep the
@@ -303,6 +233,99 @@ impl Partition {
             if disk.sample.free_bytes < disk.monitor.leads_above_bytes(&disk.sample) {
                 return Err(ServeError::StorageFull);
             }
+        }
+        Ok(())
+    }
+
+    /// Asks the leader of a tiered partition to raise the log start to `to` soon.
+    pub(super) fn request_trim(&self, state: &State, to: Offset) {
+        if let Some(leader) = state.tier_leader() {
+            leader.request_trim(to);
+        }
+    }
+
+    /// Lets the leader of a tiered partition apply its retention.
+    pub fn check_tiers(&self) {
+        if let Some(leader) = self.tier_leader() {
+            leader.retention_due.notify_one();
+        }
+    }
+
+    /// Returns the state of uploads and local retention; `None` unless this replica leads a tiered partition.
+    pub fn tier_status(&self) -> Option<TierStatus> {
+        self.tier_leader()?.status()
+    }
+
+    /// Whether uploads work, but are so far behind that a pull or a restore should wait for them.
+    pub fn uploads_are_behind(&self) -> bool {
+        self.tier_leader().is_some_and(|leader| leader.is_behind())
+    }
+
+    /// Lists the partition's objects now, so that [`Partition::tier_status`] has all holes. Does nothing unless this
+    /// replica leads a tiered partition.
+    pub async fn check_bucket(&self) -> Result<(), String> {
+        let Some(leader) = self.tier_leader() else { return Ok(()) };
+        leader.check_all_names().await
+    }
+
+    /// Has the object of a failed read checked, and returns the text for the reader.
+    pub(super) fn remote_read_failed(&self, offset: Offset, why: String) -> String {
+        let Some(leader) = self.tier_leader() else { return why };
+        leader.read_failed(offset, why)
+    }
+
+    /// Raises the log start of a tiered partition for a client, and returns it. `to` is at most the high
+    /// watermark.
+    pub(super) async fn delete_tiered_records(&self, to: Offset) -> Result<Offset, ServeError> {
+        let leader = self.tier_leader().ok_or(ServeError::OffsetNotAvailable)?;
+        leader.delete_records(to).await?;
+        Ok(self.clients_start())
+    }
+
+    /// Turns the holes within `ordered` that no disk can fill into gaps, and returns their offsets.
+    pub(super) async fn give_up_remote(
+        &self,
+        ordered: &[Range<Offset>],
+    ) -> Result<Vec<Range<Offset>>, String> {
+        let Some(leader) = self.tier_leader() else { return Ok(Vec::new()) };
+        leader.give_up(ordered).await
+    }
+
+    /// `None` unless this replica leads a tiered partition. Locks the state.
+    fn tier_leader(&self) -> Option<Arc<TierLeader>> {
+        self.state.lock().tier_leader()
+    }
+
+    /// The agreed end of the records in the bucket; 0 unless the topic is tiered. Locks the state.
+    pub(super) fn remote_end(&self) -> Offset {
+        self.state.lock().tier.remote().map_or(Offset::ZERO, |remote| remote.end())
+    }
+
+    /// See [`AppliedTier::log_start_as_leader`]. Locks the state.
+    fn log_start_as_leader(&self, local_start: Offset) -> Offset {
+        self.state.lock().tier.log_start_as_leader(local_start)
+    }
+
+    /// `None` once the leadership in `epoch` or the tier has ended. Locks the state.
+    fn tier_view(&self, epoch: LeaderEpoch, tier: TierId) -> Option<View> {
+        let now_ms = self.context.clock.trusted_ms();
+        let mut state = self.state.lock();
+        let high_watermark = self.leading(&mut state, Some(epoch)).ok()?.core.high_watermark();
+        let log = &state.settings.log;
+        Some(View {
+            remote: state.tier.remote().filter(|remote| remote.tier == tier)?.clone(),
+            settings: state.settings.tier?,
+            retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
+            bound: state.rewind.agreed().map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
+        })
+    }
+
+    /// Raises the local start, unless the leadership or the tier of `leader` has ended. Locks the state.
+    fn raise_local_start_for(&self, leader: &TierLeader, start: Offset) -> Result<(), ServeError> {
+        let mut state = self.state.lock();
+        let is_current = state.tier_leader().is_some_and(|current| std::ptr::eq(&*current, leader));
+        if is_current {
+            self.move_local_start(&mut state, start)?;
         }
         Ok(())
     }
@@ -320,19 +343,82 @@ impl Partition {
     }
 }
 
+impl TierTask {
+    fn start(partition: Arc<Partition>, epoch: LeaderEpoch, tier: TierId, image: &Image) -> Self {
+        let context = &partition.context;
+        // Epochs repeat if an older copy of the cluster's data is put back. The time makes the later runs sort last.
+        let time_ms = context.clock.wall_ms().clamp(0, 1 << 43) as u64;
+        let number = (time_ms << 20) | (context.random_u64() >> 44);
+        let dir = context.remote.dir(image, partition.tp, tier);
+        let leader = Arc::new(TierLeader {
+            partition,
+            epoch,
+            dir,
+            progress: Mutex::new(Progress { run_numbers: number..number, ..Progress::default() }),
+            upload_due: FetchWaiter::new(),
+            retention_due: Notify::new(),
+            cleanup_due: Notify::new(),
+            check_due: Notify::new(),
+            checking: Default::default(),
+        });
+        let stop = CancellationToken::new();
+        let task = TierTask { tier, leader: Arc::downgrade(&leader), _stop: stop.clone().drop_guard() };
+        crate::env::spawn(async move {
+            // Each loop returns only when the leadership is over.
+            tokio::select! {
+                biased;
+                () = stop.cancelled() => {}
+                () = leader.upload() => {}
+                () = leader.retain() => {}
+                () = leader.clean_up() => {}
+                () = leader.keep_checking() => {}
+            }
+        });
+        task
+    }
+}
+
 impl TierLeader {
+    fn status(&self) -> Option<TierStatus> {
+        let view = self.view()?;
+        let backlog_bytes = self.partition.log.bytes_from(view.remote.end());
+        let holes = self.holes(&view);
+        let damage = holes.first().map(|hole| match hole.object {
+            Some((name, _)) => format!("{} in the bucket is damaged", self.dir.object(hole.run, &name)),
+            None => {
+                let offset = hole.offsets.start;
+                let path = self.dir.run(hole.run);
+                format!("the bucket lacks the object with offset {offset} in {path}")
+            }
+        });
+        let adjacent = holes.chunk_by(|a, b| a.offsets.end == b.offsets.start).take(REPORTED_MAX);
+        let missing = adjacent.map(|some| some[0].offsets.start..some[some.len() - 1].offsets.end).collect();
+        let upload_error = self.upload_error();
+        let now_ms = self.partition.context.now_ms();
+        let progress = self.progress.lock();
+        Some(TierStatus {
+            local_start: self.partition.log.log_start(),
+            backlog_bytes,
+            backlog_age_ms: progress.waiting_since_ms.map_or(0, |since_ms| now_ms.saturating_sub(since_ms)),
+            held_by: progress.held_by,
+            upload_error,
+            damage,
+            missing,
+            upkeep_error: progress.check_error.clone().or_else(|| progress.cleanup_error.clone()),
+        })
+    }
+
+    fn is_behind(&self) -> bool {
+        if !self.progress.lock().is_uploading {
+            return false;
+        }
+        let max_bytes = BACKLOG_OBJECTS_MAX * self.partition.context.remote.sizes.object_bytes as u64;
+        self.status().is_some_and(|status| status.upload_error.is_none() && status.backlog_bytes > max_bytes)
+    }
+
     /// `None` once the leadership or the tier has ended.
     fn view(&self) -> Option<View> {
-        let now_ms = self.partition.context.clock.trusted_ms();
-        let mut state = self.partition.state.lock();
-        let high_watermark = self.partition.leading(&mut state, Some(self.epoch)).ok()?.core.high_watermark();
-        let log = &state.settings.log;
-        Some(View {
-            remote: state.remote.clone().filter(|remote| remote.tier == self.dir.tier)?,
-            settings: state.settings.tier?,
-            retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
-            bound: state.rewind.agreed().map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
-        })
+        self.partition.tier_view(self.epoch, self.dir.tier)
     }
 
     /// Like [`Self::view`], after a majority has confirmed the leadership and the tier.

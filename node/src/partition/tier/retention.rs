@@ -4,7 +4,6 @@
 use super::cleanup::{missing, objects_of};
 use super::{TierLeader, View};
 use crate::error::ServeError;
-use crate::partition::{Partition, State};
 use std::time::Duration;
 use strandline_bucket::ObjectName;
 use strandline_core::tier::Retention;
@@ -22,32 +21,26 @@ struct FirstObject {
     object: (ObjectName, u64),
 }
 
-impl Partition {
-    /// Raises the log start of a tiered partition for a client, and returns it. `to` is at most the high
-    /// watermark.
-    pub(in crate::partition) async fn delete_tiered_records(&self, to: Offset) -> Result<Offset, ServeError> {
-        let leader = self.state.lock().tier_leader().ok_or(ServeError::OffsetNotAvailable)?;
-        let view = leader.view().filter(|view| to <= view.bound).ok_or(ServeError::OffsetNotAvailable)?;
+impl TierLeader {
+    /// Raises the log start for a client. `to` is at most the high watermark.
+    pub(super) async fn delete_records(&self, to: Offset) -> Result<(), ServeError> {
+        let view = self.view().filter(|view| to <= view.bound).ok_or(ServeError::OffsetNotAvailable)?;
         if to > view.remote.log_start {
-            let trimmed = leader.trim_because(to, None, "a client's request (DeleteRecords)").await;
-            self.still_leads(leader.epoch)?;
+            let trimmed = self.trim_because(to, None, "a client's request (DeleteRecords)").await;
+            self.partition.still_leads(self.epoch)?;
             trimmed?;
             // It corrects the size of the first run.
-            leader.retention_due.notify_one();
+            self.retention_due.notify_one();
         }
-        Ok(self.state.lock().log_start(self.log.log_start()))
+        Ok(())
     }
 
-    /// Asks the leader of a tiered partition to raise the log start to `to` soon.
-    pub(in crate::partition) fn request_trim(&self, state: &State, to: Offset) {
-        if let Some(leader) = state.tier_leader() {
-            leader.progress.lock().wanted_start = Some(to);
-            leader.retention_due.notify_one();
-        }
+    /// Lets the next pass of retention raise the log start to `to`.
+    pub(super) fn request_trim(&self, to: Offset) {
+        self.progress.lock().wanted_start = Some(to);
+        self.retention_due.notify_one();
     }
-}
 
-impl TierLeader {
     /// Makes a pass of retention whenever one is due, until the leadership ends.
     pub(super) async fn retain(&self) {
         let mut first = None;
@@ -154,7 +147,7 @@ impl TierLeader {
 
     /// Trims, and leaves a line in the node's log.
     async fn trim_because(&self, start: Offset, first: Option<Run>, rule: &str) -> Result<(), ServeError> {
-        let before = self.partition.state.lock().log_start(self.partition.log.log_start());
+        let before = self.partition.clients_start();
         self.trim(start, first).await?;
         if before < start {
             let records = RecordSpan { offsets: before..start, first_ms: None, last_ms: None };
@@ -218,9 +211,7 @@ impl TierLeader {
     }
 
     fn raise_local_start(&self, start: Offset) {
-        let mut state = self.partition.state.lock();
-        let is_current = state.tier_leader().is_some_and(|leader| std::ptr::eq(&*leader, self));
-        if is_current && let Err(error) = self.partition.move_local_start(&mut state, start) {
+        if let Err(error) = self.partition.raise_local_start_for(self, start) {
             tracing::debug!(partition = %self.dir.tp, %error, "cannot raise the local start");
         }
     }

@@ -45,6 +45,14 @@ struct OwnRun {
     objects: u32,
 }
 
+impl OwnRun {
+    /// Whether the object at `base` may join this run: all its objects were agreed as the `last` run, and it has room.
+    fn continues_at(&self, base: Offset, last: Option<&Run>, objects_max: u32) -> bool {
+        let is_agreed = last.is_some_and(|last| last.name == self.name && last.end == self.end);
+        is_agreed && self.end == base && self.objects < objects_max
+    }
+}
+
 impl TierLeader {
     /// Uploads whatever is due, until the leadership ends.
     pub(super) async fn upload(&self) {
@@ -109,51 +117,62 @@ impl TierLeader {
         let after = view.remote.end();
         let base = self.next_offset(&view);
         if view.remote.runs.is_empty() && after < base {
-            return self.trim(base, None).await.map(|()| true).map_err(|error| error.to_string());
+            self.trim(base, None).await.map_err(|error| error.to_string())?;
+            return Ok(true);
         }
         let context = &self.partition.context;
-        let last = view.remote.runs.last();
         let sizes = context.remote.sizes;
         let began_ms = context.now_ms();
-        let is_agreed = |own: &OwnRun| last.is_some_and(|run| (run.name, run.end) == (own.name, own.end));
         let own = match *own_run {
-            Some(own) if is_agreed(&own) && own.end == base && own.objects < sizes.run_objects => own,
-            _ => {
-                let mut progress = self.progress.lock();
-                let number = progress.run_numbers.end;
-                progress.run_numbers.end += 1;
-                OwnRun { name: RunName { epoch: self.epoch, number, base }, end: base, objects: 0 }
-            }
+            Some(own) if own.continues_at(base, view.remote.runs.last(), sizes.run_objects) => own,
+            _ => self.begin_run(base),
         };
-        let objects =
-            self.read_objects(base..view.bound, sizes.run_objects - own.objects, &mut turns).await?;
+        let room = sizes.run_objects - own.objects;
+        let objects = self.read_objects(base..view.bound, room, &mut turns).await?;
+        let Some(run) = summary(own.name, &objects) else { return Ok(false) };
         // In another role, the log may have been truncated during the read.
-        let Some(run) = summary(own.name, &objects).filter(|_| self.view().is_some()) else {
+        if self.view().is_none() {
             return Ok(false);
-        };
+        }
         *own_run = Some(OwnRun { end: run.end, objects: own.objects + run.objects, ..own });
         if !self.put_with_retries(own.name, &objects, after).await? {
             return Ok(false);
         }
         let epochs = objects.into_iter().flat_map(|object| object.epochs).collect();
-        let tp = self.dir.tp;
-        let tier = self.dir.tier;
-        let leader_epoch = self.epoch;
-        let command = TierCommand::AddRemote { tp, tier, leader_epoch, after, run, epochs };
-        // The next run may begin only when this command can no longer take effect: a restore lets it replace
-        // this one.
-        while let Err(error) = self.partition.agree(command.clone()).await {
-            if matches!(error, ServeError::Rejected(_)) {
-                return Ok(false);
-            }
-            self.progress.lock().upload_error =
-                Some(format!("cannot record an upload in the metadata: {error}"));
-            sleep(RETRY_PAUSE).await;
+        if !self.add_remote(after, run, epochs).await {
+            return Ok(false);
         }
-        if self.partition.log.uploadable(run.end, view.bound).bytes < sizes.object_bytes as u64 {
+        let backlog = self.partition.log.uploadable(run.end, view.bound);
+        if backlog.bytes < sizes.object_bytes as u64 {
             self.progress.lock().waiting_since_ms = Some(began_ms);
         }
         Ok(true)
+    }
+
+    fn begin_run(&self, base: Offset) -> OwnRun {
+        let mut progress = self.progress.lock();
+        let number = progress.run_numbers.end;
+        progress.run_numbers.end += 1;
+        OwnRun { name: RunName { epoch: self.epoch, number, base }, end: base, objects: 0 }
+    }
+
+    /// Proposes `AddRemote` until its outcome is known, and returns whether it was accepted. The next run may begin
+    /// only when this command can no longer take effect: a restore lets it replace this one.
+    async fn add_remote(&self, after: Offset, run: Run, epochs: Vec<(LeaderEpoch, Offset)>) -> bool {
+        let tp = self.dir.tp;
+        let tier = self.dir.tier;
+        let command = TierCommand::AddRemote { tp, tier, leader_epoch: self.epoch, after, run, epochs };
+        loop {
+            match self.partition.agree(command.clone()).await {
+                Ok(()) => return true,
+                Err(ServeError::Rejected(_)) => return false,
+                Err(error) => {
+                    let why = format!("cannot record an upload in the metadata: {error}");
+                    self.progress.lock().upload_error = Some(why);
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
     }
 
     /// Reads up to `max` consecutive objects within `offsets`, and takes a turn for each one after the first.
@@ -318,4 +337,23 @@ fn read_object(
     let content =
         encode(contents, sizes.block_bytes).map_err(|damage| ReadError::Failed(damage.to_string()))?;
     Ok(Some(Object { name: ObjectName { base, end, max_timestamp_ms, age_time_ms }, content, epochs }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_continues_only_after_agreed_objects_without_a_gap_and_until_it_is_full() {
+        let name = RunName { epoch: LeaderEpoch(1), number: 7, base: Offset(0) };
+        let own = OwnRun { name, end: Offset(20), objects: 2 };
+        let agreed = Run { name, end: Offset(20), objects: 2, bytes: 2, max_timestamp_ms: 0, age_time_ms: 0 };
+        assert!(own.continues_at(Offset(20), Some(&agreed), 3));
+        assert!(!own.continues_at(Offset(20), Some(&agreed), 2));
+        assert!(!own.continues_at(Offset(25), Some(&agreed), 3));
+        assert!(!own.continues_at(Offset(20), None, 3));
+
+        let without_the_last_object = Run { end: Offset(10), objects: 1, ..agreed };
+        assert!(!own.continues_at(Offset(10), Some(&without_the_last_object), 3));
+    }
 }
