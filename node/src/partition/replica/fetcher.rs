@@ -15,10 +15,11 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use strandline_record::{BrokerId, PartitionId, TopicId, TopicPartition};
+use strandline_raft::io::BoxedIo;
+use strandline_record::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_storage::lock::Mutex;
 use strandline_wire::peer::{ReplicaData, ReplicaDataPartition, ReplicaFetch, ReplicaFetchPartition};
-use tokio::io::{AsyncRead, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWriteExt, ReadHalf};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use uuid::Uuid;
@@ -129,6 +130,24 @@ struct State {
     stopped: BTreeSet<TopicPartition>,
 }
 
+impl State {
+    /// Whether requests wait for a short pause, or for the limit on copying.
+    fn has_paused_requests(&self) -> bool {
+        !self.later.is_empty() || !self.delayed.is_empty()
+    }
+
+    fn end_short_pause(&mut self, context: &Context) {
+        self.dirty.extend(std::mem::take(&mut self.later));
+        if context.copying.receiving.pause().is_none() {
+            self.dirty.extend(std::mem::take(&mut self.delayed));
+        }
+    }
+
+    fn end_long_pause(&mut self) {
+        self.dirty.extend(std::mem::take(&mut self.much_later));
+    }
+}
+
 impl Fetcher {
     fn attach(&self, partition: Arc<Partition>) {
         let mut state = self.state.lock();
@@ -222,6 +241,56 @@ impl Fetcher {
     /// Runs one stream until it breaks or this broker has registered again.
     async fn stream(&self, context: &Arc<Context>) -> io::Result<()> {
         let Some(epoch) = context.broker_epoch() else { return Ok(()) };
+        let (mut reader, sender) = self.open(context, epoch).await?;
+        let sender = Arc::new(tokio::sync::Mutex::new(sender));
+        *self.sender.lock() = Arc::downgrade(&sender);
+        let mut much_later = every(ASK_MUCH_LATER);
+        let mut later = every(ASK_LATER);
+        let mut sent = Instant::now();
+        let mut heard = Instant::now();
+        loop {
+            if context.broker_epoch() != Some(epoch) {
+                return Ok(()); // The leader must see requests under the new epoch.
+            }
+            let has_paused_requests = self.state.lock().has_paused_requests();
+            tokio::select! {
+                biased;
+                // First, because a busy stream always has data.
+                _ = later.tick(), if has_paused_requests => self.state.lock().end_short_pause(context),
+                data = receive(&mut reader) => {
+                    heard = Instant::now();
+                    self.take_in(context, data?)?;
+                }
+                () = self.notify.notified() => {}
+                // On a silent stream this also notices that the broker has registered again.
+                _ = much_later.tick() => {
+                    if heard.elapsed() > SILENCE {
+                        return Err(timed_out("nothing was heard from the leader's broker"));
+                    }
+                    self.state.lock().end_long_pause();
+                }
+            }
+            while is_journal_behind(context) && sent.elapsed() < KEEP_ALIVE {
+                tokio::time::sleep(JOURNAL_PAUSE).await;
+                heard = Instant::now();
+            }
+            // Held from the gathering on, so that messages are sent in the order of their content.
+            let mut sender = sender.lock().await;
+            let partitions = if is_journal_behind(context) { Vec::new() } else { self.gather() };
+            if !partitions.is_empty() || sent.elapsed() >= KEEP_ALIVE {
+                sender.queue(partitions);
+                sent = Instant::now();
+            }
+            within(SEND_DEADLINE, "the leader's broker does not read", sender.flush()).await?;
+        }
+    }
+
+    /// Connects to the leader, sends the first requests, and takes in its first message.
+    async fn open(
+        &self,
+        context: &Context,
+        epoch: BrokerEpoch,
+    ) -> io::Result<(FrameReader<ReadHalf<BoxedIo>>, Sender)> {
         let addr = context
             .image()
             .broker(self.leader)
@@ -234,7 +303,7 @@ impl Fetcher {
         // All partitions ask again on a new stream.
         self.state.lock().delayed.clear();
         let opening = Instant::now();
-        let open = async {
+        let exchange = async {
             io.write_all(&PREFACE).await?;
             let (read, write) = tokio::io::split(io);
             let mut reader = FrameReader::new(read, LIMITS);
@@ -244,68 +313,11 @@ impl Fetcher {
             let opened = receive(&mut reader).await?;
             Ok::<_, io::Error>((reader, writer, opened))
         };
-        let (mut reader, writer, opened) =
-            within(OPEN_DEADLINE, "the leader's broker did not open the stream", open).await?;
+        let (reader, writer, opened) =
+            within(OPEN_DEADLINE, "the leader's broker did not open the stream", exchange).await?;
         self.round_trip_ms.store(opening.elapsed().as_millis() as u64, Ordering::Relaxed);
         self.take_in(context, opened)?;
-        let sender = Arc::new(tokio::sync::Mutex::new(Sender::new(writer, blank)));
-        *self.sender.lock() = Arc::downgrade(&sender);
-        let mut much_later = every(ASK_MUCH_LATER);
-        let mut later = every(ASK_LATER);
-        let mut sent = Instant::now();
-        let mut heard = Instant::now();
-        loop {
-            if context.broker_epoch() != Some(epoch) {
-                return Ok(()); // The leader must see requests under the new epoch.
-            }
-            let waiting = {
-                let state = self.state.lock();
-                !state.later.is_empty() || !state.delayed.is_empty()
-            };
-            tokio::select! {
-                biased;
-                // First, because a busy stream always has data.
-                _ = later.tick(), if waiting => {
-                    let mut state = self.state.lock();
-                    let again = std::mem::take(&mut state.later);
-                    state.dirty.extend(again);
-                    if context.copying.receiving.pause().is_none() {
-                        let again = std::mem::take(&mut state.delayed);
-                        state.dirty.extend(again);
-                    }
-                }
-                data = receive(&mut reader) => {
-                    heard = Instant::now();
-                    self.take_in(context, data?)?;
-                }
-                () = self.notify.notified() => {}
-                // On a silent stream this also notices that the broker has registered again.
-                _ = much_later.tick() => {
-                    if heard.elapsed() > SILENCE {
-                        return Err(timed_out("nothing was heard from the leader's broker"));
-                    }
-                    let mut state = self.state.lock();
-                    let again = std::mem::take(&mut state.much_later);
-                    state.dirty.extend(again);
-                }
-            }
-            // While the disk is behind, nothing is requested and nothing is read. If it does not answer at all, the
-            // partitions request nothing themselves, and the leader must be told.
-            let behind =
-                || !context.disk.is_stalled() && context.store.journal_pending_bytes() > MAX_PENDING_BYTES;
-            while behind() && sent.elapsed() < KEEP_ALIVE {
-                tokio::time::sleep(JOURNAL_PAUSE).await;
-                heard = Instant::now();
-            }
-            // Held from the gathering on, so that messages are sent in the order of their content.
-            let mut sender = sender.lock().await;
-            let partitions = if behind() { Vec::new() } else { self.gather() };
-            if !partitions.is_empty() || sent.elapsed() >= KEEP_ALIVE {
-                sender.queue(partitions);
-                sent = Instant::now();
-            }
-            within(SEND_DEADLINE, "the leader's broker does not read", sender.flush()).await?;
-        }
+        Ok((reader, Sender::new(writer, blank)))
     }
 
     /// Hands each partition its response.
@@ -390,6 +402,12 @@ impl Fetcher {
         });
         stops.chain(dirty.iter().filter_map(|partition| partition.next_request(self.leader))).collect()
     }
+}
+
+/// Whether nothing may be requested or read until the disk has caught up. If it does not answer at all, the partitions
+/// request nothing themselves, and the leader must be told.
+fn is_journal_behind(context: &Context) -> bool {
+    !context.disk.is_stalled() && context.store.journal_pending_bytes() > MAX_PENDING_BYTES
 }
 
 /// A message from the leader's broker: the responses, and their batches back to back.

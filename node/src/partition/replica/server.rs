@@ -198,40 +198,47 @@ impl Data {
         self.limit().spend(sent, size.saturating_sub(before));
     }
 
+    /// Waits for the next message, and returns its head and its batches. Cancel safe.
     async fn next(&mut self) -> (ReplicaData, Vec<Bytes>) {
         loop {
             if self.turns.is_empty() && self.answers.is_empty() {
                 self.wait().await;
             }
-            let image = self.broker.context().image();
             let mut partitions = std::mem::take(&mut self.answers);
             let mut batches = Vec::new();
-            let mut bytes = 0;
-            let broker = self.broker.clone();
-            let limit = &broker.context().copying.sending;
-            self.turns.begin_message(limit);
-            while bytes < MAX_MESSAGE_BYTES {
-                let Some(tp) = self.turns.next(limit) else { break };
-                let room = MAX_PARTITION_BYTES.min(MAX_MESSAGE_BYTES - bytes);
-                let Some(partition) = broker.partition(tp) else { continue };
-                let copies = super::copies(&image, tp, self.session.broker);
-                if copies && limit.pause().is_some() && partition.may_delay_copy(&image, &self.session) {
-                    self.turns.delay(tp);
-                    continue;
-                }
-                if let Some((answer, read)) = partition.take_replica_data(&self.session, room) {
-                    bytes += answer.batch_bytes as usize;
-                    match copies {
-                        true => self.count_copied(tp, partition.size_and_lag().0, answer.batch_bytes.into()),
-                        false => drop(self.copied.remove(&tp)),
-                    }
-                    partitions.push(answer);
-                    batches.extend(read);
-                }
-            }
+            self.add_ready_partitions(&mut partitions, &mut batches);
             if !partitions.is_empty() {
                 return (ReplicaData { partitions, ..Default::default() }, batches);
             }
+        }
+    }
+
+    /// Adds the responses and batches of the ready partitions to a message, in turns, until it is full.
+    fn add_ready_partitions(&mut self, partitions: &mut Vec<ReplicaDataPartition>, batches: &mut Vec<Bytes>) {
+        let broker = self.broker.clone();
+        let image = broker.context().image();
+        let limit = &broker.context().copying.sending;
+        self.turns.begin_message(limit);
+        let mut bytes = 0;
+        while bytes < MAX_MESSAGE_BYTES {
+            let Some(tp) = self.turns.next(limit) else { break };
+            let Some(partition) = broker.partition(tp) else { continue };
+            let copies = super::copies(&image, tp, self.session.broker);
+            if copies && limit.pause().is_some() && partition.may_delay_copy(&image, &self.session) {
+                self.turns.delay(tp);
+                continue;
+            }
+            let room = MAX_PARTITION_BYTES.min(MAX_MESSAGE_BYTES - bytes);
+            let Some((answer, read)) = partition.take_replica_data(&self.session, room) else { continue };
+            bytes += answer.batch_bytes as usize;
+            if copies {
+                let (log_bytes, _) = partition.size_and_lag();
+                self.count_copied(tp, log_bytes, answer.batch_bytes.into());
+            } else {
+                self.copied.remove(&tp);
+            }
+            partitions.push(answer);
+            batches.extend(read);
         }
     }
 }
