@@ -11,7 +11,8 @@ use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use futures::future::try_join_all;
 use std::time::Duration;
-use strandline_metadata::{Image, MetadataVersion, Rejection};
+use strandline_metadata::version::RANGE_REPAIR_SINCE;
+use strandline_metadata::{Image, Rejection};
 use strandline_record::{BrokerId, Offset, TopicPartition};
 use strandline_storage::ReadError;
 use strandline_wire::peer::{LostOffsets, RepairRangesReply, RepairRangesRequest};
@@ -34,7 +35,7 @@ pub async fn accept_loss(
 ) -> Result<AcceptLossResponse, ServeError> {
     let refused = |why: String| ServeError::Rejected(Rejection::Invalid(why));
     let image = &*context.image();
-    if image.metadata_version < MetadataVersion::V12 {
+    if image.metadata_version < RANGE_REPAIR_SINCE {
         let why = "this needs metadata version 12; run `strandline cluster upgrade` when all nodes run this release";
         return Err(refused(why.to_owned()));
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 use strandline_core::partition::Leader;
-use strandline_metadata::{Image, MetadataVersion, Partition as Agreed};
+use strandline_metadata::version::RANGE_REPAIR_SINCE;
+use strandline_metadata::{Image, Partition as Agreed};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::peer::read_range_reply::Outcome;
 
@@ -135,7 +136,7 @@ impl<'a> Survey<'a> {
         if is_above_high_watermark && self.was_never_replicated(part) {
             return Some("they were never acknowledged, and followers wait for them");
         }
-        if newest.metadata_version < MetadataVersion::V12 && self.has_member_of_older_release() {
+        if newest.metadata_version < RANGE_REPAIR_SINCE && self.has_member_of_older_release() {
             return Some("the replicas that have them run an older release");
         }
         None

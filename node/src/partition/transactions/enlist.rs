@@ -11,7 +11,8 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::transactions::{ProducerIdentity, TransactionRejection, check_transactional_id};
-use strandline_metadata::{Command, MetadataVersion, Rejection, Response};
+use strandline_metadata::version::TRANSACTIONS_SINCE;
+use strandline_metadata::{Command, Rejection, Response};
 use strandline_record::{BatchHeader, TopicPartition};
 
 /// Longest time for which a request, and with it its connection, waits for Raft.
@@ -95,7 +96,7 @@ impl Enlistment {
     ) -> Result<(), ServeError> {
         check_transactional_id(&self.id).map_err(ServeError::InvalidRequest)?;
         let unverified = |error: ServeError| ServeError::TransactionUnverified(error.to_string());
-        let is_available = || context.image().metadata_version >= MetadataVersion::V6;
+        let is_available = || context.image().metadata_version >= TRANSACTIONS_SINCE;
         // An older client has added the partitions at another node, whose image may be ahead of this one.
         if self.flow == TransactionFlow::Explicit || !is_available() {
             context.metadata.linearize().await.map_err(unverified)?;

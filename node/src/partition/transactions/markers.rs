@@ -6,7 +6,8 @@ use crate::error::ServeError;
 use strandline_core::partition::transactions::{
     LoggedProducer, MarkerState, marker_state, sweep, sweep_after_election,
 };
-use strandline_metadata::{Image, MetadataVersion};
+use strandline_metadata::Image;
+use strandline_metadata::version::ABORT_AFTER_ELECTION_SINCE;
 use strandline_record::{Marker, Offset, ProducerEpoch, ProducerId};
 
 impl TransactionWriter<'_> {
@@ -101,7 +102,7 @@ impl TransactionWriter<'_> {
     /// Whether a record was written before an unclean election that has aborted the partition's open transactions.
     fn precedes_unclean_election(&self, image: &Image, offset: Offset) -> bool {
         let Some(agreed) = image.partition(self.partition.tp) else { return false };
-        let has_aborted = agreed.unclean_epoch.0 > 0 && image.metadata_version >= MetadataVersion::V8;
+        let has_aborted = agreed.unclean_epoch.0 > 0 && image.metadata_version >= ABORT_AFTER_ELECTION_SINCE;
         has_aborted && self.partition.log.epoch_at(offset).is_some_and(|epoch| epoch < agreed.unclean_epoch)
     }
 
