@@ -37,7 +37,7 @@ const IMPLICIT_FLOW: i16 = 12;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A partition of the response.
-struct Place {
+struct ResponsePartition {
     topic: TopicName,
     id: Uuid,
     partition: i32,
@@ -46,6 +46,16 @@ struct Place {
 
 /// Result of one partition: an error code from before the append, or the result of the append.
 type PartitionOutcome = Result<ProduceResult, i16>;
+
+/// The front's decision about the batch for one partition.
+enum Routing {
+    /// The batch goes to this partition's log.
+    Append(TopicPartition),
+    /// The response has only this error code.
+    Refuse(i16),
+    /// No topic has the name. The response explains that in words too.
+    UnknownTopic,
+}
 
 pub async fn start(call: Call, overdraft: &mut Overdraft) -> Result<(Pending, Duration), Refusal> {
     let began = Instant::now();
@@ -73,7 +83,7 @@ pub async fn start(call: Call, overdraft: &mut Overdraft) -> Result<(Pending, Du
     let (settled, settling) = oneshot::channel();
     let answers = request.acks != 0;
     call.context().meters.kafka.produce.throttle(throttled);
-    let finish = move |call: &Call, places: Vec<Place>, results: Vec<PartitionOutcome>| {
+    let finish = move |call: &Call, places: Vec<ResponsePartition>, results: Vec<PartitionOutcome>| {
         count(call, &places, &results);
         span.produced(results.iter().filter_map(|settling| settling.as_ref().ok()));
         call.context().meters.kafka.produce.took.record(began.elapsed());
@@ -116,7 +126,7 @@ async fn begin(
     call: Call,
     request: ProduceRequest,
     over_quota: Option<ServeError>,
-    finish: impl FnOnce(&Call, Vec<Place>, Vec<PartitionOutcome>) + Send + 'static,
+    finish: impl FnOnce(&Call, Vec<ResponsePartition>, Vec<PartitionOutcome>) + Send + 'static,
 ) {
     let acks = match request.acks {
         -1 => Ok(Acks::All),
@@ -140,25 +150,29 @@ async fn begin(
         let may_write = name.is_empty() || call.rights.may_write(&call.context().access, name);
         for data in topic.partition_data {
             let records = data.records.unwrap_or_default();
-            let checked = match (refused, known) {
-                (Some(code), _) => Err(Err(code)),
-                (None, _) if !may_write => Err(Err(TopicAuthorizationFailed.code())),
-                (None, None) if !topic.topic_id.is_nil() => Err(Err(UnknownTopicId.code())),
-                (None, None) => Err(Ok(Err(ServeError::UnknownPartition))),
+            let routing = match (refused, known) {
+                (Some(code), _) => Routing::Refuse(code),
+                (None, _) if !may_write => Routing::Refuse(TopicAuthorizationFailed.code()),
+                (None, None) if !topic.topic_id.is_nil() => Routing::Refuse(UnknownTopicId.code()),
+                (None, None) => Routing::UnknownTopic,
                 (None, Some(known)) => match check(&records, call.version) {
-                    Err(code) => Err(Err(code)),
-                    Ok(()) => Ok(TopicPartition { topic: known.id, partition: PartitionId(data.index) }),
+                    Err(code) => Routing::Refuse(code),
+                    Ok(()) => Routing::Append(TopicPartition {
+                        topic: known.id,
+                        partition: PartitionId(data.index),
+                    }),
                 },
             };
-            places.push(Place {
+            places.push(ResponsePartition {
                 topic: topic.name.clone(),
                 id: topic.topic_id,
                 partition: data.index,
                 sent: Sent::of(&records),
             });
-            match checked {
-                Err(settling) => results.push(Some(settling)),
-                Ok(tp) => {
+            match routing {
+                Routing::Refuse(code) => results.push(Some(Err(code))),
+                Routing::UnknownTopic => results.push(Some(Ok(Err(ServeError::UnknownPartition)))),
+                Routing::Append(tp) => {
                     begun.push((tp, records));
                     results.push(None);
                 }
@@ -198,7 +212,7 @@ fn with_borrowed_batch((tp, batch): &(TopicPartition, Bytes)) -> (TopicPartition
     (*tp, batch)
 }
 
-fn count(call: &Call, places: &[Place], results: &[PartitionOutcome]) {
+fn count(call: &Call, places: &[ResponsePartition], results: &[PartitionOutcome]) {
     let meters = &call.context().meters.kafka;
     for (place, settling) in places.iter().zip(results) {
         match settling {
@@ -231,7 +245,7 @@ fn check(records: &Bytes, version: i16) -> Result<(), i16> {
 
 fn response(
     call: &Call,
-    places: Vec<Place>,
+    places: Vec<ResponsePartition>,
     results: Vec<PartitionOutcome>,
     throttled: Duration,
 ) -> ProduceResponse {
@@ -259,7 +273,7 @@ fn response(
 
 /// Returns the log start if the log has refused the batch. A producer can tell by it whether retention has removed its
 /// earlier batches (KIP-360).
-fn log_start_of_refusal(call: &Call, place: &Place, result: &PartitionOutcome) -> Option<i64> {
+fn log_start_of_refusal(call: &Call, place: &ResponsePartition, result: &PartitionOutcome) -> Option<i64> {
     use ServeError::{InvalidRecords, InvalidTimestamp, OutOfOrderSequence, ProducerFenced};
     let Ok(Err(OutOfOrderSequence(_) | ProducerFenced(_) | InvalidRecords(_) | InvalidTimestamp(_))) = result
     else {
