@@ -133,7 +133,7 @@ fn attempt<'a>(
                 None => Ok(answer),
                 Some(error) => Err(error.with_registry_code(answer.0.registry_code())),
             },
-            Ok(Err(status)) => Err(Error::from_status(&status, address)),
+            Ok(Err(status)) => Err(inner.explain_address(address, Error::from_status(&status, address))),
             Err(_) => Err(Error::new(
                 ErrorKind::Broker(ErrorCode::RequestTimedOut),
                 format!(

@@ -45,6 +45,7 @@ pub(crate) struct Health {
     doubted: Mutex<BTreeMap<Arc<str>, Instant>>,
     retries: Mutex<Option<Retries>>,
     pub(crate) fenced: crate::silence::FencedBrokers,
+    pub(crate) addresses: crate::advertised::Addresses,
 }
 
 /// A sequence of failed attempts.
@@ -95,11 +96,17 @@ impl Inner {
     /// Notes the outcome of a request to a broker; `None` is a timeout.
     pub(crate) fn observe<T>(&self, address: &str, outcome: Option<&Result<T, tonic::Status>>) {
         match outcome {
-            Some(Ok(_)) => self.note_response(),
+            Some(Ok(_)) => {
+                self.health.addresses.note_reached(address);
+                self.note_response();
+            }
             // A broker of this cluster sent this status, so the connection has not failed.
             Some(Err(status))
                 if std::error::Error::source(status).is_none()
-                    && !status.metadata().contains_key(CLUSTER_HEADER) => {}
+                    && !status.metadata().contains_key(CLUSTER_HEADER) =>
+            {
+                self.health.addresses.note_reached(address);
+            }
             _ => self.note_unreachable(address),
         }
     }
@@ -113,6 +120,9 @@ impl Inner {
     fn note_unreachable(&self, address: &str) {
         self.doubt(address);
         let known = self.known_addresses();
+        if known.iter().any(|advertised| **advertised == *address) {
+            self.suspect_address(address);
+        }
         let mut failed = self.health.failed.lock();
         failed.insert(address.into());
         if known.iter().chain(&self.options.bootstrap).all(|address| failed.contains(address)) {

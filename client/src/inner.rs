@@ -304,9 +304,11 @@ impl Inner {
     fn forget_old_channels(&self) {
         let metadata = self.metadata.lock();
         let bootstrap = &self.options.bootstrap;
-        self.pool.retain(|address| {
+        let is_in_use = |address: &str| {
             bootstrap.iter().any(|b| &**b == address) || metadata.brokers().any(|b| b.grpc == address)
-        });
+        };
+        self.pool.retain(is_in_use);
+        self.health.addresses.retain(is_in_use);
     }
 
     /// Refreshes the metadata of the topics in use and of `more`. Callers that arrive during a refresh share

@@ -2,6 +2,7 @@
 #![doc = include_str!("lib.md")]
 
 mod admin;
+mod advertised;
 #[doc(hidden)]
 pub mod backoff;
 mod call;

@@ -171,9 +171,13 @@ impl<K: Kind> BrokerStream<K> {
             inner.observe(&address, outcome.as_ref().ok());
             match outcome {
                 Ok(Ok(response)) => Ok(response.into_inner()),
-                Ok(Err(status)) => Err(Error::from_status(&status, &address)),
+                Ok(Err(status)) => {
+                    Err(inner.explain_address(&address, Error::from_status(&status, &address)))
+                }
                 Err(_) => {
-                    Err(Error::connection(format!("{address} did not open a stream within {timeout:?}")))
+                    let error =
+                        Error::connection(format!("{address} did not open a stream within {timeout:?}"));
+                    Err(inner.explain_address(&address, error))
                 }
             }
         });

@@ -5,7 +5,7 @@ use super::heartbeat::expire_session;
 use super::membership::{Cause, Partitions};
 use super::progress::AutoOffsetReset;
 use super::shared::Shared;
-use crate::error::{Error, ErrorCode, Result};
+use crate::error::{Error, ErrorCode, ErrorKind, Result};
 use crate::types::{TopicPartition, millis};
 use bytes::Bytes;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,8 +91,17 @@ pub(super) async fn join_and_sync(
         error = inner.until_given_up(&address) => return Err(join_failure(shared, group, &error)),
     };
     let joined = match outcome {
-        Ok(Ok(answer)) => answer.into_inner(),
-        Ok(Err(status)) => return Err(join_failure(shared, group, &Error::from_status(&status, &address))),
+        Ok(Ok(answer)) => {
+            inner.health.addresses.note_reached(&address);
+            answer.into_inner()
+        }
+        Ok(Err(status)) => {
+            let error = Error::from_status(&status, &address);
+            if *error.kind() == ErrorKind::Connection {
+                inner.suspect_address(&address);
+            }
+            return Err(join_failure(shared, group, &inner.explain_address(&address, error)));
+        }
         Err(_) => {
             let error =
                 Error::indeterminate(format!("{address} did not respond to a join within {patience:?}"));

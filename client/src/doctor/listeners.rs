@@ -9,13 +9,12 @@ use super::facts::Facts;
 use super::kinds::{ADDRESS_WRONG, LISTENER_MISSING};
 use crate::admin::Admin;
 use crate::admin::nodes::ListenerReport;
+use crate::advertised::{TLS_ALERT, ask_introduction};
 use crate::connection::is_loopback;
 use futures::StreamExt;
 use std::collections::BTreeMap;
-use std::io;
 use std::time::Duration;
-use strandline_wire::introduction::{self, Introduction, MAX_BYTES};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use strandline_wire::introduction::Introduction;
 
 /// Time for an address to answer.
 const TIMEOUT: Duration = Duration::from_secs(4);
@@ -124,11 +123,11 @@ async fn ask_listener(
 ) -> ((u64, String), Answer) {
     let address = &listener.advertised;
     let name = listener.name.clone();
-    let mut answer = match tokio::time::timeout(TIMEOUT, exchange(admin, address, cluster)).await {
+    let question = ask_introduction(&admin.client.inner, address, cluster);
+    let mut answer = match tokio::time::timeout(TIMEOUT, question).await {
         Ok(Ok(bytes)) => match Introduction::decode(&bytes) {
             Some(introduction) => Answer::Node(introduction),
-            // 21 begins an alert of TLS.
-            None if bytes.first() == Some(&21)
+            None if bytes.first() == Some(&TLS_ALERT)
                 || (listener.protocol == "http" && bytes.starts_with(b"HTTP/")) =>
             {
                 Answer::Proxy
@@ -147,18 +146,6 @@ async fn ask_listener(
         answer = Answer::Node(Introduction::Listener { node, name: name.clone() });
     }
     ((node, name), answer)
-}
-
-/// Sends the question, and returns the first bytes of the answer.
-async fn exchange(admin: &Admin, address: &str, cluster: &str) -> io::Result<Vec<u8>> {
-    let mut io = admin.client.inner.pool.open_plain(address).await?;
-    io.write_all(introduction::question(address, cluster).as_bytes()).await?;
-    io.flush().await?;
-    let mut io = io.take(MAX_BYTES as u64);
-    let mut answer = Vec::new();
-    // A reset after the answer does not count.
-    while !introduction::is_complete(&answer) && io.read_buf(&mut answer).await.is_ok_and(|read| read > 0) {}
-    Ok(answer)
 }
 
 /// Returns the findings, and the listeners that could not be checked from here.
@@ -188,6 +175,16 @@ pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<St
                     format!("leads to the listener {name} of node {node}")
                 }
                 Some(Answer::Node(_)) => "leads to another cluster".to_owned(),
+                // HTTP clients stay at the address that they were given. So the port may be unpublished, or published
+                // under another number, without harm.
+                Some(Answer::Missing(_)) if is_expected && listener.protocol == "http" => {
+                    unchecked.push(format!(
+                        "listener {name} of node {id}: {} does not lead to it from here; HTTP clients can use any address \
+                         that does",
+                        listener.advertised
+                    ));
+                    continue;
+                }
                 Some(Answer::Missing(why)) if is_expected => format!("does not lead to it from here ({why})"),
                 // It serves only its own machine.
                 None if is_loopback(&listener.bound) => continue,

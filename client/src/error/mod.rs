@@ -40,6 +40,7 @@ struct Inner {
     registry_code: u32,
     source: Option<Source>,
     abort_cause: Option<Error>,
+    is_advertised_address_unreachable: bool,
 }
 
 /// The broker to ask instead, as named by the broker that refused a request.
@@ -135,6 +136,7 @@ impl Error {
             registry_code: 0,
             source: None,
             abort_cause: None,
+            is_advertised_address_unreachable: false,
         }))
     }
 
@@ -242,6 +244,7 @@ impl Error {
         self.modify(|inner| {
             inner.message = format!("{}; last error: {}", inner.message, cause.message());
             inner.last_broker_error = cause.code();
+            inner.is_advertised_address_unreachable = cause.is_advertised_address_unreachable();
         })
     }
 
@@ -279,6 +282,14 @@ impl Error {
             inner.kind = ErrorKind::Indeterminate;
             inner.may_have_happened = true;
             inner.retriable = false;
+        })
+    }
+
+    /// Adds the explanation that the failed address is one that a node advertises.
+    pub(crate) fn with_unreachable_address(self, explanation: &str) -> Error {
+        self.modify(|inner| {
+            inner.message = format!("{}; {explanation}", inner.message);
+            inner.is_advertised_address_unreachable = true;
         })
     }
 
@@ -347,6 +358,13 @@ impl Error {
     /// Whether the cluster refused a write because the topic is a read-only copy of another cluster's.
     pub fn is_copied_topic(&self) -> bool {
         self.reason() == Some(Reason::CopiedTopic)
+    }
+
+    /// Whether a node runs, but cannot be reached from here at the address that it advertises. The message names the
+    /// node, the address and the remedy. See
+    /// [`Client::unreachable_advertised_address`](crate::Client::unreachable_advertised_address).
+    pub fn is_advertised_address_unreachable(&self) -> bool {
+        self.0.is_advertised_address_unreachable
     }
 
     /// Whether the same call may succeed later without any change. The client has already retried until its

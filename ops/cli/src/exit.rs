@@ -165,6 +165,8 @@ impl From<Error> for Failure {
         let exit = exit_of(&error);
         let failure = Failure::new(exit, &error);
         match exit {
+            // The cluster runs, and the message has the remedy.
+            Exit::Unreachable if error.is_advertised_address_unreachable() => failure,
             Exit::Unreachable if error.code().or(error.last_broker_error()).is_none() => failure.hint(
                 "start a cluster on this machine with `strandline dev`, or name the nodes of another one with \
                  --bootstrap or STRANDLINE_BOOTSTRAP",

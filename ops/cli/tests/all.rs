@@ -3,6 +3,7 @@
 
 mod accept_loss;
 mod access;
+mod advertised;
 mod backup;
 mod committed_reads;
 mod common;

@@ -199,3 +199,12 @@ fn the_doctor_finds_that_its_own_listener_is_not_reachable() {
     let (findings, _) = diagnose(&single.cli);
     assert!(findings.len() == 1 && findings[0].contains("Set advertise.grpc on node 1"), "{findings:?}");
 }
+
+#[test]
+fn the_doctor_accepts_an_http_port_that_is_not_published() {
+    let unpublished = address();
+    let single = Single::start(&["--listen-http", &address(), "--advertise-http", &unpublished]);
+    let (findings, unchecked) = diagnose(&single.cli);
+    assert!(findings.is_empty(), "{findings:?}");
+    assert!(unchecked.contains(&format!("listener HTTP of node 1: {unpublished}")), "{unchecked}");
+}

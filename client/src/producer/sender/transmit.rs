@@ -207,7 +207,13 @@ impl Sender {
                     self.client.inner.note_retry(&error);
                 }
                 for &slot in &self.active {
-                    self.queues[slot].last_error.get_or_insert_with(|| error.clone());
+                    let last_error = &mut self.queues[slot].last_error;
+                    // The explanation of a wrong address is known only after the first failure.
+                    let explains = error.is_advertised_address_unreachable()
+                        && last_error.as_ref().is_some_and(|last| last.code().is_none());
+                    if last_error.is_none() || explains {
+                        *last_error = Some(error.clone());
+                    }
                 }
             }
         }

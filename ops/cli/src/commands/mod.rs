@@ -39,6 +39,8 @@ use crate::output::Output;
 use crate::signals::Signals;
 use futures::future::LocalBoxFuture;
 use queue::QueueCommand;
+use std::collections::BTreeSet;
+use std::sync::Mutex;
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder};
 
@@ -147,7 +149,9 @@ fn name_bootstrap(error: impl Into<Failure>) -> Failure {
 /// Connects to the cluster that `--bootstrap` names.
 async fn connect(global: &Global) -> Result<Client, Failure> {
     let client = client(global)?.build().map_err(name_bootstrap)?;
-    tokio::spawn(explain_waits(client.clone(), Output { json: global.json }));
+    let out = Output { json: global.json };
+    tokio::spawn(explain_waits(client.clone(), out));
+    tokio::spawn(warn_of_advertised_address(client.clone(), out));
     match client.reach().await {
         Ok(()) => Ok(client),
         Err(error) => Err(Failure::from(error)
@@ -166,11 +170,31 @@ async fn explain_waits(client: Client, out: Output) {
     loop {
         tokio::time::sleep(SAY_AFTER / 10).await;
         let Some((since, error)) = client.retry_cause() else { continue };
+        if error.is_advertised_address_unreachable() {
+            // `warn_of_advertised_address` says that.
+            continue;
+        }
         let error = error.to_string();
         if since >= SAY_AFTER && error != said {
             out.remark(&format!("waiting, because this fails: {error}"));
             said = error;
             tokio::time::sleep(SAY_AGAIN_AFTER).await;
+        }
+    }
+}
+
+/// Says on standard error that a node advertises an address which cannot be reached, as soon as the client knows it.
+async fn warn_of_advertised_address(client: Client, out: Output) {
+    /// A command with several clients, such as `bench`, gives each warning once.
+    static SAID: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    loop {
+        tokio::time::sleep(SAY_AFTER / 10).await;
+        if let Some(explanation) = client.unreachable_advertised_address() {
+            let warning = format!("warning: {explanation}");
+            if SAID.lock().is_ok_and(|mut said| said.insert(explanation)) {
+                out.remark(&warning);
+            }
+            return;
         }
     }
 }
