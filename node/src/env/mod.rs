@@ -10,6 +10,7 @@ pub mod descriptors;
 pub(crate) mod disk_reads;
 pub(crate) mod hang_up;
 pub(crate) mod metadata;
+mod permissions;
 pub(crate) mod pool;
 pub(crate) mod problems;
 mod resets;
@@ -73,6 +74,10 @@ pub trait Env: Send + Sync + Debug + 'static {
     }
     /// Number of open files and connections of the process, and their limit. `None` if unknown.
     fn open_files(&self) -> Option<(u64, u64)> {
+        None
+    }
+    /// Explains why this process may not use a directory, and what helps. `None` if that is unknown.
+    fn permission_advice(&self, _directory: &Path) -> Option<String> {
         None
     }
     /// The CA certificates that the system trusts. May block.
@@ -223,6 +228,10 @@ impl Env for RealEnv {
         let failed = unsafe { libc::gethostname(name.as_mut_ptr().cast(), name.len() - 1) } != 0;
         let end = if failed { 0 } else { name.iter().position(|byte| *byte == 0).unwrap_or(0) };
         String::from_utf8_lossy(&name[..end]).into_owned()
+    }
+
+    fn permission_advice(&self, directory: &Path) -> Option<String> {
+        permissions::advice(directory)
     }
 
     fn fork_seed(&self, stream: &str) -> u64 {

@@ -48,7 +48,7 @@ use strandline_metadata::version::NAMED_LISTENERS_SINCE;
 use strandline_raft::io::Connect;
 use strandline_raft::{LogConfig, RaftConfig, RaftHandle};
 use strandline_storage::disk::Watchdog;
-use strandline_storage::{RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
+use strandline_storage::{OpenError, RecoveryReport, Store, StoreConfig, TIME_UNKNOWN};
 use strandline_wire::peer::peer_server::PeerServer;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -123,7 +123,7 @@ async fn run_node(
     net::strangers::warn_if_open(&config);
     let store_config = store_config(&config, &*env);
     let (store, report) = Store::open(disk.clone(), &config.data_dir, store_config, &*workers, TIME_UNKNOWN)
-        .map_err(|error| RunError::Storage(error.to_string()))?;
+        .map_err(|error| cannot_open(&error, &config, &*env))?;
     log_recovery(&config, store.logs().len(), &report);
     let raft = start_raft(&config, &env, store.cluster_id(), connect.clone()).await?;
     let has_state = raft.is_initialized().await;
@@ -282,6 +282,19 @@ impl CriticalTasks {
             }
         });
     }
+}
+
+/// Describes why the data directory cannot be opened. The store knows no users, so the environment adds them.
+fn cannot_open(error: &OpenError, config: &NodeConfig, env: &dyn Env) -> RunError {
+    if let OpenError::Permission { path, source } = error
+        && let Some(advice) = env.permission_advice(&config.data_dir)
+    {
+        return RunError::Storage(format!(
+            "no permission to read and write {} ({source}): {advice}",
+            path.display()
+        ));
+    }
+    RunError::Storage(error.to_string())
 }
 
 fn log_recovery(config: &NodeConfig, replicas: usize, report: &RecoveryReport) {
