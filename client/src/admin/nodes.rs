@@ -131,6 +131,10 @@ pub struct NodeReport {
     pub kafka_produce_micros: BTreeMap<u64, u64>,
     /// The same for gRPC, which the SDK and the HTTP gateways use.
     pub grpc_produce_micros: BTreeMap<u64, u64>,
+    /// Ids of the nodes that are down, and that this node has seen start with an empty data directory. The cluster refuses
+    /// them until they are [replaced](Admin::replace_node). Empty if this node, or the one that passed the report on, runs
+    /// a release without it.
+    pub wiped_nodes: Vec<u64>,
 }
 
 impl NodeReport {
@@ -181,6 +185,7 @@ impl NodeReport {
             damaged_ranges: report.damaged_ranges.into_iter().map(DamagedRange::parse).collect(),
             kafka_produce_micros: report.kafka_produce_micros,
             grpc_produce_micros: report.grpc_produce_micros,
+            wiped_nodes: report.wiped_nodes,
         }
     }
 }

@@ -24,7 +24,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
     damage::examine(facts, &mut findings);
     for broker in &facts.status.brokers {
         let status = facts.nodes.iter().find(|status| status.id == broker.id);
-        node(broker, status, partitions::held_by(facts, broker.id), &mut findings);
+        node(facts, broker, status, &mut findings);
         if let Some(report) = status.and_then(|status| status.report.as_ref()) {
             of_report(broker.id, report, facts.now_ms, &mut findings);
         }
@@ -150,9 +150,14 @@ fn quorum(facts: &Facts, findings: &mut Vec<Finding>) {
     }
 }
 
-/// `holds`: number of replicas on the node.
-fn node(broker: &Broker, status: Option<&NodeStatus>, holds: usize, findings: &mut Vec<Finding>) {
+/// Whether another node has refused this one because it came back without its data directory.
+fn is_wiped(facts: &Facts, id: u64) -> bool {
+    facts.nodes.iter().flat_map(|node| &node.report).any(|report| report.wiped_nodes.contains(&id))
+}
+
+fn node(facts: &Facts, broker: &Broker, status: Option<&NodeStatus>, findings: &mut Vec<Finding>) {
     let id = broker.id;
+    let holds = partitions::held_by(facts, id);
     let report = status.and_then(|status| status.report.as_ref());
     let silent = status.filter(|status| status.report.is_none()).map(|status| status.unreachable.as_str());
     let reason = silent.filter(|why| !why.is_empty()).map(|why| format!(": {why}")).unwrap_or_default();
@@ -161,14 +166,27 @@ fn node(broker: &Broker, status: Option<&NodeStatus>, holds: usize, findings: &m
     let is_idle = holds == 0 && broker.draining || standby && !broker.draining;
     match (broker.fenced, report) {
         (true, None) if is_idle => {}
+        (true, _) if is_wiped(facts, id) => add(
+            findings,
+            &NODE_DOWN,
+            vec![id],
+            format!(
+                "node {id} ({}) was started with an empty data directory, and the cluster has refused it",
+                broker.peer
+            ),
+            format!(
+                "If its volume is only not mounted, mount it and start the node again. If its data is lost, run \
+                 `strandline cluster replace-node {id}` and start the node again; it then copies its data from the others"
+            ),
+        ),
         (true, None) => add(
             findings,
             &NODE_DOWN,
             vec![id],
             format!("node {id} ({}) does not run or cannot be reached{reason}", broker.peer),
             format!(
-                "Start it (`systemctl start strandline` on its machine). If it stops again, the last line of its log says \
-                 why. If its disk or machine is lost, run `strandline cluster replace-node {id}`"
+                "Start its service or its container. If it stops again, the last line of its log says why. \
+                 If its disk or machine is lost, run `strandline cluster replace-node {id}`"
             ),
         ),
         (true, Some(report)) => add(

@@ -41,6 +41,7 @@ fn healthy() -> Facts {
         damaged_ranges: Vec::new(),
         kafka_produce_micros: BTreeMap::new(),
         grpc_produce_micros: BTreeMap::new(),
+        wiped_nodes: Vec::new(),
     };
     let node = |id| NodeStatus {
         id,

@@ -11,6 +11,7 @@ pub mod meters;
 mod responses;
 pub mod throttle;
 mod transaction_meters;
+mod wiped_nodes;
 
 use crate::access::Access;
 use crate::access::quota::Quotas;
@@ -48,6 +49,7 @@ use strandline_storage::Store;
 use throttle::CopyLimits;
 use tokio_util::sync::CancellationToken;
 use uuid::Uuid;
+use wiped_nodes::WipedNodes;
 
 /// Time for which a loss of records is listed as a problem of the node.
 const LOSS_LISTED_FOR: Duration = Duration::from_secs(3600);
@@ -89,6 +91,8 @@ pub struct Context {
     pub contacts: Contacts,
     /// Conditions that last and need an operator.
     pub problems: Problems,
+    /// Other nodes that came back without their data directory.
+    pub wiped_nodes: WipedNodes,
     /// Tells this process apart from others that run as the same node.
     pub identity: Identity,
     /// Set once the cluster is formed or joined.
@@ -170,6 +174,7 @@ impl Context {
             contacts: Contacts::default(),
             meters: Meters::default(),
             problems: Problems::default(),
+            wiped_nodes: WipedNodes::default(),
             identity,
             cluster_id: OnceLock::new(),
             in_sync_at_start: OnceLock::new(),

@@ -81,6 +81,7 @@ impl PeerService {
         let id = BrokerId(request.broker_id);
         if let Some(known) = image.broker(id) {
             if known.directory.to_string() != request.directory {
+                context.wiped_nodes.note_attempt(&image, id, &request.directory);
                 let cluster = cluster_id.to_string();
                 return Err(Refusal::Final(RunError::WipedNode { id, cluster }.to_string()));
             }
@@ -242,7 +243,9 @@ impl Peer for PeerService {
         if request.confirm {
             context.metadata.linearize().await.map_err(|error| Status::unavailable(error.to_string()))?;
         }
-        Ok(Response::new(self.answer_probe(BrokerId(request.broker_id))?))
+        let asker = BrokerId(request.broker_id);
+        context.wiped_nodes.note_attempt(&context.image(), asker, &request.new_directory);
+        Ok(Response::new(self.answer_probe(asker)?))
     }
 
     async fn ping(&self, request: Request<PingRequest>) -> Result<Response<PingReply>, Status> {

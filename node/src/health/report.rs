@@ -41,6 +41,7 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         damaged_ranges: damaged_ranges(broker),
         kafka_produce_micros: context.meters.kafka.produce.took.counts().by_micros(),
         grpc_produce_micros: context.meters.grpc.produce.took.counts().by_micros(),
+        wiped_nodes: context.wiped_nodes.still_down(&context.image()),
     }
 }
 

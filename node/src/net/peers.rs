@@ -69,7 +69,19 @@ impl Peers {
     /// Asks a node for its identity, on a new connection: an existing one may not have noticed yet that its
     /// process is gone.
     pub async fn probe(&self, addr: &str, asker: u64, deadline: Duration) -> Result<ProbeReply, ProbeError> {
-        self.ask(addr, ProbeRequest { broker_id: asker, confirm: false }, deadline).await
+        self.ask(addr, ProbeRequest { broker_id: asker, ..ProbeRequest::default() }, deadline).await
+    }
+
+    /// Like `probe`, from a node whose data directory is empty and has the id `directory`.
+    pub async fn probe_as_new(
+        &self,
+        addr: &str,
+        asker: u64,
+        directory: &str,
+        deadline: Duration,
+    ) -> Result<ProbeReply, ProbeError> {
+        let request = ProbeRequest { broker_id: asker, confirm: false, new_directory: directory.to_owned() };
+        self.ask(addr, request, deadline).await
     }
 
     /// Like `probe`, but the node first makes sure that its metadata is as new as the question.
@@ -79,7 +91,8 @@ impl Peers {
         asker: u64,
         deadline: Duration,
     ) -> Result<ProbeReply, ProbeError> {
-        self.ask(addr, ProbeRequest { broker_id: asker, confirm: true }, deadline).await
+        self.ask(addr, ProbeRequest { broker_id: asker, confirm: true, ..ProbeRequest::default() }, deadline)
+            .await
     }
 
     async fn ask(

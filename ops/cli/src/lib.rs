@@ -20,6 +20,7 @@ mod idle_options;
 mod limits;
 mod logging;
 mod metrics;
+mod misplaced;
 mod node_flags;
 mod otlp;
 mod output;
@@ -64,7 +65,7 @@ pub fn run() -> ExitCode {
 fn parse(words: &[OsString]) -> Result<cli::Cli, clap::Error> {
     match cli::only_named(words).map(|command| parse_with(command, words)) {
         Some(Ok(cli)) => Ok(cli),
-        _ => parse_with(cli::Cli::command(), words),
+        _ => parse_with(cli::Cli::command(), words).map_err(|error| misplaced::with_tip(error, words)),
     }
 }
 

@@ -1,6 +1,6 @@
 //! `strandline cluster doctor` on real clusters: what it finds, in which order, and its exit code.
 
-use crate::common::{Cli, Dev, free_ports, wait_for};
+use crate::common::{Cli, Dev, Node, NodeFlags, assert_says, free_ports, wait_for};
 use serde_json::Value;
 
 /// Runs the doctor and returns its exit code and the kinds of its findings.
@@ -38,6 +38,56 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
     assert!(page.starts_with("CRITICAL  Node down\n          Node 3 (127.0.0.1:"), "{page}");
     let message = String::from_utf8(text.stderr).unwrap();
     assert!(message.contains("1 critical finding, 3 warnings"), "{message}");
+}
+
+/// Waits until the doctor finds a node down and says `text` about it. Returns that finding as JSON.
+fn wait_for_node_down(cli: &Cli, text: &str) -> String {
+    let mut found = None;
+    wait_for(&format!("the doctor to say {text:?}"), || {
+        let (_, _, document) = diagnose(cli, &[]);
+        let findings = document["findings"].as_array().expect("a list").iter();
+        let mut down = findings.filter(|finding| finding["kind"] == "node-down").map(Value::to_string);
+        found = down.find(|finding| finding.contains(text));
+        found.is_some()
+    });
+    found.expect("it was found")
+}
+
+#[test]
+fn the_doctor_says_that_a_node_was_refused_with_an_empty_directory_until_it_returns() {
+    let dir = tempfile::tempdir().unwrap();
+    let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
+    let [_one, _two, mut three] = flags.each_ref().map(Node::start);
+    let cli = Cli::of(&flags[..2]);
+    let forming = NodeFlags { dir: dir.path().join("forming"), ..flags[2].clone() };
+    let join = vec!["--join".to_owned(), format!("127.0.0.1:{}", flags[0].peer)];
+    let joining = NodeFlags { dir: dir.path().join("joining"), more: join, ..flags[2].clone() };
+
+    for empty in [forming, joining] {
+        wait_for("all nodes to serve", || {
+            let status: Value =
+                serde_json::from_slice(&cli.run(&["--json", "cluster", "status"]).stdout).unwrap_or_default();
+            (0..3).all(|node| status["brokers"][node]["fenced"] == false)
+        });
+        assert_eq!(three.stop(), Some(0));
+        let finding = wait_for_node_down(&cli, "does not run or cannot be reached");
+        assert!(!finding.contains("systemctl"), "the node may run in a container: {finding}");
+
+        empty.refused(6, &["another data directory"]);
+        let finding = wait_for_node_down(&cli, "started with an empty data directory");
+        assert_says(&finding, &["has refused it", "strandline cluster replace-node 3"]);
+        three = Node::start(&flags[2]);
+    }
+}
+
+#[test]
+fn a_command_without_its_family_gets_a_tip() {
+    let cli = Cli { bootstrap: format!("127.0.0.1:{}", free_ports(1)) };
+    cli.refuses(&["doctor"], "", 2, &["did you mean `strandline cluster doctor`?"]);
+    cli.refuses(&["--json", "doctor"], "", 2, &["strandline cluster doctor"]);
+    cli.refuses(&["list"], "", 2, &["`strandline topic list` or `strandline group list`"]);
+    let (_, message) = cli.fails(&["topic", "doctor"], "");
+    assert!(!message.contains("did you mean"), "{message}");
 }
 
 #[test]

@@ -85,6 +85,7 @@ fn a_node_with_an_empty_disk_comes_back_as_its_own_error_says_and_gets_all_its_r
     flags.refused(6, &["another data directory", "strandline cluster replace-node 3"]);
     let said = cli.ok(&["cluster", "replace-node", "3"]);
     assert!(said.contains("start it now") && broker(&cli, 3).is_null(), "{said}");
+    assert!(!said.contains("systemctl"), "the node may run in a container: {said}");
     // The loss shows until the node is back.
     assert_eq!(cli.json(&["cluster", "status"])["under_replicated"], 4);
     let three = Node::start(&flags);

@@ -269,12 +269,15 @@ pub struct DurableLogEnd {
 }
 /// With `confirm`, a decision depends on the answer: it is based on metadata at least as new as the request, or there is no
 /// answer.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProbeRequest {
     #[prost(uint64, tag = "1")]
     pub broker_id: u64,
     #[prost(bool, tag = "2")]
     pub confirm: bool,
+    /// id of the asking node's data directory if that is empty; only for diagnosis
+    #[prost(string, tag = "3")]
+    pub new_directory: ::prost::alloc::string::String,
 }
 /// A probe by a process that has just started. Nodes of the first release do not know this call.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

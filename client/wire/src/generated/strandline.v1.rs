@@ -1472,6 +1472,9 @@ pub struct NodeReport {
     pub kafka_produce_micros: ::prost::alloc::collections::BTreeMap<u64, u64>,
     #[prost(btree_map = "uint64, uint64", tag = "20")]
     pub grpc_produce_micros: ::prost::alloc::collections::BTreeMap<u64, u64>,
+    /// nodes that are down, and were refused with an empty data directory
+    #[prost(uint64, repeated, tag = "21")]
+    pub wiped_nodes: ::prost::alloc::vec::Vec<u64>,
 }
 /// Offsets that a replica cannot read.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -42,7 +42,8 @@ pub async fn wait_for_answers(
         let deadline = (started.elapsed() / 2).clamp(PROBE_DEADLINE, PROBE_DEADLINE_MAX);
         let asked = missing.iter().map(|id| {
             let addr = &members[id];
-            async move { (*id, addr, context.peers.probe(addr, context.id.0, deadline).await) }
+            let probe = context.peers.probe_as_new(addr, context.id.0, &directory, deadline);
+            async move { (*id, addr, probe.await) }
         });
         let mut silent = Vec::new();
         for (id, addr, reply) in futures::future::join_all(asked).await {

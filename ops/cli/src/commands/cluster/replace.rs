@@ -145,8 +145,8 @@ fn warn_of_waiting(topics: &[TopicDescription], lost: &[u64]) -> String {
 
 fn may_come_back(node: u64) -> String {
     format!(
-        "node {node} may come back with an empty data directory: start it now, with the configuration that it has (`sudo \
-         systemctl start strandline` on its machine). It gets the replicas that are missing; `strandline cluster status \
+        "node {node} may come back with an empty data directory: start it now, with the configuration that it has, as a \
+         service or in its container. It gets the replicas that are missing; `strandline cluster status \
          --wait` returns when they are copied, and `strandline cluster rebalance` gives it more"
     )
 }
