@@ -245,8 +245,8 @@ async fn first_reachable<'a>(
 enum Destination {
     /// A listener of this cluster.
     Listener { node: u64, name: String },
-    /// A proxy that may pass on connections with TLS.
-    Proxy,
+    /// It may lead to the node: a proxy expects TLS, or the connection is closed at once, as beyond `max.connections`.
+    Unknown,
     /// Nothing, another program or another cluster.
     Elsewhere,
 }
@@ -267,7 +267,7 @@ async fn destination(inner: &Inner, address: &str, cluster: &str) -> Destination
     };
     match Introduction::decode(&response) {
         Some(Introduction::Listener { node, name }) => Destination::Listener { node, name },
-        None if response.first() == Some(&TLS_ALERT) => Destination::Proxy,
+        None if response.is_empty() || response.starts_with(&[TLS_ALERT]) => Destination::Unknown,
         _ => Destination::Elsewhere,
     }
 }

@@ -4,6 +4,7 @@ use crate::common::{Cli, Dev, GUARD, Node, NodeFlags, Process, Single, assert_sa
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
+use std::net::TcpListener;
 use std::process::Stdio;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Record};
@@ -137,4 +138,17 @@ async fn the_address_of_a_node_that_is_down_is_not_blamed() {
         assert!(!error.to_string().contains("advertise"), "{error}");
         assert_eq!(client.unreachable_advertised_address(), None);
     }
+}
+
+#[test]
+fn the_address_of_a_node_without_a_free_connection_is_not_blamed() {
+    let advertised = address();
+    let single = Single::start(&["--advertise-grpc", &advertised]);
+    single.cli.ok(&["topic", "create", "t"]);
+    // Beyond max.connections, a listener closes each new connection at once.
+    let full = TcpListener::bind(&advertised).unwrap();
+    std::thread::spawn(move || full.incoming().for_each(drop));
+
+    let (_, message) = single.cli.fails(&["produce", "t", "--delivery-timeout", "4s"], "a record\n");
+    assert!(!message.contains("advertise"), "{message}");
 }
