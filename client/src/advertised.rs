@@ -9,6 +9,8 @@
 //! 1. Does a bootstrap address respond, and does a majority confirm that the node is in service?
 //! 2. Does the advertised address still not lead to the node?
 //! 3. Does the node still run? It must respond at a bootstrap address, or report to another node.
+//! 4. Does a real request to the advertised address still fail? A proxy may pass on nothing else, and the node may
+//!    have returned since step 2.
 //!
 //! Only then do errors blame the address. Retries go on as before, because the network may be repaired.
 
@@ -176,6 +178,7 @@ async fn check(inner: Inner) {
 
     let (behind_bootstrap, reports) =
         futures::join!(destination(&inner, &bootstrap, cluster), reports(&inner, &bootstrap));
+    join_all(unreachable.iter().map(|broker| try_request(&inner, &broker.grpc))).await;
     for broker in unreachable {
         let report = reports.iter().find(|report| report.node_id == broker.id);
         let bootstrap_listener = behind_bootstrap.listener_of(broker.id);
@@ -224,6 +227,14 @@ async fn reports(inner: &Inner, address: &str) -> Vec<v1::NodeReport> {
     match timeout(QUESTION_TIMEOUT, wire.describe_nodes(v1::DescribeNodesRequest { figures: false })).await {
         Ok(Ok(response)) => response.into_inner().nodes.into_iter().filter_map(|node| node.report).collect(),
         _ => Vec::new(),
+    }
+}
+
+/// Sends a request to an address, which is no suspect any more if it responds.
+async fn try_request(inner: &Inner, address: &str) {
+    let Ok(mut wire) = inner.wire(address) else { return };
+    if let Ok(Ok(_)) = timeout(QUESTION_TIMEOUT, wire.metadata(v1::MetadataRequest::default())).await {
+        inner.health.addresses.note_reached(address);
     }
 }
 

@@ -4,8 +4,9 @@ use crate::common::{Cli, Dev, GUARD, Node, NodeFlags, Process, Single, assert_sa
 use serde_json::Value;
 use std::fs::File;
 use std::io::Write;
-use std::net::TcpListener;
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
+use std::sync::mpsc;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Record};
 
@@ -151,4 +152,46 @@ fn the_address_of_a_node_without_a_free_connection_is_not_blamed() {
 
     let (_, message) = single.cli.fails(&["produce", "t", "--delivery-timeout", "4s"], "a record\n");
     assert!(!message.contains("advertise"), "{message}");
+}
+
+/// A proxy that rejects the question for the listener, as it is not gRPC. Until that question, it closes all connections.
+/// It reports each connection that it passes on.
+fn run_proxy(listener: &TcpListener, node: &str, passed_on: &mpsc::Sender<()>) -> std::io::Result<()> {
+    let mut is_ready = false;
+    loop {
+        let (mut client, _) = listener.accept()?;
+        let mut first = [0];
+        if client.peek(&mut first).is_ok_and(|length| length == 1) && first == *b"W" {
+            is_ready = true;
+            let _ = client.write_all(b"HTTP/1.1 400 Bad Request\r\n\r\n");
+            let _ = client.shutdown(Shutdown::Write);
+            let _ = std::io::copy(&mut client, &mut std::io::sink());
+        } else if is_ready {
+            let server = TcpStream::connect(node)?;
+            for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
+                std::thread::spawn(move || std::io::copy(&mut from, &mut to));
+            }
+            let _ = passed_on.send(());
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_address_of_a_proxy_that_has_failed_for_a_moment_is_not_blamed() {
+    let advertised = address();
+    let single = Single::start(&["--advertise-grpc", &advertised]);
+    let listener = TcpListener::bind(&advertised).unwrap();
+    let node = single.cli.bootstrap.clone();
+    let (sender, passed_on) = mpsc::channel();
+    std::thread::spawn(move || run_proxy(&listener, &node, &sender));
+
+    let client = Client::builder().bootstrap(single.cli.bootstrap.as_str()).connect().await.unwrap();
+    let checked = async {
+        while passed_on.try_recv().is_err() && client.unreachable_advertised_address().is_none() {
+            let _ = client.refresh().await;
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    tokio::time::timeout(GUARD, checked).await.expect("a check of the address");
+    assert_eq!(client.unreachable_advertised_address(), None);
 }
