@@ -339,6 +339,7 @@ impl WrongAddress<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::call::CallFuture;
 
     #[test]
     fn an_address_that_has_responded_is_never_blamed() {
@@ -355,6 +356,20 @@ mod tests {
         addresses.note_reached("b:1");
         assert!(!addresses.note_wrong("b:1", "from a check that began earlier"));
         assert_eq!(addresses.first_explanation(), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_call_that_times_out_at_a_wrong_address_has_the_explanation() {
+        let client = Client::builder().bootstrap("a:1").build().unwrap();
+        let addresses = &client.inner.health.addresses;
+        assert!(addresses.note_failure("b:1", Instant::now()));
+        assert!(addresses.note_wrong("b:1", "b is wrong"));
+
+        let response: CallFuture<v1::AdminResponse> = Box::pin(std::future::pending());
+        let error =
+            client.inner.call_once("b:1", Duration::from_millis(100), |_| response).await.unwrap_err();
+        assert!(error.is_advertised_address_unreachable(), "{error}");
+        assert_eq!(error.message(), "b:1 did not respond within 100ms; b is wrong");
     }
 
     #[test]

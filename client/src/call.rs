@@ -134,13 +134,12 @@ fn attempt<'a>(
                 Some(error) => Err(error.with_registry_code(answer.0.registry_code())),
             },
             Ok(Err(status)) => Err(inner.explain_address(address, Error::from_status(&status, address))),
-            Err(_) => Err(Error::new(
-                ErrorKind::Broker(ErrorCode::RequestTimedOut),
-                format!(
-                    "{address} did not respond within {:?}",
-                    Duration::from_millis(millis(timeout).into())
-                ),
-            )),
+            Err(_) => {
+                let waited = Duration::from_millis(millis(timeout).into());
+                let message = format!("{address} did not respond within {waited:?}");
+                let error = Error::new(ErrorKind::Broker(ErrorCode::RequestTimedOut), message);
+                Err(inner.explain_address(address, error))
+            }
         }
     })
 }
