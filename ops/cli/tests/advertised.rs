@@ -195,3 +195,15 @@ async fn the_address_of_a_proxy_that_has_failed_for_a_moment_is_not_blamed() {
     tokio::time::timeout(GUARD, checked).await.expect("a check of the address");
     assert_eq!(client.unreachable_advertised_address(), None);
 }
+
+#[test]
+fn bench_load_says_that_its_http_and_kafka_addresses_are_advertised() {
+    for (via, listen, advertise, setting) in [
+        ("http", "--listen-http", "--advertise-http", "advertise.http"),
+        ("kafka", "--listen-kafka", "--advertise-kafka", "advertise.kafka"),
+    ] {
+        let closed = address();
+        let single = Single::start(&[listen, &address(), advertise, &closed]);
+        single.cli.refuses(&["bench", "load", "--via", via], "", 4, &[&closed, setting]);
+    }
+}

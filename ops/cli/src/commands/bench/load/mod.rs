@@ -107,6 +107,9 @@ pub struct LoadArgs {
     /// that --bootstrap names
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub brokers: Vec<String>,
+    /// Whether `url` or `brokers` has the addresses that the nodes advertise, because the user has given none.
+    #[arg(skip)]
+    pub uses_advertised_addresses: bool,
     /// Acknowledgement to wait for over grpc and kafka; over http it is always all
     #[arg(long, default_value = "all", value_parser = crate::producer_args::acks(), value_name = "WHEN")]
     pub acks: Acks,
@@ -197,6 +200,7 @@ async fn with_addresses(mut args: LoadArgs, global: &Global) -> Result<LoadArgs,
         let status = connect(global).await?.admin().cluster_status().await?;
         let up = status.brokers.into_iter().filter(|node| !node.fenced);
         given.extend(up.map(address).filter(|address| !address.is_empty()));
+        args.uses_advertised_addresses = true;
     }
     if given.is_empty() {
         let message = format!("no node of the cluster at {} has {what}", global.bootstrap);

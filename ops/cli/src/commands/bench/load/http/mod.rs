@@ -84,8 +84,14 @@ pub struct HttpSlot {
 /// # Errors
 /// A gateway does not answer, or the topic cannot be created.
 pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Result<Vec<HttpSlot>, Failure> {
+    let hint = if args.uses_advertised_addresses {
+        "a node advertises this address; publish that port, correct advertise.http or advertised.listeners on the node, \
+         or name a gateway with --url http://HOST:PORT"
+    } else {
+        "start a cluster with `strandline dev`, or name a running gateway with --url http://HOST:PORT"
+    };
     for address in &args.url {
-        ready(address, timeout).await?;
+        ready(address, timeout, hint).await?;
     }
     if let (Path::Produce, Some(topic)) = (args.path, &args.topic) {
         create_topic(&args.url[0], topic, args, timeout).await?;
@@ -118,13 +124,11 @@ pub async fn prepare(args: &LoadArgs, events: Events, timeout: Duration) -> Resu
     })
 }
 
-/// Asks a gateway whether it is ready.
-async fn ready(address: &str, timeout: Duration) -> Result<(), Failure> {
+/// Asks a gateway whether it is ready. `hint` is the advice if it does not respond.
+async fn ready(address: &str, timeout: Duration, hint: &str) -> Result<(), Failure> {
     let request = format!("GET /readyz HTTP/1.1\r\nhost: {address}\r\n\r\n");
     let answer = ask(address, request.as_bytes(), timeout).await.map_err(|error| {
-        Failure::new(Exit::Unreachable, format_args!("no response from http://{address}: {error}")).hint(
-            "start a cluster with `strandline dev`, or name a running gateway with --url http://HOST:PORT",
-        )
+        Failure::new(Exit::Unreachable, format_args!("no response from http://{address}: {error}")).hint(hint)
     })?;
     if answer.status == 200 {
         return Ok(());

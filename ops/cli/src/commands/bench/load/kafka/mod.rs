@@ -114,6 +114,12 @@ pub async fn prepare(
         batch: args.batch,
     };
     let refused = |why: String| Failure::new(Exit::Refused, why);
+    let hint = if args.uses_advertised_addresses {
+        "the nodes advertise these addresses; publish those ports, or correct advertise.kafka or advertised.listeners on \
+         the nodes"
+    } else {
+        "start a cluster with `strandline dev`, or name its Kafka listeners with --brokers HOST:9092,…"
+    };
     let prepared = async {
         let connection = cluster.first(out).await.map_err(|error| match error {
             RequestError::LoginRefused(_) => refused(error.to_string()),
@@ -121,7 +127,7 @@ pub async fn prepare(
                 Exit::Unreachable,
                 format_args!("no Kafka listener responds at {}: {error}", args.brokers.join(",")),
             )
-            .hint("start a cluster with `strandline dev`, or name its Kafka listeners with --brokers HOST:9092,…"),
+            .hint(hint),
         })?;
         let versions = connection.negotiate(CLIENT_ID, env!("CARGO_PKG_VERSION"), cluster.deadline).await;
         supported(&versions.map_err(|error| refused(error.to_string()))?).map_err(refused)?;
