@@ -110,7 +110,9 @@ services:
   # Prints the addresses when all nodes serve. It then waits, because `up` returns when its last attached container ends.
   addresses:
     <<: *container
-    command: [sh, -c, 'trap "exit 0" INT TERM; echo "$$MESSAGE"; sleep 2147483647 & wait']
+    # The entry point of an older DEMO_IMAGE would take `sh` for a command of strandline.
+    entrypoint: [sh, -c]
+    command: ['trap "exit 0" INT TERM; echo "$$MESSAGE"; sleep 2147483647 & wait']
     environment:
       MESSAGE: |-
         Strandline is running: three nodes and the demonstration.
