@@ -214,7 +214,11 @@ mod tests {
         assert!(admission.checks_schema_ids(&scope));
         assert!(!admission.deduplicates());
 
+        configure(&admission, &[("dedup.key", "key")]);
+        assert!(admission.deduplicates());
+
         configure(&admission, &[]);
+        assert!(!admission.deduplicates());
         assert!(!admission.has_intake_rules());
         assert!(!admission.checks_schema_ids(&scope));
     }

@@ -355,5 +355,9 @@ mod tests {
 
         let without_the_last_object = Run { end: Offset(10), objects: 1, ..agreed };
         assert!(!own.continues_at(Offset(10), Some(&without_the_last_object), 3));
+        assert!(!own.continues_at(Offset(20), Some(&without_the_last_object), 3));
+
+        let another_run = Run { name: RunName { number: 8, ..name }, ..agreed };
+        assert!(!own.continues_at(Offset(20), Some(&another_run), 3));
     }
 }
