@@ -23,6 +23,7 @@ mod kafka_tools;
 mod kafka_transaction_tools;
 mod kafka_transactions;
 mod lagging_rights;
+mod lagging_topics;
 mod limits;
 mod link_catalog;
 mod link_compare;

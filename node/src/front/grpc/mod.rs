@@ -250,8 +250,13 @@ impl Strandline for GrpcFront {
         request: Request<DescribeTopicConfigsRequest>,
     ) -> Answer<DescribeTopicConfigsResponse> {
         let (caller, request) = split(request);
+        let mut values = caller.topic_configs(&request.name);
+        // The topic may just have been created through another node.
+        if matches!(values, Err(ServeError::UnknownTopic(_))) && self.is_current().await {
+            values = caller.topic_configs(&request.name);
+        }
         self.answer(
-            caller.topic_configs(&request.name).map(|values| DescribeTopicConfigsResponse {
+            values.map(|values| DescribeTopicConfigsResponse {
                 error: None,
                 configs: configs::entries(values),
             }),
