@@ -97,12 +97,12 @@ try {
   await shot("ingest-light");
   await page.goto("about:blank");
 
-  const search = ["--via", "grpc", "--topic", TOPIC, "--rate", "1000", "--duration", "4s", "--warmup", "1s", "--find-limit"];
+  const search = ["--via", "grpc", "--topic", TOPIC, "--rate", "8000", "--duration", "4s", "--warmup", "1s", "--find-limit"];
   await cluster.run("bench", "load", ...search, "--html", join(reports, "bench-load.html"));
-  await shootReport("bench-load", 1100, 1300);
+  await shootReport("bench-load", 1100, 1330);
 
   const timeline = join(reports, "simulation-timeline.html");
-  execFileSync(join(dirname(binary), "strandline-sim"), ["run", "--seed", "7", "--seconds", "20", "--timeline", timeline]);
+  execFileSync(join(dirname(binary), "strandline-sim"), ["run", "--seed", "7", "--seconds", "10", "--timeline", timeline]);
   await shootReport("simulation-timeline", 1500, 1100);
 } finally {
   await moving?.stop();
