@@ -1,4 +1,4 @@
-//! What a replica remembers about its topic's link to another cluster. The types decide and do not act:
+//! A replica's state for its topic's link to another cluster. The types decide and do not act:
 //! [`super::fence`], [`super::copy`] and [`super::rewind`] do.
 
 use strandline_metadata::Image;

@@ -1,4 +1,4 @@
-//! What a replica knows about the repair of its damaged ranges.
+//! A replica's state for the repair of its damaged ranges.
 
 use super::{DamagedRange, RangeState};
 use std::ops::Range;

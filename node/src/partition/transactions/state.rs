@@ -1,4 +1,4 @@
-//! What one leadership knows about its markers, and when it must look for further ones.
+//! The markers of one leadership, and the time at which it must look for further markers.
 
 use strandline_core::partition::transactions::{Confirmation, Markers};
 use strandline_metadata::transactions::{ClosingTransaction, Transactions};
