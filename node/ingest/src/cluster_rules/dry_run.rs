@@ -5,7 +5,7 @@
 
 use super::sample::Sample;
 use super::topic::{RulesError, describe};
-use super::{Change, ClusterRules, InForce, changes};
+use super::{Change, ClusterRules, InForce, changes, losses};
 use crate::normalise::{EventId, Normalised, Rules, RulesVersion, Sender, format_time};
 use crate::record::{EVENTS, REJECTED};
 use crate::schemas::{Found, RECORD_MISMATCH};
@@ -35,6 +35,8 @@ const MAX_EXAMPLE_CHARS: usize = 2_000;
 pub struct Report {
     /// The keys of the rules that differ.
     pub changes: Vec<Change>,
+    /// A sentence for each deletion, such as that of a webhook with its undelivered messages.
+    pub losses: Vec<String>,
     /// Number of events that were tried: up to 1 000 of each of the topics of accepted and rejected events.
     pub events: u64,
     /// Whether some partitions were not read in time.
@@ -99,7 +101,8 @@ pub fn run(
     new: ClusterRules,
 ) -> BoxFuture<'_, Result<Report, RulesError>> {
     Box::pin(async move {
-        let mut report = Report { changes: changes(&current, &new), ..Report::default() };
+        let losses = losses(client, &current, &new).await;
+        let mut report = Report { changes: changes(&current, &new), losses, ..Report::default() };
         let compile =
             async { Ok::<_, String>((InForce::new(0, current, client)?, InForce::new(0, new, client)?)) };
         let (current, new) = run_schema_work(compile).await.map_err(RulesError::Invalid)?;

@@ -18,11 +18,10 @@ const EFFECTS: Record<Effect, [string, Tone]> = {
 
 /// What the change puts at risk, for the dialogue.
 export function losses(report: DryRun): string[] {
-  const retention = report.changes.filter(({ key }) => key.startsWith("retention."));
   return [
     report.newIdentity > 0 && `${plural(report.newIdentity, "event")} would get a new identity, and count again if sent again.`,
     report.newlyRejected > 0 && `${plural(report.newlyRejected, "event")} would be rejected. Events that were counted stay counted.`,
-    retention.length > 0 && "The retention changes. The details of events that are older than it allows leave the store.",
+    ...report.losses,
     report.changes.some(({ key }) => key.startsWith("tenants.") && !key.includes(".quota.")) && "The tenants change. Users may gain or lose access to events.",
   ].filter((loss) => loss !== false);
 }

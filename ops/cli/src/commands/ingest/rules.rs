@@ -11,7 +11,9 @@ use std::io::Read;
 use std::path::PathBuf;
 use strandline_client::Client;
 use strandline_ingest::cluster_rules::dry_run::{self, Effect, Report};
-use strandline_ingest::cluster_rules::{Change, Draft, History, Proposal, RulesError, RulesTopic, changes};
+use strandline_ingest::cluster_rules::{
+    Change, Draft, History, Proposal, RulesError, RulesTopic, changes, losses,
+};
 use strandline_input::decode;
 
 /// Maximum number of bytes that are read from a file. It is beyond what the rules may have.
@@ -74,7 +76,7 @@ it is sent again; `strandline ingest rules try` shows how many would.")]
 pub struct FileArgs {
     /// The rules as TOML or JSON, or the file of a gateway (--ingest-config); - for standard input
     file: PathBuf,
-    /// Keep the keys that the file lacks; otherwise they get their defaults
+    /// Keep the keys that the file lacks; otherwise they get their defaults. A list, such as webhooks, is replaced as a whole
     #[arg(long)]
     merge: bool,
 }
@@ -230,27 +232,38 @@ async fn apply(
         "ANONYMOUS" => "anonymous".to_owned(),
         user => user.to_owned(),
     };
+    // The messages of a deleted webhook can be counted only before the change.
+    let current = topic.history().document(topic.history().newest());
+    let losses = match draft.apply(&current) {
+        Ok(new) => losses(client, &current, &new).await,
+        // The change itself reports the error.
+        Err(_) => Vec::new(),
+    };
     let proposal = Proposal { draft, base: change.base, author, comment: change.comment.unwrap_or_default() };
     let (revision, is_new) = topic.change(&proposal).await?;
     let number = revision.number;
     let mut document = summary(topic.history(), number);
     document["created"] = is_new.into();
+    document["losses"] = json!(losses);
     out.show(&document, || match is_new {
         true => {
-            format!("{}revision {number} is in force", describe_changes(&changes_of(topic.history(), number)))
+            format!(
+                "{}revision {number} is in force",
+                describe_changes(&changes_of(topic.history(), number), &losses)
+            )
         }
         false => format!("nothing changed: revision {number} has these rules"),
     })
 }
 
-/// One line for each key.
-fn describe_changes(changes: &[Change]) -> String {
+/// One line for each key, and for each deletion.
+fn describe_changes(changes: &[Change], losses: &[String]) -> String {
     let value =
         |value: &Value| if value.is_null() { "not set".to_owned() } else { shown(&value.to_string()) };
     let line = |change: &Change| {
         format!("{}: {} -> {}\n", shown(&change.key), value(&change.before), value(&change.after))
     };
-    changes.iter().map(line).collect()
+    changes.iter().map(line).chain(losses.iter().map(|loss| format!("{loss}\n"))).collect()
 }
 
 fn describe_report(report: &Report) -> String {
@@ -261,7 +274,7 @@ fn describe_report(report: &Report) -> String {
         format!(" ({})", fields.collect::<Vec<_>>().join(", "))
     };
     let partial = if report.partial { " (some partitions did not respond in time)" } else { "" };
-    let mut text = describe_changes(&report.changes);
+    let mut text = describe_changes(&report.changes, &report.losses);
     text += &facts([
         ("events tried", format!("{}{partial}", grouped(report.events))),
         ("unchanged", grouped(report.unchanged)),
