@@ -332,3 +332,16 @@ async fn a_user_learns_the_intended_replicas_of_the_topics_that_it_may_describe(
         assert_eq!(known.into_keys().collect::<Vec<_>>(), ["orders"]);
     }
 }
+
+#[test]
+fn a_team_gets_what_it_may_see_of_a_topic_and_learns_that_there_may_be_more() {
+    let cluster = Secured::start();
+    cluster.admin(&["topic", "create", "orders", "--partitions", "1"]);
+    cluster.add_user("team", "x");
+    cluster.admin(&["acl", "add", "--user", "team", "--topic", "orders", "--allow", "read,delete"]);
+    let described = cluster.ok_as("team", "x", &["topic", "describe", "orders"]);
+    assert!(described.contains("HIGH WATERMARK") && !described.contains("retention.ms"), "{described}");
+    let dry_run = ["topic", "delete", "orders", "--dry-run"];
+    assert!(cluster.ok_as("team", "x", &dry_run).contains("Groups that are not shown"));
+    assert!(!cluster.admin(&dry_run).contains("Groups that are not shown"));
+}

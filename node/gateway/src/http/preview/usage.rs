@@ -7,7 +7,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    AccessQuestion, AclOperation, AclResource, Admin, Error, GroupListing, Isolation, OffsetSpec,
+    AccessQuestion, AclOperation, AclResource, Admin, Broker, Error, GroupListing, Isolation, OffsetSpec,
     TierDescription, TopicDescription, TopicPartition,
 };
 use tokio::time::{Instant, timeout, timeout_at};
@@ -115,8 +115,13 @@ pub(super) async fn visible<T>(
     if admin.acts_for_itself() { Some(things) } else { access::visible(resource, things, name).await.ok() }
 }
 
-async fn sees_cluster(admin: &Admin) -> bool {
-    admin.acts_for_itself() || access::sees_cluster(AclOperation::Describe).await.unwrap_or(false)
+/// The nodes of the cluster, if a node lets the caller describe it. That permission also shows all groups.
+async fn brokers(admin: &Admin) -> Option<Vec<Broker>> {
+    // Older nodes ignore the caller of a gateway, and each refused call would add a line to the audit log.
+    if !admin.acts_for_itself() && !access::sees_cluster(AclOperation::Describe).await.ok()? {
+        return None;
+    }
+    Some(timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers)
 }
 
 /// The size of each partition. Without tiering, only `local_bytes` is set.
@@ -124,10 +129,7 @@ pub(crate) async fn sizes(
     admin: &Admin,
     topic: &TopicDescription,
 ) -> Option<BTreeMap<TopicPartition, TierDescription>> {
-    if !sees_cluster(admin).await {
-        return None;
-    }
-    let brokers = timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers;
+    let brokers = brokers(admin).await?;
     let topics = std::slice::from_ref(topic);
     let mut sizes = BTreeMap::<_, TierDescription>::new();
     if topic.is_tiered() {
@@ -155,7 +157,7 @@ pub(crate) fn readers<'a>(
         let (mut groups, has_all) = groups.unwrap_or_default();
         let queues = queues.ok().flatten();
         // Whether groups were hidden from the caller is not for it to know.
-        let is_complete = has_all && queues.is_some() && sees_cluster(admin).await;
+        let is_complete = has_all && queues.is_some() && brokers(admin).await.is_some();
         groups.extend(queues.unwrap_or_default());
         groups.sort_by(|a, b| a.group.cmp(&b.group));
         (groups, is_complete)

@@ -32,7 +32,13 @@ pub async fn show(
     out: Output,
 ) -> Result<(), Failure> {
     let topic = admin.describe_topic(name).await?;
-    let configs = admin.topic_configs(name).await?;
+    let configs = match admin.topic_configs(name).await {
+        Err(error) if error.is_access_denied() => {
+            out.remark(&format!("the settings are left out: {error}"));
+            Vec::new()
+        }
+        configs => configs?,
+    };
     let intended = Intended::ask(admin, &[name]).await;
     let offsets = if no_offsets { Offsets::default() } else { Offsets::ask(admin, &topic).await };
     let mut document = document(&topic, &configs, &offsets, &intended);
@@ -218,6 +224,9 @@ fn page(topic: &TopicDescription, configs: &[TopicConfig], offsets: &Offsets, in
         ["partition", "leader", "epoch", "replicas", "isr", "elr", "log start", "high watermark"],
         rows,
     );
+    if configs.is_empty() {
+        return format!("{summary}\n{partitions}");
+    }
     let rows = configs.iter().map(|c| {
         let from = match (c.is_default, has_effect(c)) {
             (true, _) => "default",
