@@ -29,7 +29,7 @@ pub enum Decimals {
 
 /// A cell's evidence about the decimal sign.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Evidence {
+pub enum Evidence {
     /// The number can only have this sign.
     Sign(DecimalSign),
     /// The number is another one with each sign.
@@ -39,7 +39,8 @@ pub(super) enum Evidence {
 }
 
 impl Evidence {
-    pub(super) fn of(cell: &str) -> Self {
+    /// The evidence of an amount.
+    pub fn of(cell: &str) -> Self {
         use DecimalSign::{Comma, Point};
         let is_space = |c: char| matches!(c, ' ' | '\u{a0}' | '\u{202f}' | '\'' | '\u{2019}');
         let number = trimmed(cell).trim_start_matches(['+', '-']).replace(is_space, "");
@@ -70,12 +71,40 @@ impl Evidence {
 }
 
 impl DecimalSign {
+    /// The sign in a cell that need not be a number. Only a price such as `228,00` or `0.50 €` counts, because `1.2`
+    /// may be a version, and `1,2` a list.
+    pub(super) fn of_price(cell: &str) -> Option<Self> {
+        let number = cell.trim_matches(|c: char| c.is_whitespace() || "€$£%".contains(c));
+        if !matches!(number.as_bytes(), [.., b'.' | b',', _, _]) {
+            return None;
+        }
+        match Evidence::of(number) {
+            Evidence::Sign(sign) => Some(sign),
+            Evidence::Ambiguous | Evidence::None => None,
+        }
+    }
+
     pub(super) fn name(self) -> &'static str {
         match self {
             DecimalSign::Point => "a decimal point",
             DecimalSign::Comma => "a decimal comma",
         }
     }
+}
+
+/// The two values of an ambiguous amount, as in `1.2 or 1200`; `None` for any other text.
+pub fn both_readings(text: &str) -> Option<String> {
+    let large = as_thousands(text)?;
+    let small = Amount::from_event(&trimmed(text).replace(',', ".")).ok()?;
+    Some(format!("{small} or {large}"))
+}
+
+/// Reads an ambiguous amount as a whole number; `None` for any other text.
+pub(super) fn as_thousands(text: &str) -> Option<Amount> {
+    if Evidence::of(text) != Evidence::Ambiguous {
+        return None;
+    }
+    Amount::from_event(&trimmed(text).replace(['.', ','], "")).ok()
 }
 
 /// Reads a cell of a table with decimal commas. `None` if it is not such a number, and is left to the rules.

@@ -21,7 +21,7 @@ mod workbook;
 
 pub use amount::{Amount, digits_before_exponent, is_number, without_separators};
 pub use checked::CheckedReader;
-pub use decimals::{DecimalSign, Decimals};
+pub use decimals::{DecimalSign, Decimals, Evidence, both_readings};
 pub use encoding_rs::Encoding;
 pub use packed::{Opened, Unpacked, Unreadable, decompress, is_packed, open, unpack};
 pub use rows::Rows;

@@ -29,7 +29,7 @@ pub enum Exit {
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
     /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, an import or a
     /// restore has left out schemas, something is in the way of a move, the copy of a partition has stopped,
-    /// an imported configuration has open points, or dead letters were not sent again.
+    /// an imported configuration has open points, produced events are rejected, or dead letters were not sent again.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
     Critical = 9,
@@ -51,7 +51,8 @@ Exit codes:
     7  the node was removed from its cluster; starting it again does not help
     8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, `cluster restore`
        or `schema import` left something out, `cluster can-stop`, `schema check` or `migrate check` says no, a link
-       has stopped copying a partition, or `config import` or `queue redrive` has left something to do
+       has stopped copying a partition, the ingest pipeline rejects events of `produce`,
+       or `config import` or `queue redrive` has left something to do
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its next start
   130  interrupted";

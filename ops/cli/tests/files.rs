@@ -50,7 +50,8 @@ fn a_file_of_events_is_written_as_a_whole_or_not_at_all() {
     post(&gateway.address, "/api/events", "client,amount,date\nd,4,1/3/2024\nd,8,1/16/2024\n").expect(200);
     wait_for_totals(&gateway, "d&endDate=2024-01-31", (4, 15.0));
     // With both orders, only the ambiguous row is rejected.
-    written(&["ingest.events"], b"client,amount,date\nm,1,15/1/2024\nm,2,2/1/2024\nm,4,1/16/2024\n");
+    let mixed = "client,amount,date\nm,1,15/1/2024\nm,2,2/1/2024\nm,4,1/16/2024\n";
+    cli.refuses(&["produce", "ingest.events"], mixed, 8, &["reject 1 event", "event 2: invalid_time"]);
     wait_for_totals(&gateway, "m", (2, 5.0));
     // Events over several lines, after one that has its own line.
     let json = "{\"client\":\"j\",\"amount\":1,\"ts\":1}\n{\n  \"client\": \"j\",\n  \"amount\": 2,\n  \"ts\": 2\n}\n";

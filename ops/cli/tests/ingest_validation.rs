@@ -98,7 +98,12 @@ fn events(cluster: &Cluster) {
     );
     assert_eq!(webhook()["failed"], 1);
     // Records of other programs are rejected when they are read.
-    cluster.dev.cli().produce_ok(&["ingest.events"], "client,amount,date\nshop,4,01/02/2024\n");
+    cluster.dev.cli().refuses(
+        &["produce", "ingest.events"],
+        "client,amount,date\nshop,4,01/02/2024\n",
+        8,
+        &["invalid_time"],
+    );
     let still = cluster.resubmit("", json!({ "all": true }));
     assert_eq!((&still["resubmitted"], &still["rejected"]), (&json!(0), &json!(4)), "{still}");
     assert!(!cluster.dev.ok(&["topic", "list"]).contains(RESUBMITTED));

@@ -25,10 +25,11 @@ pub(super) fn no_events() -> Problem {
 }
 
 /// Splits a body into events: one object, the elements of an array, JSON Lines, or the rows of a CSV table.
-/// JSON keeps its original text.
+/// JSON keeps its original text. `room_bytes` limits the total size of a table's events.
 pub(super) fn parse<'a>(
     body: &'a [u8],
     most: usize,
+    room_bytes: Option<usize>,
     rules: &Rules,
     choice: &ColumnChoice,
 ) -> Result<Body<'a>, Problem> {
@@ -63,7 +64,7 @@ pub(super) fn parse<'a>(
             Ok(value) => vec![Cow::Borrowed(value)],
             Err(_) => {
                 let wrong = |why| Problem::invalid(format!("the body: {why}")).hint("nothing was ingested");
-                let table = rows(table, most, rules, choice).map_err(wrong)?;
+                let table = rows(table, most, room_bytes, rules, choice).map_err(wrong)?;
                 (columns, warnings) = (table.columns, table.warnings);
                 table.events
             }
@@ -136,17 +137,21 @@ impl<'de> Visitor<'de> for FirstEvents {
 }
 
 /// Converts the rows of a CSV table, up to one more than allowed.
-fn rows<'a>(text: &str, most: usize, rules: &Rules, choice: &ColumnChoice) -> Result<Body<'a>, String> {
-    let open = |decimals| Columns::open(text.as_bytes(), rules, choice, decimals, Some(text.len()));
-    let decimals =
-        |sign| if rules.has_decimal_comma() { Decimals::Configured } else { Decimals::Known(sign) };
+fn rows<'a>(
+    text: &str,
+    most: usize,
+    room_bytes: Option<usize>,
+    rules: &Rules,
+    choice: &ColumnChoice,
+) -> Result<Body<'a>, String> {
+    let open = |sign| Columns::open(text.as_bytes(), rules, choice, Decimals::Known(sign), room_bytes);
     // Later rows may show how the amounts and dates of the first ones are written.
-    let mut first_pass = open(decimals(None))?;
+    let mut first_pass = open(None)?;
     let mut count = 0;
     while count <= most && first_pass.next_event()?.is_some() {
         count += 1;
     }
-    let mut table = open(decimals(first_pass.rows().found_sign()))?.with_date_order(first_pass.date_order());
+    let mut table = open(first_pass.rows().found_sign())?.with_date_order(first_pass.date_order());
     let mut events = Vec::new();
     while events.len() <= most
         && let Some(event) = table.next_event()?

@@ -3,8 +3,8 @@
 use super::body::{Body, no_events, parse};
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
-use super::{Mounted, complete_store, hints, pipeline};
-use crate::normalise::{Amount, ColumnChoice, Rules, RulesVersion, Sender, format_time};
+use super::{Mounted, complete_store, pipeline};
+use crate::normalise::{Amount, ColumnChoice, Review, Rules, RulesVersion, Sender, format_time};
 use crate::otlp;
 use crate::pipeline::Ingest;
 use crate::record::upload_id;
@@ -143,7 +143,7 @@ pub(super) struct Answer {
     failed: usize,
     #[serde(skip_serializing_if = "is_zero")]
     pending: usize,
-    /// Hint for when events of the request count as one, or without their amount.
+    /// Doubts about how the events were read, such as another field that may be the amount.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     hint: Option<String>,
@@ -255,6 +255,8 @@ pub(super) async fn post(
 /// More events than this are processed off the workers, even if their body is small.
 const QUICK_BYTES: usize = 1 << 20;
 const QUICK_EVENTS: usize = 1_000;
+/// So is a larger table, whose events may have a hundred times its size.
+const QUICK_TABLE_BYTES: usize = 16 << 10;
 
 async fn ingest_and_wait(
     mounted: Mounted,
@@ -276,11 +278,15 @@ async fn carry_out(
     let ingest = pipeline(&mounted)?;
     let rules = &patience.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
-    let Body { events, columns, mut warnings } = parse(&body, ingest.config.max_events, rules, &choice)?;
+    if body.len() > QUICK_TABLE_BYTES && !matches!(body.trim_ascii_start(), [b'{' | b'[', ..]) {
+        aside::begin().await;
+    }
+    // Each log record of an export repeats its resource, and each row of a table its header.
+    let most = max_inflight_bytes.max(8 * body.len() + (1 << 20));
+    let Body { events, columns, mut warnings } =
+        parse(&body, ingest.config.max_events, Some(most), rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let bytes: usize = events.iter().map(|event| event.get().len()).sum();
-    // Each log record of an export repeats its resource. A table is bounded by the second term already.
-    let most = max_inflight_bytes.max(8 * body.len() + (1 << 20));
     if bytes > most {
         let detail = format!("the events of the request have {bytes} bytes, and this gateway takes {most}");
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
@@ -308,7 +314,11 @@ async fn carry_out(
     } else {
         ingest.submit(&events, options).await?
     };
-    warnings.extend(hints::of(&events, &submitted, rules, columns.is_some()));
+    let mut review = Review::new(rules, rules.in_force.rules_of(RulesVersion::LATEST));
+    for (index, (event, one)) in (0..).zip(events.iter().zip(&submitted)) {
+        review.add(index, event.get(), one.found.as_ref());
+    }
+    warnings.extend(review.hints(columns.is_some()));
     let hint = (!warnings.is_empty()).then(|| warnings.join("; "));
     let sum = (dry_run || upload.is_some()).then(|| {
         let mut sum = Amount::zero();
@@ -483,7 +493,7 @@ async fn register_one(
     let ingest = pipeline(&mounted)?;
     let rules = &patience.wait(ingest.rules()).await??;
     let body = text_of_events(&request, rules)?;
-    let events = parse(&body, 1, rules, &choice)?.events;
+    let events = parse(&body, 1, None, rules, &choice)?.events;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
     let options = Options {
         patience,

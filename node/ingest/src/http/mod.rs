@@ -5,7 +5,6 @@ mod archive;
 mod body;
 mod dead_letters;
 mod events;
-mod hints;
 mod parameters;
 mod queries;
 mod redact;
@@ -35,6 +34,10 @@ use strandline_client::AclOperation::{Delete, Read, Write};
 use strandline_gateway::extension::{Route, Rule, Usage};
 use strandline_gateway::http::problem::Problem;
 use strandline_gateway::route;
+use tokio::time::{Instant, sleep};
+
+/// Interval between looks at a store that a query waits for.
+const STORE_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The routes of the pipeline. Without one, they answer with 503.
 ///
@@ -128,16 +131,42 @@ fn pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
     })
 }
 
+/// Like [`pipeline`], for routes that read the topics themselves: a copy of them must be complete.
+fn complete_pipeline(mounted: &Mounted) -> Result<&Arc<Ingest>, Problem> {
+    let ingest = pipeline(mounted)?;
+    match ingest.stage() {
+        Stage::Waiting(why) => Err(unavailable(why)),
+        _ => Ok(ingest),
+    }
+}
+
 /// The store, once it has all past events. While it is being rebuilt from the log, aggregates would be too
 /// small. `None` if nothing was ever ingested. The removals of `tenant` must be finished too.
 async fn complete_store(ingest: &Ingest, tenant: Option<&Tenant>) -> Result<Option<Arc<dyn Store>>, Problem> {
     let not_yet = |why: &str| Err(unavailable(format!("the store is not open yet: {why}")));
+    if matches!(ingest.stage(), Stage::Idle) && !ingest.topics.have_appeared().await? {
+        return Ok(None);
+    }
+    let asked = Instant::now();
+    while matches!(ingest.stage(), Stage::Idle) && asked.elapsed() < ingest.config.wait() {
+        sleep(STORE_POLL_INTERVAL).await;
+    }
     let store = match ingest.stage() {
         Stage::Open(store) => store,
-        Stage::Idle => return Ok(None),
-        Stage::Starting => return not_yet("the gateway has not found the ingest topics yet"),
-        Stage::Opening(why) => return not_yet(&why),
+        Stage::Starting | Stage::Idle => return not_yet("the gateway has not found the ingest topics yet"),
+        Stage::Waiting(why) | Stage::Opening(why) => return not_yet(&why),
     };
+    // The first events of a cluster are read in a moment, and their sender expects no refusal.
+    let until = *ingest.opened_at.lock() + ingest.config.wait();
+    while Instant::now() < until
+        && ingest.progress.missing_records() > 0
+        && ingest.store_is_up() == Some(true)
+    {
+        sleep(STORE_POLL_INTERVAL).await;
+        if store.shared() {
+            ingest.progress.refresh(&*store).await.map_err(of_store)?;
+        }
+    }
     let removals = ingest.cluster_rules.removals().await?;
     if let Some(tenant) = tenant.filter(|tenant| !removals.of(tenant).is_empty()) {
         if !removals::finished(ingest, &*store, tenant).await.map_err(of_store)? {
@@ -181,6 +210,7 @@ impl From<NoTopics> for Problem {
                     .hint("try again in a moment")
                     .retry_after(Duration::from_secs(1))
             }
+            NoTopics::Restoring => unavailable(error.to_string()),
             NoTopics::Later(why) => Problem::new(StatusCode::SERVICE_UNAVAILABLE, "store-unavailable", why),
         }
     }

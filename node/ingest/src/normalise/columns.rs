@@ -6,7 +6,7 @@
 use super::date_order::{DateOrder, Dates};
 use super::event_time::time_of_day;
 use super::fields::is_alike;
-use super::unread::{has_word, is_amount};
+use super::unread::{Rivalry, alternatives};
 use super::{Rules, RulesVersion, excerpt};
 use std::io::BufRead;
 use strandline_input::{Decimals, Rows, trimmed};
@@ -53,14 +53,13 @@ pub struct Columns<'r, R> {
     is_joined: bool,
     /// Whether it has no column for the time, and the sender has not said so.
     lacks_time: bool,
-    /// Columns whose numbers may be meant as the amount, and the first of them that has had one.
-    other_amounts: Vec<usize>,
-    other_amount: Option<usize>,
+    /// Columns whose numbers may be meant as the amount, each with whether it has had a number.
+    rival_amounts: Vec<(usize, bool)>,
     dates: Dates,
 }
 
 impl<'r, R: BufRead> Columns<'r, R> {
-    /// Reads the header and chooses the columns. `table_bytes` is for [`Rows::bounded`].
+    /// Reads the header and chooses the columns. `room_bytes` is for [`Rows::with_room`].
     ///
     /// # Errors
     /// If there is no header, or it lacks a column of `choice`.
@@ -69,40 +68,33 @@ impl<'r, R: BufRead> Columns<'r, R> {
         rules: &'r Rules,
         choice: &ColumnChoice,
         decimals: Decimals,
-        table_bytes: Option<usize>,
+        room_bytes: Option<usize>,
     ) -> Result<Self, String> {
         let is_chosen = |name: &str| choice.names.iter().flatten().any(|chosen| is_alike(chosen, name));
         let rows = Rows::open(input, |name| rules.knows_field(name) || is_chosen(name))?;
-        let rows = if let Some(bytes) = table_bytes { rows.bounded(bytes) } else { rows };
+        let rows = if let Some(bytes) = room_bytes { rows.with_room(bytes) } else { rows };
         let names = rows.names().to_vec();
         let members = members(&names, rules, choice)?;
         let mut parts: [Part; 4] = std::array::from_fn(|part| Part {
             columns: candidates(&members, rules, part),
             ..Part::default()
         });
-        let is_other = |at: &usize| {
-            let name = &members[*at];
-            !rules.knows_field(name) && name.contains(char::is_alphanumeric) && !has_word(name, &["id"])
-        };
-        let others = || (0..members.len()).filter(is_other);
-        let with_word =
-            |words: &[&str]| others().filter(|at| has_word(&members[*at], words)).collect::<Vec<_>>();
-        let is_called = |at: usize, names: &[&str]| names.iter().any(|name| is_alike(&members[at], name));
-        let mut other_amounts = Vec::new();
-        if choice.names[AMOUNT].is_none() {
-            let Part { columns, suspects, .. } = &mut parts[AMOUNT];
-            let preferred = rules.config.amount_fields.first().map(String::as_str);
-            match columns.first().copied() {
-                None if rules.defaults_to_zero() => *suspects = others().collect(),
-                None => {}
-                Some(at) if is_called(at, preferred.as_slice()) => {}
-                Some(at) if is_called(at, &["count", "quantity"]) => {
-                    *suspects = with_word(&["amount", "total", "value", "revenue"]);
-                    other_amounts = columns[1..].iter().copied().chain(others()).collect();
+        let others = || (0..members.len()).filter(|at| rules.is_unknown(&members[*at]));
+        let amount = parts[AMOUNT].columns.first().copied();
+        let mut rival_amounts = Vec::new();
+        match amount {
+            _ if choice.names[AMOUNT].is_some() => {}
+            None if rules.defaults_to_zero() => parts[AMOUNT].suspects = others().collect(),
+            None => {}
+            Some(chosen) => {
+                let Part { columns, suspects, .. } = &mut parts[AMOUNT];
+                for at in columns.iter().copied().chain(others()) {
+                    match rules.rivalry(&members[chosen], &members[at]) {
+                        Some(Rivalry::Likely) => suspects.push(at),
+                        Some(Rivalry::Possible) => rival_amounts.push((at, false)),
+                        None => {}
+                    }
                 }
-                Some(at) if is_called(at, &["price"]) => *suspects = with_word(&["amount", "total"]),
-                Some(at) if is_called(at, &["value"]) => *suspects = with_word(&["amount"]),
-                Some(_) => other_amounts = with_word(&["amount"]),
             }
         }
         let lacks_time = choice.names[TIME].is_none() && parts[TIME].columns.is_empty();
@@ -111,7 +103,9 @@ impl<'r, R: BufRead> Columns<'r, R> {
         }
         let times = &parts[TIME].columns;
         let clock = times.iter().copied().find(|at| times.len() > 1 && is_alike(&members[*at], "time"));
+        let decimals = if rules.has_decimal_comma() { Decimals::Configured } else { decimals };
         let rows = rows.renamed(members).with_amounts(|name| rules.is_amount(name), decimals);
+        let rows = if let Some(column) = amount { rows.counting(column) } else { rows };
         let rows = if choice.no_totals { rows.without_totals() } else { rows };
         Ok(Columns {
             rules,
@@ -121,8 +115,7 @@ impl<'r, R: BufRead> Columns<'r, R> {
             clock,
             is_joined: false,
             lacks_time,
-            other_amounts,
-            other_amount: None,
+            rival_amounts,
             dates: Dates::default(),
         })
     }
@@ -145,8 +138,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
     /// The error in the row, with its line number.
     pub fn next_event(&mut self) -> Result<Option<String>, String> {
         let Some(event) = self.rows.next_event()? else { return Ok(None) };
-        if self.other_amount.is_none() {
-            self.other_amount = self.other_amounts.iter().copied().find(|at| is_amount(self.cell(*at)));
+        for (at, has_number) in self.rival_amounts.iter_mut().filter(|(_, has_number)| !has_number) {
+            *has_number = self.rules.looks_like_amount(&self.names[*at], trimmed(self.rows.cell(*at)));
         }
         let checked = self.join().and_then(|()| (0..PARTS.len()).try_for_each(|part| self.check(part)));
         let event = checked.map(|()| self.with_year_first(event));
@@ -192,11 +185,10 @@ impl<'r, R: BufRead> Columns<'r, R> {
     fn check(&mut self, part: usize) -> Result<(), String> {
         let (Part { columns, suspects, .. }, what) = (&self.parts[part], PARTS[part].0);
         let looks_like_it = |at: &&usize| {
-            let is_date = || self.rules.is_date(&self.names[**at], self.cell(**at));
             if part == TIME {
-                is_date()
+                self.rules.is_date(&self.names[**at], self.cell(**at))
             } else {
-                is_amount(self.cell(**at)) && !(is_date() && self.cell(**at).parse::<f64>().is_err())
+                self.rules.looks_like_amount(&self.names[**at], self.cell(**at))
             }
         };
         let unread: Vec<String> = suspects
@@ -259,17 +251,18 @@ impl<'r, R: BufRead> Columns<'r, R> {
         let total =
             "the amount of the last row is the sum of all others, and counts too; remove it if it is a total";
         let undated = "no column is read as the time, so rows without an id count again with each upload";
-        let other = self.other_amount.map(|at| {
+        let rivals = self.rival_amounts.iter().filter(|(_, has_number)| *has_number);
+        let other = alternatives(rivals.map(|(at, _)| self.names[*at].as_str())).map(|others| {
             let chosen = &self.names[self.parts[AMOUNT].columns[0]];
-            let other = &self.names[at];
             format!(
-                "the amount is read from {chosen:?}, not from {other:?}; if that is wrong, {}",
+                "the amount is read from {chosen:?}, not from {others}; if that is wrong, {}",
                 advice(AMOUNT)
             )
         });
         blank
             .chain(self.rows.ends_with_sum().then(|| total.to_owned()))
             .chain(other)
+            .chain(self.rows.decimal_doubt())
             .chain((self.lacks_time && self.rules.config.default_time_is_arrival).then(|| undated.to_owned()))
             .collect()
     }

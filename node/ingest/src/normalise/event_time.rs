@@ -5,6 +5,7 @@ use super::{RulesVersion, format_time};
 use crate::analytics::Zone;
 use jiff::Timestamp;
 use jiff::civil::Time;
+use jiff::fmt::strtime::BrokenDownTime;
 use std::ops::Range;
 
 const DAY_MS: i64 = 86_400_000;
@@ -27,16 +28,13 @@ impl TimeRules {
     pub(super) fn read(&self, text: &str, time_of_day_ms: Option<i64>) -> Result<i64, String> {
         let mut ms = parse(text, &self.formats)?.ms;
         let is_strict = self.version >= RulesVersion::V3;
-        let fits =
-            |format: &&String| with_format(format, text).is_some() && text.parse::<Timestamp>().is_err();
-        let parsed = self.formats.iter().find(fits).and_then(|format| strptime(format, text));
+        let parsed = self.by_format(text);
         let named = parsed.as_ref().filter(|parsed| is_strict && parsed.offset().is_none());
         let named = named.and_then(|parsed| parsed.iana_time_zone());
         let named = named.map(|name| Zone::parse(name).ok_or("has an unknown time zone")).transpose()?;
         let zone = named.as_ref().or(self.zone.as_ref());
         if zone.is_some() || time_of_day_ms.is_some() {
-            let is_local =
-                parsed.map_or_else(|| is_local_time(text), |parsed| parsed.to_timestamp().is_err());
+            let is_local = is_local(text, parsed.as_ref());
             ms += time_of_day_ms.filter(|_| ms % DAY_MS == 0).unwrap_or(0);
             ms = zone.filter(|_| is_local).map_or(ms, |zone| zone.localise(ms));
         }
@@ -49,6 +47,23 @@ impl TimeRules {
         }
         Ok(ms)
     }
+
+    /// Whether a time is read in the zone of the rules, because it has none of its own.
+    pub(super) fn lacks_zone(&self, text: &str) -> bool {
+        let parsed = self.by_format(text);
+        is_local(text, parsed.as_ref()) && parsed.is_none_or(|parsed| parsed.iana_time_zone().is_none())
+    }
+
+    /// Parses a time to which a configured format applies.
+    fn by_format(&self, text: &str) -> Option<BrokenDownTime> {
+        let format = self.formats.iter().find(|format| with_format(format, text).is_some())?;
+        strptime(format, text).filter(|_| text.parse::<Timestamp>().is_err())
+    }
+}
+
+/// Whether a time has no offset.
+fn is_local(text: &str, by_format: Option<&BrokenDownTime>) -> bool {
+    by_format.map_or_else(|| is_local_time(text), |parsed| parsed.to_timestamp().is_err())
 }
 
 /// Reads `14:30`, `9:05:00.250`, `2:30 PM` or `143000` as milliseconds since midnight.

@@ -5,6 +5,10 @@ use serde::de::{Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
+use strandline_input::trimmed;
+
+/// Levels of nested objects that [`Scalar::all_in`] enters.
+const MAX_DEPTH: usize = 4;
 
 /// Names and values, sorted by name.
 #[derive(Debug, Default)]
@@ -103,6 +107,56 @@ impl<'a> Value<'a> {
             Some(b't' | b'f') => Value::Other("true or false"),
             _ => Value::Number(text),
         }
+    }
+}
+
+/// A field with a number or text. `null` counts as empty text.
+#[derive(Debug)]
+pub(super) struct Scalar {
+    pub(super) name: String,
+    /// The name after those of the objects around it, as in `order.net`. It is shortened for messages.
+    pub(super) path: String,
+    pub(super) text: String,
+    /// Whether the value is a JSON string.
+    pub(super) is_text: bool,
+}
+
+impl Scalar {
+    /// Returns `None` for a value of any other type.
+    pub(super) fn new(name: &str, value: Value<'_>) -> Option<Self> {
+        let (text, is_text) = match &value {
+            Value::Number(digits) => (*digits, false),
+            Value::Text(text) => (trimmed(text), true),
+            Value::Null => ("", false),
+            Value::Other(_) => return None,
+        };
+        Some(Scalar { name: name.to_owned(), path: excerpt(name), text: text.to_owned(), is_text })
+    }
+
+    /// The fields of an event and of its nested objects.
+    pub(super) fn all_in(event: &str) -> Vec<Self> {
+        Self::down_to(event, MAX_DEPTH)
+    }
+
+    fn down_to(object: &str, depth: usize) -> Vec<Self> {
+        let mut all = Vec::new();
+        for (name, text) in Fields::parse(object).unwrap_or_default().iter() {
+            let nested = match Value::of(text) {
+                Value::Other(_) if text.starts_with('{') => Cow::from(text),
+                // The rules also read a payload that is written as text.
+                Value::Text(text) if text.starts_with('{') => text,
+                value => {
+                    all.extend(Scalar::new(name, value));
+                    continue;
+                }
+            };
+            if depth > 1 {
+                for field in Self::down_to(&nested, depth - 1) {
+                    all.push(Scalar { path: format!("{}.{}", excerpt(name), field.path), ..field });
+                }
+            }
+        }
+        all
     }
 }
 

@@ -8,7 +8,7 @@
 
 use super::event::{Event, Normalised};
 use super::event_time::{SMALL_MS, TimeRules, time_of_day};
-use super::fields::{Fields, Value, is_alike};
+use super::fields::{Fields, Scalar, Value, is_alike};
 use super::name;
 use super::nested::{self, DATA_FIELDS, Nested};
 use super::own_id::{self, IdNames};
@@ -19,7 +19,9 @@ use super::version::RulesVersion;
 use super::{Reason, Rejection, excerpt};
 use crate::analytics::Zone;
 use std::borrow::Cow;
-use strandline_input::{Amount, digits_before_exponent, is_number, trimmed, without_separators};
+use strandline_input::{
+    Amount, both_readings, digits_before_exponent, is_number, trimmed, without_separators,
+};
 
 /// Paths to the metric and the amount in the events of OpenTelemetry and Stripe. They are tried last.
 const METRIC_PATHS: [&str; 3] = ["log.eventName", "log.attributes.event.name", "log.attributes.metric"];
@@ -189,6 +191,27 @@ impl Rules {
                 ),
             ));
         }
+        self.with_reader(text, |event| self.identify_read(event, arrival_ms, delivery))
+    }
+
+    /// The fields from which an event's amount and time are read.
+    pub(super) fn chosen_fields(&self, text: &str) -> Result<ChosenFields, Rejection> {
+        self.with_reader(text, |event| {
+            let (time, time_of_day_ms) = event.pick_time()?;
+            Ok(ChosenFields {
+                amount: event.pick_amount()?.and_then(|(name, value)| Scalar::new(name, value)),
+                time: time.and_then(|(name, value)| Scalar::new(name, value)),
+                is_joined: time_of_day_ms.is_some(),
+            })
+        })
+    }
+
+    /// Parses an event and its nested object for `read`.
+    fn with_reader<T>(
+        &self,
+        text: &str,
+        read: impl FnOnce(&Reader<'_, '_>) -> Result<T, Rejection>,
+    ) -> Result<T, Rejection> {
         let outer = Fields::parse(text)?;
         let is_first = self.version == RulesVersion::V1;
         let payload = match is_first {
@@ -217,7 +240,16 @@ impl Rules {
         let cloud_event = if is_first { None } else { own_id::of_cloud_event(&outer) };
         // The attributes of a CloudEvent say what it is, even where `data` is configured as its payload.
         let layers = if is_data || cloud_event.is_some() { [&outer, &inner] } else { [&inner, &outer] };
-        let event = Reader { rules: self, layers, unread };
+        read(&Reader { rules: self, outer: &outer, layers, unread, cloud_event })
+    }
+
+    fn identify_read(
+        &self,
+        event: &Reader<'_, '_>,
+        arrival_ms: i64,
+        delivery: Option<String>,
+    ) -> Result<Normalised, Rejection> {
+        let is_first = self.version == RulesVersion::V1;
         let client = event.client()?;
         // From here on, rejections have the name of the client, so that it can find them.
         let of_client = |mut rejection: Rejection| {
@@ -230,13 +262,13 @@ impl Rules {
         let has_time = time_ms.is_some();
         let has_amount = amount.is_some();
         let is_log_line = !is_first
-            && cloud_event.is_none()
+            && event.cloud_event.is_none()
             && event.is_message()
             && !LINE_IDS.iter().any(|name| event.has(name))
             // A payment with a message is no line of a log, and its copies must not add up.
             && (!has_amount || event.has("log") || event.is_log_line().map_err(of_client)?);
-        let (own_id, is_undated) = match cloud_event {
-            Some(id) => (Some(id), !has_time),
+        let (own_id, is_undated) = match &event.cloud_event {
+            Some(id) => (Some(id.clone()), !has_time),
             None => {
                 let named = event.own_id().map_err(of_client)?;
                 let is_undated = !has_time && (delivery.is_some() || !is_first && named.is_some());
@@ -244,7 +276,7 @@ impl Rules {
                     && has_time
                     && event.is_vague(amount.is_some(), named.is_some()).map_err(of_client)?;
                 // An id may name a sensor or an order. Without a time, only the text tells its events apart.
-                let text = (is_undated || is_vague).then(|| own_id::of_text(&outer));
+                let text = (is_undated || is_vague).then(|| own_id::of_text(event.outer));
                 (own_id::joined([named, delivery, text].into_iter().flatten()), is_undated)
             }
         };
@@ -271,6 +303,14 @@ impl Rules {
     }
 }
 
+/// The fields that the rules have read.
+pub(super) struct ChosenFields {
+    pub(super) amount: Option<Scalar>,
+    pub(super) time: Option<Scalar>,
+    /// Whether another field has given the time of day.
+    pub(super) is_joined: bool,
+}
+
 /// A field with its name, if there is one.
 type Picked<'r, 'a> = Option<(&'r str, Value<'a>)>;
 
@@ -285,6 +325,10 @@ fn says_something(value: &Value<'_>) -> bool {
 /// Reads one event with one rule set.
 struct Reader<'r, 'a> {
     rules: &'r Rules,
+    /// The event itself.
+    outer: &'r Fields<'a>,
+    /// The identity of the event if it is a CloudEvent.
+    cloud_event: Option<String>,
     /// The nested object and the event itself, in order of precedence.
     layers: [&'r Fields<'a>; 2],
     /// Why there is a nested object that cannot be read.
@@ -406,12 +450,15 @@ impl<'r, 'a> Reader<'r, 'a> {
         }
     }
 
+    fn pick_amount(&self) -> Result<Picked<'r, 'a>, Rejection> {
+        Ok(self.pick(&self.rules.config.amount_fields)?.or_else(|| self.at_path(&AMOUNT_PATHS).ok()?))
+    }
+
     /// The amount; `None` if the event has none.
     fn amount(&self) -> Result<Option<Amount>, Rejection> {
-        let names = &self.rules.config.amount_fields;
         let invalid =
             |field: &str, what: String| Rejection::new(Reason::InvalidAmount, format!("{field} {what}"));
-        match self.pick(names)?.or_else(|| self.at_path(&AMOUNT_PATHS).ok()?) {
+        match self.pick_amount()? {
             Some((field, Value::Number(digits))) => Amount::from_event(digits)
                 .map(Some)
                 .map_err(|what| invalid(field, format!("= {} {what}", excerpt(digits)))),
@@ -484,14 +531,15 @@ impl<'r, 'a> Reader<'r, 'a> {
                 "is not a number with a decimal comma, such as 1.200,50 (ingest.rules.decimal_comma is set)"
                     .into(),
             ),
-            None => Amount::from_event(text)
-                .map_err(|what| format!("{what}; for a decimal comma set ingest.rules.decimal_comma")),
+            None => Amount::from_event(text).map_err(|what| {
+                let what = both_readings(text).map_or(what, |both| format!("may be {both}"));
+                format!("{what}; for a decimal comma set ingest.rules.decimal_comma")
+            }),
         }
     }
 
-    /// The time of the event; `None` if it has none and gets that of its arrival.
-    fn time(&self) -> Result<Option<i64>, Rejection> {
-        let config = &self.rules.config;
+    /// Finds the field with the time, and the milliseconds since midnight if another field has them.
+    fn pick_time(&self) -> Result<(Picked<'r, 'a>, Option<i64>), Rejection> {
         let names = &self.rules.names.time_fields;
         let joins = self.rules.version >= RulesVersion::V3;
         let clock = names.iter().find(|name| joins && is_alike(name, "time")).map(std::slice::from_ref);
@@ -505,6 +553,15 @@ impl<'r, 'a> Reader<'r, 'a> {
                 None if time_of_day_ms.is_some() => self.pick(names)?,
                 found => found,
             };
+        Ok((found, time_of_day_ms))
+    }
+
+    /// The time of the event; `None` if it has none and gets that of its arrival.
+    fn time(&self) -> Result<Option<i64>, Rejection> {
+        let config = &self.rules.config;
+        let names = &self.rules.names.time_fields;
+        let joins = self.rules.version >= RulesVersion::V3;
+        let (found, time_of_day_ms) = self.pick_time()?;
         let Some((field, value)) = found else {
             return match config.default_time_is_arrival {
                 true => Ok(None),

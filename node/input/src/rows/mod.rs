@@ -6,9 +6,10 @@
 //! without a name are skipped. Any other mismatch is an error: in a row with a surplus cell, values would end
 //! up in the wrong columns, and a value without a name would be lost.
 
+mod signs;
 mod totals;
 
-use super::decimals::{DecimalSign, Decimals, Evidence, with_comma};
+use super::decimals::{DecimalSign, Decimals, as_thousands, with_comma};
 use super::header::{
     Head, SEPARATORS, ambiguous, cells, excerpt, look_at, named_separator, no_header, not_a_header,
 };
@@ -17,6 +18,7 @@ use super::{Amount, is_number, trimmed};
 use csv::{ReaderBuilder, StringRecord};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+use signs::Signs;
 use std::collections::BTreeSet;
 use std::io::{BufRead, Chain, Cursor, Read};
 
@@ -60,10 +62,8 @@ pub struct Rows<R> {
     /// Number of the last row, if the first column has no name and numbers the rows.
     row_number: Option<u64>,
     decimals: Decimals,
-    /// The first cell that shows the decimal sign of the amounts, with its line.
-    sign: Option<(DecimalSign, u64, String)>,
-    /// The first amount that is another number with each decimal sign, with its line.
-    ambiguous: Option<(u64, String)>,
+    signs: Signs,
+    separator: u8,
 }
 
 /// The cells of a column so far.
@@ -76,6 +76,8 @@ struct Column {
     sum: Amount,
     /// Whether the column has amounts, which share one decimal sign.
     is_amount: bool,
+    /// Whether its amounts are those that are added up.
+    is_counted: bool,
     /// Whether the current cell is a number of a workbook, which has a decimal point in any table.
     has_point: bool,
 }
@@ -84,6 +86,22 @@ impl Column {
     /// Whether the current cell is read with the decimal sign of the table.
     fn follows_sign(&self) -> bool {
         self.is_amount && !self.has_point
+    }
+
+    /// The amount in the current cell, if the rules could not read it without knowing the table. Other cells keep
+    /// their text, which may be a part of the event's identity.
+    fn resolve(&self, cell: &str, decimals: Decimals) -> Option<Amount> {
+        match decimals {
+            _ if !self.is_amount => None,
+            Decimals::Known(Some(DecimalSign::Comma)) | Decimals::Configured if self.has_point => {
+                Amount::from_event(cell).ok()
+            }
+            Decimals::Known(Some(DecimalSign::Comma)) => with_comma(cell),
+            Decimals::Known(Some(DecimalSign::Point)) if self.is_counted && cell.contains(',') => {
+                as_thousands(cell)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -173,6 +191,7 @@ impl<R: BufRead> Rows<R> {
             has_label: false,
             sum: Amount::zero(),
             is_amount: false,
+            is_counted: false,
             has_point: false,
         };
         let columns = vec![column; names.len()];
@@ -190,8 +209,8 @@ impl<R: BufRead> Rows<R> {
             crlf,
             row_number: None,
             decimals: Decimals::Known(None),
-            sign: None,
-            ambiguous: None,
+            signs: Signs::default(),
+            separator,
         })
     }
 
@@ -213,15 +232,21 @@ impl<R: BufRead> Rows<R> {
         Ok(self.found_sign())
     }
 
-    /// The decimal sign of the amounts, if a cell so far shows it.
-    pub fn found_sign(&self) -> Option<DecimalSign> {
-        self.sign.as_ref().map(|(sign, ..)| *sign)
+    /// Names the one among the columns of amounts that is added up.
+    pub fn counting(mut self, column: usize) -> Self {
+        self.columns[column].is_counted = true;
+        self
     }
 
     /// Limits the total size of the events in relation to the size of the table, for callers that hold all of
     /// them in memory. Without a limit, a small table with long column names would produce a huge result.
     pub fn bounded(self, table_bytes: usize) -> Self {
-        Rows { room: 8 * table_bytes as u64 + (1 << 20), ..self }
+        self.with_room(8 * table_bytes + (1 << 20))
+    }
+
+    /// Limits the total size of the events, for callers that have a budget for them.
+    pub fn with_room(self, bytes: usize) -> Self {
+        Rows { room: bytes as u64, ..self }
     }
 
     /// Names of the columns; blank for a column without a name.
@@ -279,17 +304,9 @@ impl<R: BufRead> Rows<R> {
                 return Err(self.total_in(self.line()));
             }
             self.check_unnamed()?;
-            match self.decimals {
-                Decimals::Configured => self.check_configured_comma()?,
-                Decimals::Known(_) | Decimals::Unknown => self.check_decimals()?,
-            }
-            let event = Event {
-                names: &self.names,
-                row: &self.row,
-                columns: &self.columns,
-                has_commas: self.has_commas(),
-                is_comma_configured: self.decimals == Decimals::Configured,
-            };
+            self.check_decimals()?;
+            let event =
+                Event { names: &self.names, row: &self.row, columns: &self.columns, decimals: self.decimals };
             let event = serde_json::to_string(&event).map_err(|error| error.to_string())?;
             self.room = self.room.checked_sub(event.len() as u64).ok_or(
                 "the rows are too large as JSON, which repeats the column names; send fewer at once",
@@ -340,65 +357,6 @@ impl<R: BufRead> Rows<R> {
         Ok(())
     }
 
-    /// Finds the decimal sign of the amounts, and refuses different ones.
-    fn check_decimals(&mut self) -> Result<(), String> {
-        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.follows_sign()) {
-            let sign = match Evidence::of(cell) {
-                Evidence::Sign(sign) => sign,
-                Evidence::Ambiguous if self.sign.is_none() && self.ambiguous.is_none() => {
-                    self.ambiguous = Some((self.line(), cell.to_owned()));
-                    continue;
-                }
-                Evidence::Ambiguous | Evidence::None => continue,
-            };
-            if let Some((first, line, other)) = &self.sign {
-                if *first == sign {
-                    continue;
-                }
-                return Err(format!(
-                    "line {}: {cell} has {}, but {other} in line {line} has {}; write all amounts in one way",
-                    self.line(),
-                    sign.name(),
-                    first.name()
-                ));
-            }
-            self.sign = Some((sign, self.line(), cell.to_owned()));
-            if (self.decimals, sign) == (Decimals::Unknown, DecimalSign::Comma) {
-                if let Some((line, other)) = &self.ambiguous {
-                    return Err(format!(
-                        "line {}: {cell} has a decimal comma, but {other} in line {line} was read with a decimal \
-                         point; pass the file itself (`< FILE`), which is read twice",
-                        self.line()
-                    ));
-                }
-                self.decimals = Decimals::Known(Some(sign));
-            }
-        }
-        Ok(())
-    }
-
-    /// Refuses a table with decimal points if a decimal comma would silently give one of its amounts another value.
-    fn check_configured_comma(&mut self) -> Result<(), String> {
-        for (cell, _) in self.row.iter().zip(&self.columns).filter(|(_, column)| column.follows_sign()) {
-            match Evidence::of(cell) {
-                Evidence::Sign(sign @ DecimalSign::Point) if self.sign.is_none() => {
-                    self.sign = Some((sign, self.line(), cell.to_owned()));
-                }
-                Evidence::Ambiguous if self.ambiguous.is_none() => {
-                    self.ambiguous = Some((self.line(), cell.to_owned()));
-                }
-                _ => {}
-            }
-        }
-        match (&self.sign, &self.ambiguous) {
-            (Some((_, line, cell)), Some((other_line, other))) => Err(format!(
-                "line {line}: {cell} has a decimal point, but {other} in line {other_line} would be read with a decimal \
-                 comma (ingest.rules.decimal_comma is set); write all amounts with a decimal comma"
-            )),
-            _ => Ok(()),
-        }
-    }
-
     /// Line number, from 1, at which the current row begins.
     pub fn line(&self) -> u64 {
         // The last row of the input is not followed by a line break.
@@ -413,10 +371,7 @@ struct Event<'a> {
     names: &'a [String],
     row: &'a StringRecord,
     columns: &'a [Column],
-    /// Whether amounts have a decimal comma. They become JSON numbers, which have a point.
-    has_commas: bool,
-    /// Whether the rules read amounts in text with a decimal comma.
-    is_comma_configured: bool,
+    decimals: Decimals,
 }
 
 impl Serialize for Event<'_> {
@@ -426,12 +381,7 @@ impl Serialize for Event<'_> {
             if name.is_empty() || cell.is_empty() {
                 continue;
             }
-            let amount = match (column.is_amount, column.has_point) {
-                (true, true) if self.has_commas || self.is_comma_configured => Amount::from_event(cell).ok(),
-                (true, false) if self.has_commas => with_comma(cell),
-                _ => None,
-            };
-            match amount {
+            match column.resolve(cell, self.decimals) {
                 Some(amount) => map.serialize_entry(name, &amount)?,
                 None => map.serialize_entry(name, cell)?,
             }

@@ -88,8 +88,11 @@ impl<R: BufRead> Rows<R> {
                 column.has_gap = true;
                 continue;
             }
-            let number =
-                if has_commas && column.follows_sign() { with_comma(cell) } else { Amount::from_cell(cell) };
+            let number = if has_commas && column.follows_sign() {
+                with_comma(cell)
+            } else {
+                column.resolve(cell, self.decimals).or_else(|| Amount::from_cell(cell))
+            };
             let Some(number) = number else {
                 texts += 1;
                 if !column.has_label && cell.split([' ', '\u{a0}', ':', '-', '(', ')', '*']).any(is_label) {

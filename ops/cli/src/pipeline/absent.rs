@@ -6,7 +6,7 @@ use crate::exit::Failure;
 use crate::output::Output;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_client::{Client, Record, TopicDescription};
+use strandline_client::{Client, Header, Record, TopicDescription};
 use strandline_gateway::extension::GatewayExtension;
 use strandline_input::{Decimals, Rows};
 use strandline_metrics::Metric;
@@ -34,6 +34,10 @@ pub fn ingest_config(config: &NodeConfig, _: &Path) -> Result<IngestConfig, Fail
     }
 }
 
+pub async fn check_store(_: &IngestConfig) -> Result<Option<String>, Failure> {
+    Ok(None)
+}
+
 pub fn extensions(
     _: IngestConfig,
     _: &Client,
@@ -55,8 +59,12 @@ pub async fn run(_: IngestCommand, _: &Global, _: Output) -> Result<(), Failure>
     Err(absent("this command"))
 }
 
-pub async fn pipeline_rules(_: &Client, _: &TopicDescription, _: Output) -> Result<Rules, Failure> {
+pub async fn pipeline_rules(_: &Client, _: &TopicDescription, _: Output) -> Result<PipelineRules, Failure> {
     Err(absent("reading events for ingest.events"))
+}
+
+pub struct PipelineRules {
+    pub active: Arc<Rules>,
 }
 
 /// Has no values, so nothing below can be called.
@@ -108,13 +116,26 @@ impl<R> Table<R> {
     }
 }
 
-pub struct Upload {
+pub struct Upload<'r> {
     pub id: String,
+    rules: &'r Rules,
 }
 
-impl Upload {
-    pub fn new(_: &Client) -> Self {
-        Upload { id: String::new() }
+impl<'r> Upload<'r> {
+    pub fn new(_: &Client, rules: &'r PipelineRules, _: &[Header]) -> Result<Self, String> {
+        Ok(Upload { id: String::new(), rules: &rules.active })
+    }
+
+    pub fn admit(&mut self, _: u64, _: &[u8]) -> bool {
+        match self.rules.0 {}
+    }
+
+    pub fn rejected(&self) -> Option<&(u64, String)> {
+        None
+    }
+
+    pub fn hints(&self, _: bool) -> Vec<String> {
+        Vec::new()
     }
 
     pub fn mark(&mut self, record: Record, _: &[u8]) -> Record {
@@ -124,18 +145,4 @@ impl Upload {
 
 pub fn splits_exports(rules: &Rules) -> bool {
     match rules.0 {}
-}
-
-pub struct Merged;
-
-impl Merged {
-    pub fn new(_: &Rules) -> Merged {
-        Merged
-    }
-
-    pub fn add(&mut self, _: &[u8]) {}
-
-    pub fn warning(&self, _: bool) -> Option<String> {
-        None
-    }
 }

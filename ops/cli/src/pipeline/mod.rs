@@ -1,10 +1,10 @@
 //! The ingest pipeline as gateways and `strandline produce` use it. Without the feature `ingest`, `absent.rs`
 //! takes the place of this module.
 
-mod merged;
+mod check;
 mod upload;
 
-pub use merged::Merged;
+pub use check::check_store;
 pub use strandline_ingest::normalise::{ColumnChoice, Columns as Table, DateOrder, Rules};
 pub use strandline_ingest::record::EVENTS;
 pub use strandline_ingest::{IngestConfig, METRICS};
@@ -64,28 +64,44 @@ pub fn extensions(
     Ok(vec![Arc::new(extension.map_err(Failure::usage)?)])
 }
 
+/// The rules with which the stores will read the events of a file.
+pub struct PipelineRules {
+    /// In the version of the topic.
+    pub active: Arc<Rules>,
+    latest: Rules,
+    /// False if the defaults stand in for rules that could not be read.
+    are_known: bool,
+}
+
 /// The rules by which the columns and amounts of a table are read. If the cluster's rules cannot be read, they are the
 /// defaults: the right to write events is enough to produce them.
 pub async fn pipeline_rules(
     client: &Client,
     events: &TopicDescription,
     out: Output,
-) -> Result<Rules, Failure> {
+) -> Result<PipelineRules, Failure> {
     let mut topic = RulesTopic::new(client.clone());
     let read = tokio::time::timeout(RULES_WITHIN, topic.catch_up()).await;
     let late = |_| Err(RulesError::Unavailable(format!("no response within {RULES_WITHIN:?}")));
     let revision = match read.unwrap_or_else(late) {
-        Ok(()) => topic.history().newest(),
-        Err(RulesError::Cluster(error)) if error.is_access_denied() => 0,
+        Ok(()) => Some(topic.history().newest()),
+        Err(RulesError::Cluster(error)) if error.is_access_denied() => None,
         Err(error) => {
             out.remark(&format!(
                 "tables are read with the default rules, because those of the cluster are unknown: {error}"
             ));
-            0
+            None
         }
     };
     let version = RulesVersion::of_events(events).map_err(Failure::usage)?;
-    Rules::of_version(topic.history().document(revision).rules, version).map_err(Failure::usage)
+    let document = topic.history().document(revision.unwrap_or(0));
+    if document.schemas.iter().any(|rule| rule.topic.is_none()) {
+        out.remark("warning: the schemas of the rules are not checked; only POST /api/events checks them");
+    }
+    let compiled = document.compile().map_err(Failure::usage)?;
+    let active = Arc::new(compiled[version as usize].clone());
+    let [.., latest] = compiled;
+    Ok(PipelineRules { active, latest, are_known: revision.is_some() })
 }
 
 /// Whether an export of OpenTelemetry counts as the events in it.

@@ -1,24 +1,77 @@
-//! The headers that make the events of one file an upload.
+//! The events of one file: the headers that make them an upload, and the outcome that they will have.
+//!
+//! The stores normalise these records when they read them. The command applies the same rules, so that it can report
+//! rejections and hints as a gateway does.
 
+use super::PipelineRules;
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use strandline_client::{Client, Record};
-use strandline_ingest::record::{REPEAT, UPLOAD, upload_id};
+use strandline_client::{Client, Header, Record};
+use strandline_ingest::normalise::{Review, Sender};
+use strandline_ingest::record::{REPEAT, TENANT, UPLOAD, upload_id};
+use strandline_ingest::tenant::Tenant;
 
 /// Equal lines are counted among at least this many different ones before them.
 const REMEMBERED: usize = 100_000;
 
 /// The events of a file so far.
-pub struct Upload {
+pub struct Upload<'r> {
     /// The id by which the events can be taken back.
     pub id: String,
     /// Number of lines with each digest: of the recent lines, and of those before.
     lines: [HashMap<u64, u64>; 2],
+    rules: &'r PipelineRules,
+    sender: Sender,
+    review: Review<'r>,
+    /// Number of rejected events, and the reason of the first.
+    rejected: Option<(u64, String)>,
 }
 
-impl Upload {
-    pub fn new(client: &Client) -> Self {
-        Upload { id: upload_id(client), lines: Default::default() }
+impl<'r> Upload<'r> {
+    /// Begins an upload whose records all have these `headers`. Fails if they name an invalid tenant.
+    pub fn new(client: &Client, rules: &'r PipelineRules, headers: &[Header]) -> Result<Self, String> {
+        let mut sender = Sender { tenant: Tenant::default(), may_name_tenant: true };
+        if let Some(header) = headers.iter().find(|header| header.key == TENANT.as_bytes()) {
+            let name = String::from_utf8_lossy(header.value.as_deref().unwrap_or_default());
+            let tenant = Tenant::parse(&name).map_err(|why| format!("the header {TENANT}: {why}"))?;
+            sender = Sender { tenant, may_name_tenant: false };
+        }
+        let review = Review::new(&rules.active, &rules.latest);
+        Ok(Upload { id: upload_id(client), lines: Default::default(), rules, sender, review, rejected: None })
+    }
+
+    /// Judges an event, and returns whether to write it. A rejected event is written, so that it is kept for audit.
+    /// The wrapper of a list is not, because the stores would count it.
+    pub fn admit(&mut self, number: u64, line: &[u8]) -> bool {
+        let rules = &self.rules.active;
+        let text = String::from_utf8_lossy(line);
+        let (_, stored) = rules.with_owner(&text, &self.sender, rules.identify(&text, 0));
+        let would_count = stored.is_ok();
+        let found = stored.and_then(|found| rules.unless_batch(&text, found));
+        self.review.add(number, &text, found.as_ref().ok());
+        let Err(rejection) = found else { return true };
+        let (count, _) = self.rejected.get_or_insert_with(|| (0, format!("event {number}: {rejection}")));
+        *count += 1;
+        !would_count || !self.rules.are_known
+    }
+
+    /// The number of events that are certainly rejected, and the reason of the first.
+    pub fn rejected(&self) -> Option<&(u64, String)> {
+        self.rejected.as_ref().filter(|_| self.rules.are_known)
+    }
+
+    /// The doubts about the events so far.
+    pub fn hints(&self, is_table: bool) -> Vec<String> {
+        let mut hints = self.review.hints(is_table);
+        if !self.rules.are_known
+            && let Some((count, first)) = &self.rejected
+        {
+            hints.push(format!(
+                "the rules of the cluster could not be read (topic ingest.rules), and the default rules reject {count} \
+                 of the events; the first is {first}"
+            ));
+        }
+        hints
     }
 
     /// Adds the headers to the record of a line. The pipeline decides whether equal lines are different events.

@@ -1,7 +1,7 @@
 //! Webhooks with real processes: the manual's section, retries and the dead end, thresholds, a gateway that is killed,
 //! and the rights of tenants. Every URL is that of a receiver which the test has started.
 
-mod receiver;
+pub mod receiver;
 mod rights;
 
 use crate::common::{Gateway, Single, http, wait_for};
@@ -120,7 +120,12 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     post(one, "/api/rules", &change(&rules));
 
     reject(two, 1..200);
-    single.cli.produce_ok(&["ingest.events"], r#"{"client":"c200","amount":"many"}"#);
+    single.cli.refuses(
+        &["produce", "ingest.events"],
+        r#"{"client":"c200","amount":"many"}"#,
+        8,
+        &["invalid_amount"],
+    );
     post(
         one,
         "/api/events?simulateFailure=true&tenant=t",
@@ -188,6 +193,10 @@ fn failed_messages_block_nothing_and_end_in_a_dead_end_that_every_gateway_shows(
     // A webhook that is deleted and added again begins anew.
     single.cli.ok(&["ingest", "webhooks", "test", "picky"]);
     wait_for("the test to fail", || state(one, "picky")["dead"] == 1);
+    let loss = "picky, which the new list lacks, with its undelivered messages: 0 pending, 1 dead";
+    assert!(post(one, "/api/rules/dry-run", &change(&[]))["losses"].to_string().contains(loss));
+    assert!(single.cli.ok(&["ingest", "rules", "revert", "0", "--dry-run"]).contains(loss));
+    assert_eq!(post(one, "/api/rules/dry-run", &change(&rules))["losses"], json!([]));
     post(one, "/api/rules", &change(&[]));
     wait_for("the webhook to end", || {
         gateways.iter().all(|gateway| !http::get(&gateway.address, "/metrics").body.contains("picky"))

@@ -7,8 +7,7 @@
 use super::ahead::{self, Piped};
 use super::lines::{self, Block, Blocks};
 use super::records::Destination;
-use crate::output::Output;
-use crate::pipeline::{ColumnChoice, DateOrder, Merged, Rules, Table, splits_exports};
+use crate::pipeline::{ColumnChoice, DateOrder, Rules, Table, splits_exports};
 use bytes::Bytes;
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -21,7 +20,7 @@ use std::time::Duration;
 use strandline_input::{
     CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp,
 };
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// How to name the encoding, for messages.
 const ADVICE: &str = "name its encoding, as in --encoding windows-1252";
@@ -69,23 +68,24 @@ pub struct ColumnArgs {
     no_totals: bool,
 }
 
-/// Reads events from standard input until its end, an error, or the end of the receiver.
+/// Reads events from standard input until its end, an error, or the end of the receiver. The findings are sent
+/// before `blocks` is closed.
 pub fn read_in_background(
     encoding: Option<&'static Encoding>,
     sheet: Option<String>,
     columns: Columns,
     blocks: mpsc::Sender<Block>,
-    out: Output,
+    findings: oneshot::Sender<Findings>,
 ) {
     lines::in_background(move || {
         let send = |block: Bytes| blocks.blocking_send(Ok(block)).map_err(|_| ErrorKind::BrokenPipe.into());
         let sheet = sheet.as_deref();
         let read_it = || match file_of(&io::stdin())? {
-            Some(file) => read_twice(file, encoding, sheet, &columns, out, send),
+            Some(file) => read_twice(file, encoding, sheet, &columns, send),
             None => match ahead::read(io::stdin(), PIPE_BYTES, PIPE_TIME)? {
-                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, out, send),
+                Piped::Whole(all) => read_twice(Cursor::new(all), encoding, sheet, &columns, send),
                 Piped::Open(pipe) => match open(pipe, sheet)? {
-                    Opened::Table(table) => read_twice(Cursor::new(table), None, None, &columns, out, send),
+                    Opened::Table(table) => read_twice(Cursor::new(table), None, None, &columns, send),
                     Opened::Stream(text) => {
                         read(text_of(text, encoding), &columns, Decimals::Unknown, None, send)
                     }
@@ -93,10 +93,7 @@ pub fn read_in_background(
             },
         };
         match read_it() {
-            Ok(Findings { damaged: Some((count, first)), .. }) => out.remark(&format!(
-                "warning: {count} lines are not JSON, the first is line {first}; they are kept as rejected events"
-            )),
-            Ok(Findings { remarks, .. }) => remarks.iter().for_each(|remark| out.remark(remark)),
+            Ok(found) => drop(findings.send(found)),
             // Fails if the receiver is gone, which may be the error itself.
             Err(error) => drop(blocks.blocking_send(Err(error))),
         }
@@ -109,15 +106,13 @@ fn read_twice(
     encoding: Option<&'static Encoding>,
     sheet: Option<&str>,
     columns: &Columns,
-    out: Output,
     send: impl FnMut(Bytes) -> io::Result<()>,
 ) -> io::Result<Findings> {
     let start = input.stream_position()?;
     let text = match open(&mut input, sheet)? {
-        Opened::Table(table) => return read_twice(Cursor::new(table), None, None, columns, out, send),
+        Opened::Table(table) => return read_twice(Cursor::new(table), None, None, columns, send),
         Opened::Stream(text) => text,
     };
-    let mut merged = columns.rules().map(Merged::new);
     let mut number = 0_u64;
     let look = |block: Bytes| -> io::Result<()> {
         if let Columns::Records(destination) = columns {
@@ -127,21 +122,30 @@ fn read_twice(
                 record.map_err(|why| io::Error::other(format!("record {number}: {why}")))?;
             }
         }
-        if let Some(merged) = &mut merged {
-            merged.add(&block);
-        }
         Ok(())
     };
-    let Findings { sign, dates, remarks, .. } =
+    let Findings { sign, dates, has_ambiguous_amount, .. } =
         read(text_of(text, encoding), columns, Decimals::Known(None), None, look)?;
-    if let Some(warning) = merged.and_then(|merged| merged.warning(!remarks.is_empty())) {
-        out.remark(&warning);
+    if has_ambiguous_amount && sign.is_some() {
+        // A row of totals may add up only now that the amounts have their true values.
+        let text = reopen(&mut input, start, sheet)?;
+        read(text_of(text, encoding), columns, Decimals::Known(sign), dates, |_| Ok(()))?;
     }
-    input.seek(SeekFrom::Start(start))?;
-    let Opened::Stream(text) = open(input, sheet)? else {
-        return Err(io::Error::other("the file has changed while it was read"));
-    };
+    let text = reopen(&mut input, start, sheet)?;
     read(text_of(text, encoding), columns, Decimals::Known(sign), dates, send)
+}
+
+/// Returns the text of the input once more.
+fn reopen<'a>(
+    input: &'a mut (impl Read + Seek),
+    start: u64,
+    sheet: Option<&str>,
+) -> io::Result<Box<dyn Read + 'a>> {
+    input.seek(SeekFrom::Start(start))?;
+    match open(input, sheet)? {
+        Opened::Stream(text) => Ok(text),
+        Opened::Table(_) => Err(io::Error::other("the file has changed while it was read")),
+    }
 }
 
 /// Unpacks the input if it is compressed or a workbook.
@@ -168,15 +172,16 @@ fn text_of(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRea
 
 /// Facts about input that has been read.
 #[derive(Default)]
-struct Findings {
+pub struct Findings {
     /// The decimal sign of the amounts of a table, if a cell shows it.
     sign: Option<DecimalSign>,
     /// Likewise, the order of day and month.
     dates: Option<DateOrder>,
-    /// Number of lines that were passed on although they are not JSON, and the first of them.
-    damaged: Option<(u64, u64)>,
-    /// For a table of the ingest pipeline: the columns that were read, and warnings.
-    remarks: Vec<String>,
+    /// Whether the sum of a table depends on its decimal sign.
+    has_ambiguous_amount: bool,
+    /// For a table of the ingest pipeline: the columns that were read.
+    pub columns: Option<String>,
+    pub warnings: Vec<String>,
 }
 
 /// Passes the events on as lines of JSON.
@@ -205,7 +210,13 @@ fn read(
                 .and_then(|()| array.end())
                 .map_err(|error| malformed(&error, 0))?;
         }
-        Some(b'{') => findings.damaged = read_objects(input, matches!(columns, Columns::Of(..)), send)?,
+        Some(b'{') => {
+            if let Some((count, first)) = read_objects(input, matches!(columns, Columns::Of(..)), send)? {
+                findings.warnings.push(format!(
+                    "{count} lines are not JSON, the first is line {first}; they are kept as rejected events"
+                ));
+            }
+        }
         Some(_) if matches!(columns, Columns::Records(_)) => {
             let why = "the input is not JSON; --input records reads the output of `consume --json`";
             return Err(io::Error::new(ErrorKind::InvalidData, why));
@@ -241,8 +252,9 @@ fn read(
                 .used()
                 .into_iter()
                 .map(|(what, name)| name.map_or(format!("no {what}"), |name| format!("{what} {name:?}")));
-            findings.remarks.push(format!("columns: {}", used.collect::<Vec<_>>().join(", ")));
-            findings.remarks.extend(table.warnings().iter().map(|warning| format!("warning: {warning}")));
+            findings.columns = Some(used.collect::<Vec<_>>().join(", "));
+            findings.has_ambiguous_amount = table.rows().has_ambiguous_amount();
+            findings.warnings = table.warnings();
         }
     }
     Ok(findings)

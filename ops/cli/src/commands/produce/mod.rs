@@ -29,18 +29,17 @@ use crate::record_format::unescape;
 use crate::signals::{Signals, Stop};
 use bytes::Bytes;
 use encode::{Encoder, EncodingArgs};
-use events::{ColumnArgs, Columns};
+use events::{ColumnArgs, Columns, Findings};
 use lines::{Block, Splitter};
 use records::{Destination, RecordMaker, parse_header};
 use retention::Retention;
 use serde_json::json;
-use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::schemas::codec::Codec;
 use strandline_client::{Client, DeliveryHandle, Error, ErrorKind, Header, Producer, Record};
 use strandline_input::{DecodingReader, Encoding};
 use tally::{Counts, Tally};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
 /// Blocks read ahead of the producer.
@@ -59,7 +58,8 @@ const REMARK_AFTER: Duration = Duration::from_millis(500);
 /// that does not exist is created if the cluster allows it (auto.create.topics.enable).
 ///
 /// Prints a summary at the end. Exits with 0 only if every line was acknowledged, with 5 if the outcome of
-/// some is unknown, and otherwise with the code of the first failure.
+/// some is unknown, and otherwise with the code of the first failure. If the ingest pipeline rejects events, the
+/// command prints their number and the first reason, and exits with 8.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -183,30 +183,31 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         Input::Records => Box::pin(Retention::fetch(&client, &args.topic)).await,
         Input::Lines | Input::Events => None,
     };
+    let rules = if is_upload { Some(pipeline_rules(&client, &topic, out).await?) } else { None };
+    let upload = rules.as_ref().map(|rules| Upload::new(&client, rules, &args.headers));
+    let mut upload = upload.transpose().map_err(Failure::usage)?;
     let (tally, counts, tallying) = Tally::start(args.keep_going);
     let begun = Instant::now();
     let progress = tally::show_progress(&counts, out, begun);
 
     let (sender, mut blocks) = mpsc::channel(BLOCKS_AHEAD);
+    let (findings_sender, mut findings) = oneshot::channel();
     match kind {
         Input::Lines => {
             let input = DecodingReader::new(std::io::stdin()).declared(args.encoding);
             lines::read_in_background(input, sender);
         }
         Input::Events | Input::Records => {
-            let columns = match kind {
-                Input::Records if !args.keep_going => Columns::Records(destination.clone()),
-                Input::Events if is_pipeline => {
-                    Columns::Of(Arc::new(pipeline_rules(&client, &topic, out).await?), args.columns.clone())
-                }
+            let columns = match &rules {
+                Some(rules) => Columns::Of(rules.active.clone(), args.columns.clone()),
+                None if kind == Input::Records && !args.keep_going => Columns::Records(destination.clone()),
                 // Only for the pipeline's topic it is known which columns a table may have.
-                _ => Columns::Any,
+                None => Columns::Any,
             };
-            events::read_in_background(args.encoding, args.sheet.clone(), columns, sender, out);
+            events::read_in_background(args.encoding, args.sheet.clone(), columns, sender, findings_sender);
         }
     }
     let mut sent = Vec::new();
-    let mut upload = is_upload.then(|| Upload::new(&client));
     let maker = RecordMaker {
         args: &args,
         kind,
@@ -238,7 +239,8 @@ pub async fn run(args: ProduceArgs, global: &Global, out: Output) -> Result<(), 
         counts.note(error.into());
     }
     progress.finish();
-    summary(&counts, begun.elapsed(), stopped, upload.map(|upload| upload.id), out)
+    let findings = findings.try_recv().unwrap_or_default();
+    summary(&counts, begun.elapsed(), stopped, upload.as_ref(), findings, out)
 }
 
 /// Refuses a delay that the topic does not allow. A topic without delays would deliver the records at once.
@@ -304,7 +306,7 @@ async fn close(
 async fn send_all(
     producer: &Producer,
     maker: &RecordMaker<'_>,
-    upload: &mut Option<Upload>,
+    upload: &mut Option<Upload<'_>>,
     blocks: &mut mpsc::Receiver<Block>,
     tally: &Tally,
     sent: &mut Vec<(DeliveryHandle, usize)>,
@@ -359,6 +361,9 @@ async fn send_all(
             let mut record = match upload {
                 Some(upload) => {
                     let value = draft.value.clone().unwrap_or_default();
+                    if !upload.admit(number, &value) {
+                        continue;
+                    }
                     upload.mark(draft.into(), &value)
                 }
                 None => Record::from(draft),
@@ -388,7 +393,8 @@ fn summary(
     counts: &Counts,
     elapsed: Duration,
     stopped: Option<Stop>,
-    upload: Option<String>,
+    upload: Option<&Upload<'_>>,
+    findings: Findings,
     out: Output,
 ) -> Result<(), Failure> {
     let seconds = elapsed.as_secs_f64().max(1e-9);
@@ -406,7 +412,20 @@ fn summary(
         "first_error": first_error.as_ref().map(|failure| &failure.message),
         "interrupted": stopped.is_some() || gave_up,
     });
-    let upload = upload.filter(|_| records + unknown > 0);
+    let rejected = upload.and_then(Upload::rejected);
+    if let Some(upload) = upload {
+        if let Some(columns) = &findings.columns {
+            out.remark(&format!("columns: {columns}"));
+        }
+        let hints = [findings.warnings, upload.hints(findings.columns.is_some())].concat();
+        for hint in &hints {
+            out.remark(&format!("warning: {hint}"));
+        }
+        document["hints"] = json!(hints);
+        document["rejected"] = json!(rejected.map_or(0, |(count, _)| *count));
+        document["first_rejection"] = json!(rejected.map(|(_, first)| first));
+    }
+    let upload = upload.map(|upload| &upload.id).filter(|_| records + unknown > 0);
     if let Some(upload) = &upload {
         document["upload"] = json!(upload);
     }
@@ -422,6 +441,7 @@ fn summary(
         for (count, what) in [
             (repeated, "were there already (dedup.key)"),
             (failed, "failed (not in the topic)"),
+            (rejected.map_or(0, |(count, _)| *count), "rejected (not in the sums)"),
             (unknown, "with unknown outcome"),
         ] {
             if count > 0 {
@@ -437,7 +457,12 @@ fn summary(
              were already read",
             grouped(records)
         )),
-        (None, None) => return Ok(()),
+        (None, None) => {
+            let Some((count, first)) = rejected else { return Ok(()) };
+            let events = watch::count(*count as usize, "event");
+            Failure::new(Exit::Warning, format_args!("the rules reject {events}; the first is {first}"))
+                .hint("all other events count; GET /api/events?status=rejected lists the rejected records")
+        }
     };
     // A single unknown outcome decides the exit code, however many lines certainly failed.
     Err(if unknown > 0 { failure.with_exit(Exit::OutcomeUnknown) } else { failure })
