@@ -122,6 +122,7 @@ impl crate::inner::Inner {
                             topics: topics.clone(),
                             all: false,
                             require_stable,
+                            with_resets: false,
                         })
                     },
                 )

@@ -128,6 +128,14 @@ impl Admin {
 
     /// Returns all offsets that a group has committed, except those of topics that were deleted since.
     pub async fn group_offsets(&self, group: &str) -> Result<BTreeMap<TopicPartition, CommittedOffset>> {
+        let mut offsets = self.group_commits(group).await?;
+        offsets.retain(|_, committed| committed.position.offset >= 0);
+        Ok(offsets)
+    }
+
+    /// Like [`group_offsets`](Self::group_offsets), with the negative offsets by which Kafka clients mark a reset: −2
+    /// for the start of the log, and −1 for its end.
+    pub async fn group_commits(&self, group: &str) -> Result<BTreeMap<TopicPartition, CommittedOffset>> {
         let inner = &self.client.inner;
         let answer = inner
             .call(
@@ -135,14 +143,18 @@ impl Admin {
                 Via::Coordinator(group),
                 Effect::ReadOnly,
                 |mut wire, _| {
-                    let request =
-                        v1::OffsetFetchRequest { group: group.to_owned(), all: true, ..Default::default() };
+                    let request = v1::OffsetFetchRequest {
+                        group: group.to_owned(),
+                        all: true,
+                        with_resets: true,
+                        ..Default::default()
+                    };
                     wire.offset_fetch(request)
                 },
             )
             .await?;
         let mut offsets = BTreeMap::new();
-        for committed in answer.offsets.into_iter().filter(|o| o.offset >= 0) {
+        for committed in answer.offsets {
             let Some(id) = id_from(&committed.topic_id) else { continue };
             let Some(topic) = inner.topic_by_id(id).await? else { continue };
             let tp = TopicPartition { topic: topic.name.clone(), partition: committed.partition };

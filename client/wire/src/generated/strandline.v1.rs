@@ -902,6 +902,9 @@ pub struct OffsetFetchRequest {
     /// partitions with offsets in an open transaction are answered in `unstable`
     #[prost(bool, tag = "4")]
     pub require_stable: bool,
+    /// also the negative offsets by which Kafka clients mark a reset
+    #[prost(bool, tag = "5")]
+    pub with_resets: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TopicPartitions {

@@ -150,7 +150,7 @@ pub async fn committed(
     request: OffsetFetchRequest,
 ) -> Result<OffsetFetchResponse, ServeError> {
     let (image, mut all) = caller.committed_offsets(&request.group, &mut None).await?;
-    all.retain(|_, committed| committed.is_position());
+    all.retain(|_, committed| committed.is_position() || request.with_resets);
     let mut wanted: Vec<_> =
         if request.all { all.keys().copied().collect() } else { partitions(&request.topics)? };
     if !request.all {
