@@ -18,6 +18,7 @@ mod analytics;
 pub mod archive;
 pub mod cluster_rules;
 mod config;
+mod copies;
 pub mod dead_letters;
 mod expansion;
 mod extension;

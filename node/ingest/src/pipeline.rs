@@ -4,15 +4,20 @@
 //! ```text
 //!  Starting ─► topics missing ─► Idle ─┐
 //!      └─────► topics exist ───────────┴─► Opening (retried until it works) ─► Open ─► read, write, read …
+//!                                             ▲                                 │
+//!                                             └── Waiting (for a copy to fill the topics)
 //! ```
 //!
 //! A private store receives all partitions, a shared one those that the consumer group assigns to this
 //! gateway. Reading starts at the offsets in the store. For shared stores the offsets are also committed to
 //! the group, after the store's transaction, so that tools can show the lag.
 
-use super::archive::{Archive, rebuild};
-use super::cluster_rules::Follower;
+use super::archive::{Archive, LEDGER, rebuild};
+use super::cluster_rules::{Follower, RULES};
 use super::config::{IngestConfig, StoreLocation};
+use super::copies::first_pass::FirstPass;
+use super::copies::order::Dependency;
+use super::copies::{self, restore};
 use super::local_topics::LocalTopics;
 use super::normalise::RulesVersion;
 use super::processor::{DeadLetters, Health, Processor, RetryPolicy};
@@ -45,6 +50,8 @@ use tokio_util::sync::CancellationToken;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Time that a cluster may take to start before the log says that ingestion does not work.
 const STARTUP_GRACE: Duration = Duration::from_secs(60);
+/// Interval between checks of a database that is unfit for a store.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Timeout for leaving the group when the gateway stops.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -55,6 +62,8 @@ pub(super) enum Stage {
     Starting,
     /// The topics do not exist: nothing was ever ingested.
     Idle,
+    /// A restore or a link has not completed the topics. The text says what is missing, and what to do.
+    Waiting(String),
     /// Opening the store failed with this error, and is being retried.
     Opening(String),
     /// The store is open.
@@ -81,6 +90,10 @@ pub(super) struct Ingest {
     pub(super) is_rewound: AtomicBool,
     /// Whether the store could not drop all events that a link has cut.
     pub(super) counts_cut_events: AtomicBool,
+    /// Why the reader has been waiting for a link.
+    pub(super) link_delay: Mutex<Option<String>>,
+    /// Time at which the store was last opened.
+    pub(super) opened_at: Mutex<Instant>,
     location: StoreLocation,
     local_topics: LocalTopics,
     stage: Mutex<Stage>,
@@ -98,7 +111,11 @@ impl DeadLetters for Ingest {
     async fn send(&self, letter: &DeadLetter) -> Result<(), String> {
         let version = self.topics.version().await.map_err(|error| error.to_string())?;
         let sent = async { self.producer()?.send_and_wait(letter.record(version)).await };
-        sent.await.map(drop).map_err(|error| error.to_string())
+        match sent.await {
+            // The link brings the primary's letter.
+            Err(error) if error.is_copied_topic() => Ok(()),
+            sent => sent.map(drop).map_err(|error| error.to_string()),
+        }
     }
 }
 
@@ -129,6 +146,8 @@ impl Ingest {
             marks: Marks::default(),
             is_rewound: AtomicBool::new(false),
             counts_cut_events: AtomicBool::new(false),
+            link_delay: Mutex::default(),
+            opened_at: Mutex::new(Instant::now()),
             location,
             local_topics,
             streams: Arc::default(),
@@ -182,8 +201,21 @@ impl Ingest {
         tokio::select! {
             biased;
             never = self.cluster_rules.run(&self.local_topics) => never,
+            never = self.check_database() => never,
             () = self.process(stop) => {}
         }
+    }
+
+    /// Reports an unfit database at the start, because the store opens only with the first event. Never returns.
+    async fn check_database(&self) -> ! {
+        while let Err(StoreError::Unavailable(why)) = self.location.check(self.config.store_timeout()).await {
+            if self.health.error.lock().replace(why.clone()).is_none() {
+                tracing::error!("the database cannot hold the ingest store: {why}");
+            }
+            tokio::time::sleep(RECHECK_INTERVAL).await;
+        }
+        *self.health.error.lock() = None;
+        std::future::pending().await
     }
 
     /// Processes records until `stop`, and starts again after errors.
@@ -224,13 +256,40 @@ impl Ingest {
 
     /// Opens the store and processes records until an error or `stop`.
     async fn work(self: &Arc<Self>, stop: &CancellationToken) -> Result<(), String> {
-        let topics = loop {
-            match self.topics.find().await.map_err(|error| error.to_string())? {
-                Ok(topics) => break topics,
+        let Some(prepared) = stop.run_until_cancelled(self.prepare()).await else { return Ok(()) };
+        let (topics, store) = prepared?;
+        tokio::select! {
+            ended = self.read(&topics, store.clone(), stop) => ended,
+            never = self.progress.follow(store.clone()), if store.shared() => never,
+            never = self.topics.restore() => never,
+            never = self.follow_removals(&*store) => never,
+        }
+    }
+
+    /// Waits until all topics exist, and no restore is unfinished.
+    async fn find_topics(&self) -> Result<Topics, String> {
+        loop {
+            let found = self.topics.find().await.map_err(|error| error.to_string())?;
+            let is_unused = found.as_ref().is_err_and(|missing| missing.len() == TOPICS.len())
+                && !matches!(self.stage(), Stage::Open(_));
+            let stays_idle = is_unused && matches!(self.stage(), Stage::Idle);
+            // The marker is older than the restored topics, so it is looked up after them.
+            if !stays_idle && self.topics.restore_marker.exists().await.map_err(|error| error.to_string())? {
+                self.close_store(restore::UNFINISHED.to_owned());
+                tokio::time::sleep(copies::POLL_INTERVAL).await;
+                continue;
+            }
+            match found {
+                Ok(topics) => return Ok(topics),
+                Err(_) if is_unused => *self.stage.lock() = Stage::Idle,
                 // A mirror creates the topics one by one.
-                Err(missing) if missing.len() < TOPICS.len() && self.topics.are_copies().await? => {}
+                Err(missing) if self.topics.are_copies().await? => self.close_store(format!(
+                    "the link has not created {} yet, and must select all ingest topics or none; {}",
+                    missing.join(", "),
+                    copies::LINK_REMEDY
+                )),
                 // Some topics exist, or the store is open: the missing topics were deleted.
-                Err(missing) if missing.len() < TOPICS.len() || matches!(self.stage(), Stage::Open(_)) => {
+                Err(missing) => {
                     tracing::warn!(
                         ?missing,
                         "topics of the ingest pipeline are missing; creating them again"
@@ -238,60 +297,84 @@ impl Ingest {
                     self.topics.ensure().await.map_err(|error| error.to_string())?;
                     continue;
                 }
-                Err(_) => *self.stage.lock() = Stage::Idle,
             }
             tokio::select! {
                 biased;
                 () = self.topics.wait_for_creation() => {}
                 () = self.local_topics.pause(&TOPICS, RETRY_INTERVAL) => {}
             }
-        };
+        }
+    }
+
+    /// Refuses queries until the store is opened again.
+    fn close_store(&self, why: String) {
+        let mut stage = self.stage.lock();
+        if !matches!(*stage, Stage::Waiting(_)) {
+            tracing::info!("the ingest store waits: {why}");
+        }
+        *stage = Stage::Waiting(why);
+    }
+
+    /// Finds the topics and opens the store.
+    async fn prepare(&self) -> Result<(Topics, Arc<dyn Store>), String> {
+        let topics = self.find_topics().await?;
         if let Err(error) = self.topics.enforce_config(topics.version).await {
             tracing::warn!(%error, "could not check the retention of the ingest topics");
         }
         if topics.version < RulesVersion::LATEST {
             tracing::info!("{}", outdated(topics.version));
         }
+        let opened = self.open_for(&topics).await;
+        let mut stage = self.stage.lock();
+        if !matches!(*stage, Stage::Open(_)) {
+            *self.opened_at.lock() = Instant::now();
+            *stage = opened.clone().map_or_else(Stage::Opening, Stage::Open);
+        }
+        Ok((topics, opened?))
+    }
+
+    /// Returns the store, and notes which records it needs before it may answer queries.
+    async fn open_for(&self, topics: &Topics) -> Result<Arc<dyn Store>, String> {
         let store = match self.stage() {
             Stage::Open(store) => store,
-            stage => match self.open_store().await {
-                Ok(store) => {
-                    // Queries must include every record that existed before this gateway started. Newer ones
-                    // may appear with a delay.
-                    if !matches!(stage, Stage::Idle)
-                        && let Some(ends) = self.topics.ends(&topics).await
-                    {
-                        self.progress.require(ends);
-                    }
-                    store
-                }
-                Err(error) => {
-                    *self.stage.lock() = Stage::Opening(error.to_string());
-                    return Err(error.to_string());
-                }
-            },
+            _ => self.open_store().await.map_err(|error| error.to_string())?,
         };
         let offsets = store.offsets().await.map_err(|error| error.to_string())?;
-        if offsets.is_empty() {
+        // A store that has read these topics has waited before, and opens also while the primary is down.
+        let are_new = !topics.partitions().any(|(_, source)| offsets.contains_key(&source));
+        if are_new {
+            let mut first_pass = FirstPass::default();
+            while let Some(lack) = first_pass.lack(&self.topics.links().await?) {
+                self.close_store(lack);
+                tokio::time::sleep(copies::POLL_INTERVAL).await;
+            }
+            // A promotion may have ended the wait before the rules arrived.
+            if matches!(self.stage(), Stage::Waiting(_))
+                && self.find_topics().await?.shape() != topics.shape()
+            {
+                return Err("the ingest topics were replaced".into());
+            }
             // A new store then never holds removed events.
             self.cluster_rules.newest_removals().await;
             self.apply_removals(&*store).await.map_err(|error| error.to_string())?;
         }
-        if let Err(error) = rebuild::examine(self, &topics, &offsets).await {
-            let error = format!("cannot find out what is archived: {error}");
-            if !matches!(self.stage(), Stage::Open(_)) {
-                *self.stage.lock() = Stage::Opening(error.clone());
+        if !matches!(self.stage(), Stage::Open(_)) {
+            // Queries must include every record that exists now. Newer ones may appear with a delay.
+            match self.topics.ends(topics).await {
+                Some(ends) => self.progress.require(ends),
+                None if are_new => {
+                    return Err(
+                        "the leader of an ingest partition does not respond; run `strandline cluster doctor`"
+                            .into(),
+                    );
+                }
+                None => {}
             }
-            return Err(error);
         }
+        let examined = rebuild::examine(self, topics, &offsets).await;
+        examined.map_err(|error| format!("cannot find out what is archived: {error}"))?;
         self.progress.advance(offsets);
-        *self.stage.lock() = Stage::Open(store.clone());
-        tokio::select! {
-            ended = self.read(&topics, store.clone(), stop) => ended,
-            never = self.progress.follow(store.clone()), if store.shared() => never,
-            never = self.topics.restore() => never,
-            never = self.follow_removals(&*store) => never,
-        }
+        Ok(store)
     }
 
     async fn read(
@@ -321,6 +404,8 @@ impl Ingest {
             processor,
             next: BTreeMap::new(),
             membership: None,
+            rules: Dependency::on(RULES),
+            ledger: Dependency::on(LEDGER),
             store,
             began: Instant::now(),
             sources,
@@ -329,6 +414,10 @@ impl Ingest {
         let ended = tokio::select! {
             biased;
             () = stop.cancelled() => Ok(()),
+            () = self.topics.restore_marker.created(&self.local_topics) => {
+                self.close_store(restore::UNFINISHED.to_owned());
+                Ok(())
+            }
             ended = reader.run(topics.shape()) => ended,
         };
         if tokio::time::timeout(LEAVE_TIMEOUT, reader.consumer.close()).await.is_err() {
@@ -353,7 +442,7 @@ impl Ingest {
     pub(super) fn store_is_up(&self) -> Option<bool> {
         match self.stage() {
             Stage::Starting | Stage::Idle => None,
-            Stage::Opening(_) => Some(false),
+            Stage::Waiting(_) | Stage::Opening(_) => Some(false),
             Stage::Open(_) => Some(self.health.error.lock().is_none()),
         }
     }

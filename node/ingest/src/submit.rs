@@ -266,7 +266,7 @@ impl Ingest {
     ) -> Result<Vec<Submitted>, NotSubmitted> {
         let arrived = Instant::now();
         let mut patience = options.patience;
-        if matches!(self.stage(), Stage::Starting | Stage::Idle) {
+        if matches!(self.stage(), Stage::Starting | Stage::Idle | Stage::Waiting(_)) {
             patience.wait(self.topics.ensure()).await??;
         }
         let rules = patience.wait(self.rules()).await??;

@@ -3,13 +3,14 @@
 //! ([`RulesVersion`]).
 
 use super::cluster_rules::RulesError;
+use super::copies::restore::{RestoreMarker, UNFINISHED};
 use super::normalise::RulesVersion;
 use super::record::{DEAD_LETTERS, EVENTS, REJECTED};
 use super::store::Source;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
-use strandline_client::links::LinkState;
+use strandline_client::links::{LinkState, LinkStatus};
 use strandline_client::{
     Client, Error, ErrorCode, NewTopic, OffsetSpec, TopicConfig, TopicDescription, TopicPartition,
 };
@@ -41,6 +42,9 @@ pub(super) enum NoTopics {
     /// The topics were created but did not become visible.
     #[error("the topics of the ingest pipeline did not appear within {CREATE_TIMEOUT:?}")]
     NotSeen,
+    /// A restore is filling the topics, or has left them incomplete.
+    #[error("{UNFINISHED}")]
+    Restoring,
     /// The topics belong to a later release.
     #[error("{0}")]
     Later(String),
@@ -98,11 +102,16 @@ pub(super) struct TopicManager {
     version: Mutex<Option<RulesVersion>>,
     /// The last result of [`are_copies`](Self::are_copies), and until when it is used.
     copies: Mutex<Option<(bool, Instant)>>,
+    /// Time at which the cluster last refused to list the links.
+    links_refused_at: Mutex<Option<Instant>>,
+    pub(super) restore_marker: RestoreMarker,
 }
 
 impl TopicManager {
     pub(super) fn new(client: Client, partitions: i32) -> TopicManager {
         TopicManager {
+            restore_marker: RestoreMarker::new(client.clone()),
+            links_refused_at: Mutex::default(),
             client,
             partitions,
             creating: tokio::sync::Mutex::default(),
@@ -122,28 +131,50 @@ impl TopicManager {
     }
 
     /// Whether a link copies the topics from another cluster. The gateways there archive them and call the webhooks.
-    /// A user who may not describe the cluster sees no links.
     pub(super) async fn are_copies(&self) -> Result<bool, String> {
         let known = *self.copies.lock();
         if let Some((are_copies, _)) = known.filter(|(_, until)| Instant::now() < *until) {
             return Ok(are_copies);
         }
-        let (links, interval) = match self.client.admin().links().list().await {
-            Ok(links) => (links, LINKS_INTERVAL),
-            Err(error) if error.is_access_denied() => (Vec::new(), REFUSED_LINKS_INTERVAL),
-            Err(error) if error.is_retriable() => return Err(error.to_string()),
-            // The nodes of an older release have no links.
-            Err(_) if known.is_none_or(|(are_copies, _)| !are_copies) => (Vec::new(), LINKS_INTERVAL),
-            Err(error) => return Err(error.to_string()),
-        };
+        let links = self.links().await?;
         let mut topics = links.iter().flat_map(|link| &link.topics);
         let are_copies =
             topics.any(|topic| topic.name.starts_with("ingest.") && topic.state != LinkState::Open);
-        *self.copies.lock() = Some((are_copies, Instant::now() + interval));
+        *self.copies.lock() = Some((are_copies, Instant::now() + LINKS_INTERVAL));
         Ok(are_copies)
     }
 
-    /// Waits until topics were created here.
+    /// The current state of the links. A user who may not describe the cluster sees none.
+    pub(super) async fn links(&self) -> Result<Vec<LinkStatus>, String> {
+        if self.links_refused_at.lock().is_some_and(|at| at.elapsed() < REFUSED_LINKS_INTERVAL) {
+            return Ok(Vec::new());
+        }
+        let were_copies = self.copies.lock().is_some_and(|(are_copies, _)| are_copies);
+        match self.client.admin().links().list().await {
+            Ok(links) => Ok(links),
+            Err(error) if error.is_access_denied() => {
+                *self.links_refused_at.lock() = Some(Instant::now());
+                Ok(Vec::new())
+            }
+            Err(error) if error.is_retriable() || were_copies => Err(error.to_string()),
+            // The nodes of an older release have no links.
+            Err(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// Whether the topic of the events exists. If so, an idle pipeline is woken.
+    pub(super) async fn have_appeared(&self) -> Result<bool, Error> {
+        match self.client.admin().describe_topic(EVENTS).await {
+            Ok(_) => {
+                self.created.notify_one();
+                Ok(true)
+            }
+            Err(error) if error.code() == Some(ErrorCode::UnknownTopicOrPartition) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits until topics were created or found by a request.
     pub(super) async fn wait_for_creation(&self) {
         self.created.notified().await;
     }
@@ -260,9 +291,12 @@ impl TopicManager {
         Ok(())
     }
 
-    /// Returns the topics, and creates missing ones.
+    /// Returns the topics, and creates missing ones. Fails during a restore, which needs them untouched.
     pub(super) async fn ensure(&self) -> Result<Topics, NoTopics> {
         let made = async {
+            if self.restore_marker.exists().await? {
+                return Err(NoTopics::Restoring);
+            }
             let _alone = self.creating.lock().await;
             loop {
                 if let Some(topics) = self.get().await? {

@@ -126,6 +126,12 @@ impl Catalog {
         self.sources.keys().map(|source| (*source, self.archived(*source))).collect()
     }
 
+    /// This partition in each archived topic of this name.
+    pub(super) fn namesakes(&self, topic: &str, partition: i32) -> BTreeSet<Source> {
+        let spans = self.sources.values().filter_map(|chunks| Some(&chunks.first()?.span));
+        spans.filter(|span| span.topic == topic).map(|span| Source { partition, ..span.source() }).collect()
+    }
+
     /// The chunk that covers an offset.
     pub(super) fn chunk_at(&self, source: Source, offset: i64) -> Option<Arc<Chunk>> {
         let chunks = self.of(source);

@@ -120,12 +120,24 @@ async fn log_starts(ingest: &Ingest, sources: BTreeMap<TopicPartition, Source>) 
     listed.iter().filter_map(|(partition, listed)| Some((*sources.get(partition)?, listed.offset?))).collect()
 }
 
+/// Whether some offsets of a batch have no record.
+pub(crate) fn has_gap(batch: &Batch) -> bool {
+    batch.next - batch.from != batch.writes.len() as i64
+}
+
+/// Whether the gateways of this cluster, or of the one that it copies, may have trimmed the log.
+pub(crate) fn may_be_trimmed(ingest: &Ingest) -> bool {
+    let rules = ingest.cluster_rules.last_known();
+    ingest.archive.files.is_some()
+        || rules.is_none_or(|rules| rules.document.retention.shortest().ms().is_some())
+}
+
 /// Whether a batch may lack records because they were archived and deleted from the log. If so, they are noted for
 /// [`replay`], and the batch must not be written.
 pub(crate) async fn is_archived(ingest: &Ingest, batch: &Batch) -> Result<bool, ArchiveError> {
     let archive = &ingest.archive;
     let source = batch.source;
-    if batch.next - batch.from == batch.writes.len() as i64 {
+    if !has_gap(batch) {
         return Ok(false);
     }
     let partition = TopicPartition::new(batch.topic.clone(), source.partition);
@@ -134,16 +146,28 @@ pub(crate) async fn is_archived(ingest: &Ingest, batch: &Batch) -> Result<bool, 
         return Ok(false);
     }
     read_ledger(ingest, true).await?;
-    let archived = || archive.ledger.with(|catalog| catalog.archived(source));
-    while let Some(files) = &archive.files
-        && archived() < start
-        && archive.adopt(files, source).await?
-    {}
-    let end = archived().min(start);
-    if end > batch.from {
-        archive.needs.lock().sources.entry(source).or_default().replay = end;
+    // The records of a copy were archived under the id of the original topic.
+    let mut lineage = archive.ledger.with(|catalog| catalog.namesakes(&batch.topic, source.partition));
+    lineage.insert(source);
+    let archived = |source: Source| archive.ledger.with(|catalog| catalog.archived(source));
+    if let Some(files) = &archive.files
+        && !ingest.topics.are_copies().await.map_err(ArchiveError::Unavailable)?
+    {
+        // A backup or a promoted mirror may have a ledger that is older than the start of its log.
+        for each in &lineage {
+            while archived(source).max(archived(*each)) < start && archive.adopt(files, *each).await? {}
+        }
     }
-    Ok(end > batch.from)
+    let mut needs = archive.needs.lock();
+    for original in lineage.into_iter().filter(|each| *each != source) {
+        needs.sources.entry(original).or_default().replay = archived(original);
+    }
+    let end = archived(source).min(start);
+    if end > batch.from {
+        needs.sources.entry(source).or_default().replay = end;
+    }
+    drop(needs);
+    Ok(end > batch.from || archive.needs_replay(&ingest.progress))
 }
 
 /// Writes the records that the store needs from the archive.

@@ -12,6 +12,7 @@ use super::log::{History, Revision};
 use super::topic::{LOOK_INTERVAL, Proposal, RULES, RulesError, RulesTopic, partition};
 use super::{ClusterRules, InForce, stamp};
 use crate::config::IngestConfig;
+use crate::copies::restore::{RestoreMarker, UNFINISHED};
 use crate::link_cuts::REMEDY;
 use crate::local_topics::LocalTopics;
 use crate::removal::{Removal, Removals};
@@ -84,6 +85,7 @@ struct Reader {
 /// One gateway's view of the cluster's rules.
 pub(crate) struct Follower {
     client: Client,
+    restore_marker: RestoreMarker,
     /// The rules of the gateway's file, if it has any.
     file: Option<FileRules>,
     /// The rules while the cluster has none: those of the file, or the defaults.
@@ -105,6 +107,7 @@ impl Follower {
         let local = InForce::new(0, document, client)?;
         Ok(Follower {
             client: client.clone(),
+            restore_marker: RestoreMarker::new(client.clone()),
             file: has_rules.then(|| FileRules::of(&local.document)),
             defaults: InForce::new(0, ClusterRules::default(), client)?,
             current: watch::Sender::new(local.clone()),
@@ -331,6 +334,7 @@ impl Follower {
                  tenants; allow it: strandline acl add --user GATEWAY --topic {RULES} --allow read,write,create"
             )),
             None => {
+                self.refuse_during_restore(reader.topic.history(), &before).await?;
                 self.recover(reader, &before).await?;
                 self.import(reader).await;
                 None
@@ -364,6 +368,19 @@ impl Follower {
             denied: denied.map(RulesError::Cluster),
         };
         Ok(history)
+    }
+
+    /// Fails if a restore is changing the topic. Its revisions may be incomplete, and a gateway that knew them would
+    /// write them back when the operator deletes the topic to repeat the restore.
+    async fn refuse_during_restore(&self, found: &History, before: &History) -> Result<(), RulesError> {
+        let is_unchanged = before.missing_from(found).is_some_and(|added| added.is_empty());
+        if is_unchanged || !self.restore_marker.exists().await? {
+            return Ok(());
+        }
+        if let Some(until) = &mut self.outcome.lock().valid_until {
+            *until = Instant::now();
+        }
+        Err(RulesError::Unavailable(UNFINISHED.to_owned()))
     }
 
     /// Ends the lease at once, because the published revision is known to be wrong.

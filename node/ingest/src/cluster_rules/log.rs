@@ -18,6 +18,7 @@
 
 use super::ClusterRules;
 use super::document::FileRules;
+use crate::copies::existed_at;
 use crate::removal::{Removal, Removals};
 use crate::store::Source;
 use bytes::Bytes;
@@ -102,10 +103,8 @@ impl Start {
     /// Whether the record was written before this start.
     fn is_after(&self, source: Source, offset: i64, timestamp_ms: i64) -> bool {
         let first = usize::try_from(source.partition).ok().and_then(|partition| self.offsets.get(partition));
-        // A topic with another id was restored from a backup, with its offsets and timestamps, or was created again.
-        // Only the timestamp tells these apart.
         first.is_some_and(|first| offset < *first)
-            && (source.topic_id == self.topic_id || timestamp_ms <= self.time_ms)
+            && existed_at(self.time_ms, source.topic_id == self.topic_id, timestamp_ms)
     }
 }
 

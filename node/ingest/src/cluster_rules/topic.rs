@@ -3,6 +3,7 @@
 use super::document::FileRules;
 use super::draft::Draft;
 use super::log::{Announcement, History, MAX_HISTORY_BYTES, Revision, Start, encode_removal};
+use crate::copies::MAX_SKEW_MS;
 use crate::record::EVENTS;
 use crate::removal::Removal;
 use crate::topics::KEEP;
@@ -279,6 +280,9 @@ impl RulesTopic {
                 .with_isolation(Isolation::Uncommitted)
                 .list_offsets(all.collect::<Vec<_>>())
                 .await?;
+            let all: Vec<_> = ends.keys().map(|each| (each.clone(), OffsetSpec::MaxTimestamp)).collect();
+            let newest = self.client.admin().list_offsets(all).await.unwrap_or_default();
+            start.time_ms = newest.values().filter_map(|listed| listed.timestamp_ms).max().unwrap_or(0);
             start.topic_id = *events.id.0.as_bytes();
             start.offsets = ends.into_values().map(|end| end.offset.unwrap_or(0)).collect();
             Ok(())
@@ -288,7 +292,9 @@ impl RulesTopic {
                 "a partition of {EVENTS} did not respond within {START_TIMEOUT:?}"
             ))
         })??;
-        start.time_ms = self.client.now_ms();
+        // A copy of the topic knows the earlier records by this time, also those of a producer whose clock is ahead.
+        let now_ms = self.client.now_ms();
+        start.time_ms = start.time_ms.clamp(now_ms, now_ms + MAX_SKEW_MS);
         self.append(&[start.encode()]).await?;
         self.catch_up().await
     }

@@ -3,7 +3,7 @@
 use super::parameters::Parameters;
 use super::scope::{Scope, scope};
 use super::turns::{Turn, Turns};
-use super::{Mounted, pipeline};
+use super::{Mounted, complete_pipeline};
 use crate::archive::{Archive, ArchiveError, Format, ListedFile, Period, Restore};
 use crate::normalise::format_time;
 use crate::pipeline::Ingest;
@@ -318,7 +318,7 @@ async fn begin<'a>(
     operation: AclOperation,
     known: &[&str],
 ) -> Result<(&'a Ingest, Parameters, Scope), Problem> {
-    let ingest = pipeline(mounted)?;
+    let ingest = complete_pipeline(mounted)?;
     let parameters = Parameters::parse(uri, known)?;
     let scope = scope(ingest, operation, parameters.text("tenant")?.as_deref()).await?;
     Ok((ingest, parameters, scope))

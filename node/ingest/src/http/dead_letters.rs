@@ -8,7 +8,7 @@ use super::parameters::Parameters;
 use super::queries::page;
 use super::scope::{Scope, scope};
 use super::turns::{Turn, Turns};
-use super::{Mounted, pipeline};
+use super::{Mounted, complete_pipeline};
 use crate::dead_letters::{FoundLetter, Letters, Selection, read_without, redrive};
 use crate::normalise::{EventId, format_time};
 use crate::pipeline::Ingest;
@@ -94,7 +94,7 @@ pub(super) struct RedriveAnswer {
     responses((status = 200, description = "Failed events", body = ListAnswer))
 )]
 pub(super) async fn list(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Json<ListAnswer>, Problem> {
-    let ingest = pipeline(&mounted)?;
+    let ingest = complete_pipeline(&mounted)?;
     let parameters = Parameters::parse(&uri, &["tenant", "clientId", "before", "limit"])?;
     let scope = scope(ingest, Read, parameters.text("tenant")?.as_deref()).await?;
     let filter = EventFilter {
@@ -125,7 +125,7 @@ pub(super) async fn show(
     uri: Uri,
     _: ReadRequest,
 ) -> Result<Json<LetterDocument>, Problem> {
-    let (scope, letters, _turn) = read(pipeline(&mounted)?, Read, &uri, Some(&id)).await?;
+    let (scope, letters, _turn) = read(complete_pipeline(&mounted)?, Read, &uri, Some(&id)).await?;
     let FoundLetter { letter, failed_ms, redriven, .. } = latest(&letters, &id)?;
     Ok(Json(LetterDocument {
         id: letter.id.to_string(),
@@ -161,7 +161,7 @@ pub(super) async fn redrive_one(
     uri: Uri,
     _request: WriteRequest,
 ) -> Result<Json<RedriveAnswer>, Problem> {
-    let ingest = pipeline(&mounted)?;
+    let ingest = complete_pipeline(&mounted)?;
     let (scope, letters, _turn) = read(ingest, Write, &uri, Some(&id)).await?;
     let found = latest(&letters, &id)?;
     // Redrives count for no quota, so repeating one would fill the log of all tenants.
@@ -188,7 +188,7 @@ pub(super) async fn redrive_all(
     uri: Uri,
     _request: WriteRequest,
 ) -> Result<Json<RedriveAnswer>, Problem> {
-    let ingest = pipeline(&mounted)?;
+    let ingest = complete_pipeline(&mounted)?;
     let (_, letters, _turn) = read(ingest, Write, &uri, None).await?;
     let open = letters.found.values().filter(|found| !found.redriven);
     let open: Vec<&DeadLetter> = open.map(|found| &found.letter).collect();

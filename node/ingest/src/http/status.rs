@@ -174,7 +174,7 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
     match ingest.stage() {
         Stage::Starting => store.state = "starting",
         Stage::Idle => store.state = "idle",
-        Stage::Opening(why) => {
+        Stage::Waiting(why) | Stage::Opening(why) => {
             (store.state, store.error) = ("opening", Some(why));
             (counts, offsets) = (None, None);
         }
@@ -183,6 +183,7 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
             match (totals(&*open, tenant).await, open.offsets().await) {
                 (Ok(totals), Ok(known)) => {
                     (counts, offsets) = (Some(totals), Some(known));
+                    store.error = store.error.or_else(|| ingest.link_delay.lock().clone());
                     if store.error.is_none() {
                         store.error = ingest.cut_problem(&*open).await;
                     }
@@ -230,12 +231,16 @@ pub(super) async fn get(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result<Js
         && cluster.confirmed
         && nodes.iter().all(|node| node.state == "serving")
         && partitions.iter().all(|partition| partition.leader.is_some() && partition.end_offset.is_some());
+    let lag = partitions.iter().map(|partition| partition.lag).sum::<Option<i64>>();
+    // The counts are partial as long as queries are refused.
+    let lacks_log = lag != Some(0) && (store.state == "idle" || ingest.progress.missing_records() > 0);
+    let is_filling = lacks_log || ingest.archive.incomplete(&ingest.progress).is_some();
     let status = match (store.state, well) {
         ("starting", _) => "starting",
+        (_, true) if is_filling => "starting",
         (_, true) => "ok",
         _ => "degraded",
     };
-    let lag = partitions.iter().map(|partition| partition.lag).sum::<Option<i64>>();
     let lag = lag.filter(|_| missing_topics.is_empty());
     let counts = counts.map(|totals| Counts::new(totals, ingest.quotas.resent(tenant)));
     let version = ingest.topics.version().await?;

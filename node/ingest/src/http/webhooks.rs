@@ -5,7 +5,7 @@
 
 use super::parameters::Parameters;
 use super::scope::scope;
-use super::{Mounted, pipeline};
+use super::{Mounted, complete_pipeline};
 use crate::pipeline::Ingest;
 use crate::tenant::Tenant;
 use crate::webhooks::{
@@ -86,7 +86,7 @@ impl<'a> View<'a> {
         uri: &Uri,
         known: &[&str],
     ) -> Result<View<'a>, Problem> {
-        let ingest = pipeline(mounted)?;
+        let ingest = complete_pipeline(mounted)?;
         let parameters = Parameters::parse(uri, &[known, &["tenant"]].concat())?;
         let requested = parameters.text("tenant")?;
         let scope = scope(ingest, operation, requested.as_deref()).await?;

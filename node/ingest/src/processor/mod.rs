@@ -20,7 +20,7 @@ mod batch_size;
 mod counts;
 
 use super::record::{DeadLetter, lasting_value, origin};
-use super::store::{Batch, Source, Store, StoreError, Verdict};
+use super::store::{Batch, Source, Store, StoreError, Verdict, Write};
 use async_trait::async_trait;
 use batch_size::AdaptiveBatchSize;
 use bytes::Bytes;
@@ -54,7 +54,7 @@ impl From<RetryPolicy> for BackoffPolicy {
     }
 }
 
-/// Data of a record that is needed for a dead letter, in addition to the [`Write`](super::store::Write).
+/// Data of a record that is needed for a dead letter, in addition to the [`Write`].
 #[derive(Clone, Debug)]
 pub(super) struct Extra {
     pub(super) value: Bytes,
@@ -293,8 +293,12 @@ impl Processor {
         if self.write_until_accepted(failed.clone(), attempts).await? {
             return Ok(());
         }
-        // The store may reject content that the failure record repeats. The event remains in its topics, so
-        // it can be skipped.
+        // The store may reject content that the failure record repeats, as a database in LATIN1 does.
+        escape_texts(&mut failed.writes[0]);
+        if self.write_until_accepted(failed.clone(), 1).await? {
+            return Ok(());
+        }
+        // The event remains in its topics, so it can be skipped.
         tracing::error!(id = %write.id, "the ingest store rejects the failure record of an event; skipping it");
         failed.writes.clear();
         while !self.write_until_accepted(failed.clone(), attempts).await? {}
@@ -317,6 +321,28 @@ impl Processor {
                 return Ok(false);
             }
             tokio::time::sleep(backoff.next(&mut self.rng)).await;
+        }
+    }
+}
+
+/// Replaces the characters beyond ASCII in a row that does not count.
+fn escape_texts(write: &mut Write) {
+    write.original.iter_mut().for_each(escape);
+    match &mut write.verdict {
+        Verdict::Processed(_) => {}
+        Verdict::Rejected { client, reason } => client.iter_mut().chain([reason]).for_each(escape),
+        Verdict::Failed { event, error, .. } => {
+            [&mut event.client, &mut event.metric, error].into_iter().for_each(escape);
+        }
+    }
+}
+
+/// Uses JSON's escapes, so that an event's original text keeps its meaning.
+fn escape(text: &mut String) {
+    for unit in std::mem::take(text).encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => text.push(char::from(byte)),
+            _ => text.push_str(&format!("\\u{unit:04x}")),
         }
     }
 }

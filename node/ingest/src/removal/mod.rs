@@ -13,6 +13,7 @@ mod task;
 
 pub(crate) use task::{NotRemoved, read};
 
+use crate::copies::{MAX_SKEW_MS, existed_at};
 use crate::normalise::EventId;
 use crate::record::DeadLetter;
 use crate::store::{Source, Write};
@@ -21,8 +22,6 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Largest difference between the clocks of gateways that is allowed for.
-const MAX_SKEW_MS: i64 = 3_600_000;
 /// Time after a removal in which a store that lags may still write a dead letter of a removed record.
 const MAX_LETTER_DELAY_MS: i64 = 86_400_000;
 
@@ -76,10 +75,9 @@ impl Cut {
     /// Whether a record was written before the cut.
     pub(crate) fn covers(&self, place: Place<'_>) -> bool {
         let Place { topic, source, offset, timestamp_ms } = place;
-        // A topic with another id is a backup or mirror with the same offsets and timestamps, or was created again.
-        // Only the timestamp tells these apart, and one record from the far future must not decide that.
+        // One record from the far future must not make a new topic look like a copy.
         timestamp_ms <= self.newest_ms
-            && (timestamp_ms <= self.time_ms.saturating_add(MAX_SKEW_MS) || self.has_topic_of(source))
+            && existed_at(self.time_ms.saturating_add(MAX_SKEW_MS), self.has_topic_of(source), timestamp_ms)
             && self.may_cover(topic, source, offset)
     }
 

@@ -302,7 +302,7 @@ impl Ingest {
             match self.stage() {
                 Stage::Open(store) => break store,
                 Stage::Opening(why) => return Err(why),
-                Stage::Starting | Stage::Idle => tokio::time::sleep(OPEN_EVERY).await,
+                Stage::Starting | Stage::Idle | Stage::Waiting(_) => tokio::time::sleep(OPEN_EVERY).await,
             }
         };
         for (source, end) in self.topics.ends(&topics).await.ok_or("a partition has no leader")? {

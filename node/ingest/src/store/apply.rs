@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 const REVIVE: &str = "ON CONFLICT (tenant, time_ms, id) DO UPDATE \
                       SET status = excluded.status, source = excluded.source, position = excluded.position, \
+                      client = excluded.client, metric = excluded.metric, \
                       received_ms = excluded.received_ms, reason = NULL, attempts = NULL, original = NULL";
 
 /// Result of a transaction.
@@ -41,8 +42,9 @@ pub(super) fn apply(
     }
     let rows =
         events::find(sql, sought, |tenant, time_ms| state_of(&states, tenant).may_have_expired(time_ms))?;
+    let origins = if rows.is_empty() { BTreeMap::new() } else { sources::all(sql)? };
     let known = rows.into_iter().map(|(key, row)| (key, row.stub)).collect();
-    let plan = plan(batches, &locked, known);
+    let plan = plan(batches, &locked, known, &origins);
 
     sources::advance(sql, batches, &locked)?;
     events::insert_undated(sql, &plan.insert, "")?;

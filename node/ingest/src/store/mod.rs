@@ -32,6 +32,7 @@ mod upgrade;
 mod uploads;
 mod worker;
 
+use super::config::StoreLocation;
 use super::normalise::{Amount, Event, EventId};
 use super::removal::Removal;
 use super::tenant::Tenant;
@@ -354,4 +355,18 @@ pub trait Store: Send + Sync + 'static {
 
     /// Finds events to take back. Fails with [`StoreError::Expired`] if one of their minutes has expired events.
     async fn select(&self, selection: Selection) -> Result<Vec<SelectedEvent>, StoreError>;
+}
+
+impl StoreLocation {
+    /// Checks what the store assumes of its database, and changes nothing.
+    ///
+    /// # Errors
+    /// [`StoreError::Unavailable`] if no store can be opened there. Any other error is a warning: the database cannot
+    /// be reached now, or an existing store works with a limitation.
+    pub async fn check(&self, deadline: Duration) -> Result<(), StoreError> {
+        match self {
+            StoreLocation::Sqlite(_) => Ok(()),
+            StoreLocation::Postgres(connection) => PostgresStore::check_database(connection, deadline).await,
+        }
+    }
 }

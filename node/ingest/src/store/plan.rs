@@ -1,6 +1,7 @@
 //! Computes the changes of a transaction from the batches and the existing rows. Pure.
 
 use super::events::Stub;
+use super::sources::SourceRow;
 use super::tenants::{Change, DUPLICATES};
 use super::time_range::Level;
 use super::{Batch, Event, EventId, Source, Status, Tenant, Verdict, Write};
@@ -50,11 +51,13 @@ pub(super) fn new_writes<'a>(
     of_batches.flat_map(|(batch, (_, next))| batch.writes.iter().filter(move |write| write.offset >= *next))
 }
 
-/// Plans a transaction. `known` has the events of the [`new_writes`] that already have a row.
+/// Plans a transaction. `known` has the events of the [`new_writes`] that already have a row, and `origins` the
+/// sources of these rows.
 pub(super) fn plan<'a>(
     batches: &'a [Batch],
     sources: &[(i64, i64)],
     mut known: BTreeMap<(Tenant, EventId), Stub>,
+    origins: &BTreeMap<i64, SourceRow>,
 ) -> Plan<'a> {
     let mut plan = Plan::default();
     for (batch, &(source, next)) in batches.iter().zip(sources) {
@@ -64,10 +67,10 @@ pub(super) fn plan<'a>(
                 plan.mismatched_offsets.push((batch.source, write.offset));
             } else if let Some(stub) = known.get_mut(&key) {
                 plan.mismatched_offsets.push((batch.source, write.offset));
-                let is_same =
-                    (stub.source, stub.offset, stub.received_ms) == (source, write.offset, write.received_ms);
-                if is_same {
-                    // After a removal, the store reads some records again.
+                let is_same_log = stub.source == source
+                    || origins.get(&stub.source).is_some_and(|origin| origin.has_name_of(batch));
+                if is_same_log && stub.offset == write.offset && stub.received_ms == write.received_ms {
+                    // The store reads some records again after a removal, and in a copy of their topic.
                     continue;
                 }
                 if stub.status == Status::Failed && write.verdict.status() == Status::Processed {

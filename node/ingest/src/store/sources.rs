@@ -15,6 +15,13 @@ pub(super) struct SourceRow {
     pub(super) position: Position,
 }
 
+impl SourceRow {
+    /// Whether the batch is of this partition, or of the same one in a topic with this name and another id.
+    pub(super) fn has_name_of(&self, batch: &Batch) -> bool {
+        self.source.partition == batch.source.partition && self.topic == *batch.topic
+    }
+}
+
 fn read(row: &dyn Row) -> Result<SourceRow, StoreError> {
     let small = |at| i32::try_from(row.int(at)?).map_err(|_| unexpected("a source"));
     let topic_id = row.bytes(1)?.try_into().map_err(|_| unexpected("a topic id"))?;

@@ -146,9 +146,7 @@ impl<'a> Delivery<'a> {
         let saved = saved.unwrap_or(Progress { since_ms: created_ms, ..Progress::default() });
         Ok(Delivery {
             webhook,
-            feed: Feed::open(ingest, rule, &saved.cursors, since_ms)
-                .await
-                .map_err(|error| error.to_string())?,
+            feed: Feed::open(ingest, rule, &saved, since_ms).await.map_err(|error| error.to_string())?,
             throttle: Throttle::new(&ingest.config.webhooks, Instant::now()),
             jobs: JoinSet::new(),
             running: BTreeSet::new(),
@@ -245,6 +243,10 @@ impl<'a> Delivery<'a> {
             self.progress.error = None;
         }
         if self.progress == self.saved && now_ms.saturating_sub(self.saved.written_ms) < HEARTBEAT_MS {
+            return Ok(());
+        }
+        // With a later time, the cursors would cover the first records of the new topic.
+        if self.feed.is_replaced().await {
             return Ok(());
         }
         if let (None, Some(error)) = (&self.saved.error, &self.progress.error) {

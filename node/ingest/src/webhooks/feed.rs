@@ -4,8 +4,9 @@
 //! one poll; a backlog stays in the topics.
 
 use super::message::Message;
-use super::outbox::Cursor;
+use super::outbox::{Cursor, Progress};
 use super::rule::{Trigger, WebhookRule};
+use crate::copies::existed_at;
 use crate::normalise::RulesVersion;
 use crate::pipeline::Ingest;
 use crate::record::{DEAD_LETTERS, DeadLetter, EVENTS, REJECTED, header};
@@ -13,7 +14,8 @@ use crate::store::Source;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 use strandline_client::{
-    AutoOffsetReset, Consumer, ConsumerRecord, Error, ErrorKind, OffsetSpec, TopicDescription, TopicPartition,
+    AutoOffsetReset, Consumer, ConsumerRecord, Error, ErrorKind, OffsetSpec, ReadOptions, TopicDescription,
+    TopicPartition,
 };
 
 /// Records per poll.
@@ -76,7 +78,7 @@ impl<'a> Feed<'a> {
     pub(super) async fn open(
         ingest: &'a Ingest,
         rule: &'a WebhookRule,
-        saved: &BTreeMap<String, Cursor>,
+        saved: &Progress,
         since_ms: i64,
     ) -> Result<Feed<'a>, Error> {
         let mut topics = Vec::new();
@@ -84,8 +86,8 @@ impl<'a> Feed<'a> {
         let mut places = Vec::new();
         for name in topics_of(rule) {
             let topic = ingest.client.admin().describe_topic(name).await?;
-            let saved = saved.get(name).cloned().unwrap_or(Cursor { since_ms, ..Cursor::default() });
-            let cursor = locate(ingest, &topic, saved).await?;
+            let cursor = saved.cursors.get(name).cloned().unwrap_or(Cursor { since_ms, ..Cursor::default() });
+            let cursor = locate(ingest, &topic, cursor, saved.written_ms).await?;
             places.extend(partitions(&topic).zip(cursor.offsets.clone()));
             cursors.insert(name.to_owned(), cursor);
             topics.push(topic);
@@ -185,9 +187,19 @@ impl<'a> Feed<'a> {
 
     /// Whether a topic has more partitions than before, or was created again.
     pub(super) async fn is_outdated(&mut self) -> bool {
+        self.has_changed(|known, now| known.id != now.id || known.partitions.len() != now.partitions.len())
+            .await
+    }
+
+    /// Whether a topic was created again.
+    pub(super) async fn is_replaced(&mut self) -> bool {
+        self.has_changed(|known, now| known.id != now.id).await
+    }
+
+    async fn has_changed(&mut self, differs: fn(&TopicDescription, &TopicDescription) -> bool) -> bool {
         for known in &self.topics {
             if let Ok(topic) = self.ingest.client.admin().describe_topic(&known.name).await
-                && (topic.id, topic.partitions.len()) != (known.id, known.partitions.len())
+                && differs(known, &topic)
             {
                 return true;
             }
@@ -206,9 +218,19 @@ fn partitions(topic: &TopicDescription) -> impl Iterator<Item = TopicPartition> 
 }
 
 /// Completes a cursor with an offset for each partition that the topic has now.
-async fn locate(ingest: &Ingest, topic: &TopicDescription, saved: Cursor) -> Result<Cursor, Error> {
+async fn locate(
+    ingest: &Ingest,
+    topic: &TopicDescription,
+    saved: Cursor,
+    saved_ms: i64,
+) -> Result<Cursor, Error> {
     let topic_id = topic.id.0.to_string();
-    let known = if saved.topic_id == topic_id { saved.offsets } else { Vec::new() };
+    let mut known = saved.offsets;
+    if saved.topic_id != topic_id {
+        for (partition, offset) in partitions(topic).zip(&mut known) {
+            *offset = carry_over(ingest, partition, *offset, saved_ms).await?;
+        }
+    }
     // The start may lie behind an open transaction.
     let admin = ingest.client.admin().with_isolation(strandline_client::Isolation::Uncommitted);
     let all =
@@ -222,4 +244,34 @@ async fn locate(ingest: &Ingest, topic: &TopicDescription, saved: Cursor) -> Res
         start.unwrap_or(end).min(end).max(0)
     });
     Ok(Cursor { since_ms: saved.since_ms, topic_id, offsets: offsets.collect() })
+}
+
+/// Translates an offset that was saved for a topic with another id. It stays in a copy of that topic. In a new topic, or
+/// in a copy that ended before it, it goes back to the first newer record.
+async fn carry_over(
+    ingest: &Ingest,
+    partition: TopicPartition,
+    offset: i64,
+    saved_ms: i64,
+) -> Result<i64, Error> {
+    if offset <= 0 {
+        return Ok(0);
+    }
+    let one = ReadOptions { max_records: 1, max_bytes: 1 << 10, ..ReadOptions::default() };
+    let last = match ingest.client.read(&partition, OffsetSpec::Offset(offset - 1), one).await {
+        Ok(page) => page.records.into_iter().next(),
+        Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => None,
+        Err(error) => return Err(error),
+    };
+    if last.is_some_and(|last| existed_at(saved_ms, false, last.timestamp_ms)) {
+        return Ok(offset);
+    }
+    let admin = ingest.client.admin().with_isolation(strandline_client::Isolation::Uncommitted);
+    let mut next = offset;
+    // The end is asked for first, so that a record that arrives between the two calls is not skipped.
+    for spec in [OffsetSpec::Latest, OffsetSpec::Timestamp(saved_ms.saturating_add(1))] {
+        let listed = admin.list_offsets([(partition.clone(), spec)]).await?;
+        next = listed.values().filter_map(|listed| listed.offset).fold(next, i64::min);
+    }
+    Ok(next)
 }

@@ -9,7 +9,7 @@ use super::outbox::TOPIC;
 use super::roster::Roster;
 use super::sender::{Sender, system_lookup};
 use super::threshold;
-use crate::pipeline::Ingest;
+use crate::pipeline::{Ingest, Stage};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -68,7 +68,8 @@ async fn reconcile(
     tasks: &mut BTreeMap<String, Task>,
 ) -> Result<(), String> {
     let rules = ingest.in_force().await.map_err(|error| error.to_string())?;
-    if rules.revision > 0 && ingest.topics.are_copies().await? {
+    let is_waiting = matches!(ingest.stage(), Stage::Waiting(_));
+    if is_waiting || (rules.revision > 0 && ingest.topics.are_copies().await?) {
         ingest.webhooks.local.lock().clear();
         end(std::mem::take(tasks).into_values().collect()).await;
         return Ok(());

@@ -17,8 +17,9 @@ use strandline_metadata::machine::check_topic_name;
 use strandline_metadata::{Image, Topic};
 use uuid::Uuid;
 
-/// Prefixes of the topics in which brokers and their hosts keep their own state.
-const INTERNAL_PREFIXES: [&str; 2] = ["__", "_redpanda."];
+/// Prefixes of the topics in which brokers and their hosts keep their own state. A copy of the marker of a restore would
+/// outlast the restore.
+const INTERNAL_PREFIXES: [&str; 3] = ["__", "_redpanda.", "ingest.restoring"];
 /// The topics of the ingest pipeline.
 const INGEST_TOPICS: [&str; 7] = [
     "ingest.archive",

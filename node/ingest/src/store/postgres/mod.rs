@@ -226,19 +226,7 @@ impl PostgresStore {
     #[inline(never)]
     pub fn open(connection: &str, deadline: Duration) -> BoxFuture<'_, Result<Self, StoreError>> {
         Box::pin(async move {
-            let (config, tls) = configure(connection, deadline)?;
-            let mut store = PostgresStore {
-                config,
-                tls,
-                deadline,
-                writer: Connections::new(1),
-                queries: Connections::new(QUERY_CONNECTIONS),
-                lookups: Connections::new(LOOKUP_CONNECTIONS),
-                unreachable: AtomicBool::new(false),
-                is_plain: AtomicBool::new(false),
-                is_opening: true,
-                chores: Chores::default(),
-            };
+            let mut store = PostgresStore::unopened(connection, deadline)?;
             let mut progress = upgrade::Progress::default();
             let mut size = upgrade::STEP;
             loop {
@@ -251,6 +239,49 @@ impl PostgresStore {
             }
             store.is_opening = false;
             Ok(store)
+        })
+    }
+
+    fn unopened(connection: &str, deadline: Duration) -> Result<Self, StoreError> {
+        let (config, tls) = configure(connection, deadline)?;
+        Ok(PostgresStore {
+            config,
+            tls,
+            deadline,
+            writer: Connections::new(1),
+            queries: Connections::new(QUERY_CONNECTIONS),
+            lookups: Connections::new(LOOKUP_CONNECTIONS),
+            unreachable: AtomicBool::new(false),
+            is_plain: AtomicBool::new(false),
+            is_opening: true,
+            chores: Chores::default(),
+        })
+    }
+
+    /// See [`StoreLocation::check`].
+    pub(super) fn check_database(
+        connection: &str,
+        deadline: Duration,
+    ) -> BoxFuture<'_, Result<(), StoreError>> {
+        let check = async move {
+            let store = PostgresStore::unopened(connection, deadline)?;
+            let client = store.connect().await.map_err(|error| match error {
+                StoreError::Unavailable(why) => StoreError::OutOfOrder(why),
+                error => error,
+            })?;
+            store.begin(&client, Work::Lookup).await.map_err(|error| match error {
+                // PgBouncer has one code for all its errors.
+                StoreError::OutOfOrder(why) if why.contains("statement pooling") => {
+                    StoreError::Unavailable(format!("{why}; use the pool mode transaction or session"))
+                }
+                error => error,
+            })?;
+            let limitation = schema::check_encoding(&client).await?;
+            client.batch_execute("COMMIT").await?;
+            limitation.map_or(Ok(()), |why| Err(StoreError::OutOfOrder(why)))
+        };
+        Box::pin(async move {
+            tokio::time::timeout(deadline, check).await.unwrap_or(Err(StoreError::Late(deadline)))
         })
     }
 
@@ -369,7 +400,13 @@ impl Database for PostgresStore {
             // The reason that ended the previous connection may also have dropped the tables.
             if (is_new && writes) || work == Work::Positions {
                 self.begin(&client, Work::Write).await?;
+                if is_new && let Some(limitation) = schema::check_encoding(&client).await? {
+                    tracing::warn!("{limitation}");
+                }
                 schema::prepare(&client, self.is_opening).await?;
+                if is_new {
+                    schema::add_missing_keys(&client).await?;
+                }
                 client.batch_execute("COMMIT").await?;
             }
             let result = self.transact(&client, work, job).await;

@@ -43,6 +43,13 @@ ALTER TABLE rollups ALTER sums SET STORAGE EXTERNAL, ALTER clients SET STORAGE E
     ALTER sketches SET STORAGE EXTERNAL;
 ";
 
+/// The primary keys that the stores of earlier releases lack, by table. PostgreSQL refuses to update a table without
+/// one while a publication includes it. Neither key rewrites a table, and earlier releases work with both.
+const KEYS: [(&str, &str); 2] = [
+    ("rollups", "ALTER TABLE strandline_ingest.rollups ADD PRIMARY KEY USING INDEX rollups_by_client;"),
+    ("totals", "ALTER TABLE strandline_ingest.totals ADD PRIMARY KEY (version);"),
+];
+
 /// Keeps what cannot be derived of version 1. Its writers lock `sources` first, so this waits for those that are
 /// under way. Later ones fail, because each updates columns that `totals` no longer has, and so does their check
 /// whether the store works: they wait as in an outage, and make no event a dead letter.
@@ -69,7 +76,7 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
         client.batch_execute("CREATE SCHEMA strandline_ingest").await?;
     }
     if !has.try_get::<_, bool>(1)? {
-        client.batch_execute(&format!("{SOURCES}{}{STORAGE}", tables(&DIALECT))).await?;
+        client.batch_execute(&format!("{SOURCES}{}", new_tables())).await?;
     }
     let is_upgrading: bool = has.try_get(2)?;
     let set_version = format!("INSERT INTO totals VALUES ({VERSION}, 0, 0);");
@@ -77,7 +84,7 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
     let prepared = match versions.first().map(|row| row.try_get::<_, i32>(0)).transpose()? {
         Some(VERSION) if may_upgrade || !is_upgrading => Ok(()),
         Some(1) if may_upgrade => {
-            let all = format!("{SET_ASIDE}{}{STORAGE}{set_version}{}", tables(&DIALECT), upgrade::BEGIN);
+            let all = format!("{SET_ASIDE}{}{set_version}{}", new_tables(), upgrade::BEGIN);
             client.batch_execute(&all).await.map_err(|error| {
                 StoreError::OutOfOrder(format!(
                     "cannot upgrade the tables in schema strandline_ingest, for which this role must own them: {}",
@@ -100,4 +107,49 @@ pub(super) async fn prepare(client: &Client, may_upgrade: bool) -> Result<(), St
         client.batch_execute(&added_tables(&DIALECT)).await?;
     }
     prepared
+}
+
+/// The statements that create all tables but `sources`.
+fn new_tables() -> String {
+    let keys = KEYS.map(|(_, statement)| statement).concat();
+    format!("{}{STORAGE}{keys}", tables(&DIALECT))
+}
+
+/// Adds those of the [`KEYS`] that are missing. A role that does not own the tables, or a lock of `pg_dump`, must not
+/// stop a store that works without them, so a failure is only logged. The next connection tries again.
+pub(super) async fn add_missing_keys(client: &Client) -> Result<(), StoreError> {
+    let has_key = "SELECT 1 FROM pg_index WHERE indrelid = to_regclass($1) AND indisprimary";
+    for (table, statement) in KEYS {
+        if !client.query_typed(has_key, &[(&table, Type::TEXT)]).await?.is_empty() {
+            continue;
+        }
+        client.batch_execute("SAVEPOINT adding_key; SET LOCAL lock_timeout = 500").await?;
+        if let Err(error) = client.batch_execute(statement).await {
+            client.batch_execute("ROLLBACK TO adding_key").await?;
+            tracing::warn!(
+                error = %StoreError::from(error),
+                "cannot add the primary key that a publication of the table needs; let its owner run: {statement}"
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a database that cannot hold all characters. If it has a store already, which an earlier release has
+/// created, this returns a warning instead.
+pub(super) async fn check_encoding(client: &Client) -> Result<Option<String>, StoreError> {
+    let select =
+        "SELECT current_setting('server_encoding'), to_regclass('strandline_ingest.totals') IS NOT NULL";
+    let row = client.query_typed_one(select, &[]).await?;
+    let encoding: &str = row.try_get(0)?;
+    let has_store: bool = row.try_get(1)?;
+    // SQL_ASCII converts nothing, so it returns the UTF-8 that it was given.
+    if matches!(encoding, "UTF8" | "SQL_ASCII") {
+        return Ok(None);
+    }
+    let why = format!(
+        "the database has the encoding {encoding}, so events with other characters cannot be counted; let ingest.store \
+         name one that was made with `CREATE DATABASE … ENCODING 'UTF8' TEMPLATE template0`"
+    );
+    if has_store { Ok(Some(why)) } else { Err(StoreError::Unavailable(why)) }
 }
