@@ -22,6 +22,8 @@ use tokio::time::Instant;
 const REQUESTS_AT_ONCE: usize = 16;
 /// How often the topics are counted before the difference counts as a missing right.
 const COUNTS: usize = 5;
+/// The offset that kafkajs commits to reset a group to the start of the log.
+const RESET_TO_START: i64 = -2;
 /// Time for partitions without a leader to elect one.
 const ELECTION: Duration = Duration::from_secs(5);
 
@@ -134,7 +136,8 @@ async fn run(
 
     let is_kept = |offset: &OffsetBackup| {
         let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
-        !replaced.contains_key(&*offset.topic)
+        (offset.offset >= 0 || offset.offset == RESET_TO_START)
+            && !replaced.contains_key(&*offset.topic)
             && copied.get(&tp).is_some_and(|(copied, _)| copied.missing.is_none() || copied.end > 0)
     };
     manifest.groups = groups
@@ -142,8 +145,11 @@ async fn run(
         .map(|mut group| {
             group.offsets.retain(is_kept);
             for offset in &mut group.offsets {
-                // A group that reads uncommitted records may be ahead of the copy.
                 let tp = TopicPartition::new(offset.topic.as_str(), offset.partition);
+                if offset.offset == RESET_TO_START {
+                    offset.offset = copied[&tp].0.first_offset();
+                }
+                // A group that reads uncommitted records may be ahead of the copy.
                 if copied[&tp].0.missing.is_some() {
                     offset.offset = offset.offset.min(copied[&tp].0.end);
                 }
@@ -179,6 +185,7 @@ async fn run(
         });
     }
     queues::select(&mut manifest.queues, &manifest.topics, options);
+    warnings.extend(crate::ingest::warn_of_backup(admin, &manifest.topics).await?);
     let mut report = Report::new(manifest, warnings);
     for (kind, error) in denied {
         report.note_refusal(kind, &format!("{} for some groups", kind.name()), &error);
@@ -296,7 +303,7 @@ async fn group_offsets(admin: &Admin) -> Result<Vec<GroupBackup>, Failure> {
     stream::iter(admin.list_groups().await?)
         .map(|listed| async move {
             let offsets =
-                admin.group_offsets(&listed.group).await?.into_iter().map(|(tp, committed)| OffsetBackup {
+                admin.group_commits(&listed.group).await?.into_iter().map(|(tp, committed)| OffsetBackup {
                     topic: tp.topic.to_string(),
                     partition: tp.partition,
                     offset: committed.position.offset,

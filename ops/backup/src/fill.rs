@@ -6,9 +6,10 @@ use crate::format::{BatchReader, Manifest, PartitionBackup, TopicBackup};
 use crate::plan::Plan;
 use crate::restore::failed;
 use crate::source::PartitionCopy;
-use crate::{CONCURRENCY, Pass, Progress, tiered};
+use crate::{CONCURRENCY, Pass, Progress, ingest, tiered};
 use bytes::BytesMut;
 use futures::stream::{self, StreamExt, TryStreamExt};
+use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Admin, Restore, TopicPartition};
 use strandline_record::{BatchHeader, Offset, committed_in_log};
@@ -30,7 +31,7 @@ pub(crate) async fn fill(
     progress: &dyn Fn(Progress<'_>),
 ) -> Result<Vec<String>, Failure> {
     let restore = admin.begin_restore().await?;
-    let mut all = Vec::new();
+    let mut steps: BTreeMap<usize, Vec<_>> = BTreeMap::new();
     for topic in &mut manifest.topics {
         let mut restore = restore.clone();
         let mut ends = &[0_i64; 0][..];
@@ -48,20 +49,24 @@ pub(crate) async fn fill(
             Appender { from: end, to: end, ..Appender::new(restore.clone(), topic, number, progress) }
         };
         let logs: Vec<_> = (0..topic.partitions.len()).map(log).collect();
-        all.extend(logs.into_iter().zip(&mut topic.partitions));
+        let step = steps.entry(ingest::fill_step(&topic.name)).or_default();
+        step.extend(logs.into_iter().zip(&mut topic.partitions));
     }
-    progress(Progress::Began(Pass::Restore, all.len()));
-    let copies = stream::iter(all).map(|(log, partition)| async move {
-        let mut copy = PartitionCopy::new(log, None);
-        if copy.log.from < partition.end {
-            merge(&mut copy, partition, directory, plan).await?;
-            copy.log.finish(admin, partition).await?;
-        }
-        (partition.records, partition.bytes) = (copy.copied.records, copy.copied.bytes);
-        progress(Progress::Partition(Pass::Restore, &copy.log.tp, partition.bytes));
-        Ok::<_, Failure>(copy.missing)
-    });
-    let mut missing = copies.buffer_unordered(CONCURRENCY).try_concat().await?;
+    progress(Progress::Began(Pass::Restore, steps.values().map(Vec::len).sum()));
+    let mut missing = Vec::new();
+    for step in steps.into_values() {
+        let copies = stream::iter(step).map(|(log, partition)| async move {
+            let mut copy = PartitionCopy::new(log, None);
+            if copy.log.from < partition.end {
+                merge(&mut copy, partition, directory, plan).await?;
+                copy.log.finish(admin, partition).await?;
+            }
+            (partition.records, partition.bytes) = (copy.copied.records, copy.copied.bytes);
+            progress(Progress::Partition(Pass::Restore, &copy.log.tp, partition.bytes));
+            Ok::<_, Failure>(copy.missing)
+        });
+        missing.append(&mut copies.buffer_unordered(CONCURRENCY).try_concat().await?);
+    }
     progress(Progress::Ended);
     missing.sort_by(|a, b| a.partition.cmp(&b.partition));
     Ok(missing.iter().map(ToString::to_string).collect())

@@ -3,7 +3,8 @@
 use crate::failure::{Cause, Failure};
 use crate::fill::Appender;
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
-use crate::restore::{create_topics, missing_topics, warn_of_fewer_replicas};
+use crate::ingest::IngestHold;
+use crate::restore::{create_topics, missing_topics, validate_topics, warn_of_fewer_replicas};
 use crate::retention::keeps_less;
 use crate::source::{FoundTopic, PartitionCopy, Source};
 use crate::{CONCURRENCY, Pass, Progress, RETENTION, adopt, compare, tiered};
@@ -78,11 +79,20 @@ pub fn restore_from_bucket<'a>(
         report
             .warnings
             .extend(tiered::drop_tiering_without_bucket(admin, report.topics.iter_mut().collect()).await);
-        create_topics(admin, &missing_topics(admin, report.topics.iter().collect()).await?, progress).await?;
+        let missing = missing_topics(admin, report.topics.iter().collect()).await?;
+        validate_topics(admin, &missing).await?;
+        progress(Progress::Changing);
+        let mut hold = IngestHold::default();
+        report.warnings.extend(hold.begin(admin, &report.topics).await?);
+        create_topics(admin, &missing).await?;
         fill(source, options.since_ms, admin, &found, &mut report).await.map_err(|failure| {
             failure
                 .context("the restore is incomplete; delete the topics that it created before you repeat it")
         })?;
+        if let Some(warning) = hold.end(admin, &report.topics, true).await? {
+            progress(Progress::Warning(&warning));
+            report.warnings.push(warning);
+        }
         Ok(report)
     })
 }

@@ -17,6 +17,7 @@ mod failure;
 mod fill;
 pub mod format;
 mod from_bucket;
+mod ingest;
 mod passwords;
 mod plan;
 mod queues;
@@ -32,6 +33,7 @@ pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};
 pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
+pub use ingest::{hold_unfinished_mirror, ingest_warnings};
 pub use restore::{restore, restore_with_bucket};
 
 use format::Manifest;

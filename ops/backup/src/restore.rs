@@ -5,6 +5,7 @@ use super::state::CheckedState;
 use super::{Options, Pass, Progress, RETENTION, Report, adopt, plan, queues, replicas, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
+use crate::ingest::IngestHold;
 use crate::retention::keeps_less;
 use crate::source::Source;
 use futures::future::LocalBoxFuture;
@@ -61,6 +62,7 @@ async fn run(
 ) -> Result<Report, Failure> {
     let admin = &client.admin();
     let mut manifest = Manifest::read(directory)?;
+    let mut hold = IngestHold::for_backup(&mut manifest);
     let whole = format!("the backup {}", directory.path().display());
     manifest.topics = options.choose(manifest.topics, |topic| &topic.name, &whole)?;
     if !options.topics.is_empty() {
@@ -101,25 +103,29 @@ async fn run(
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
     warn(&warnings);
     let missing = missing_topics(admin, manifest.topics.iter().filter(|it| is_new(it)).collect()).await?;
-    create_topics(admin, &missing, progress).await?;
+    validate_topics(admin, &missing).await?;
+    progress(Progress::Changing);
+    let of_ingest = hold.begin(admin, &manifest.topics).await?;
+    warn(&of_ingest);
+    warnings.extend(of_ingest);
+    create_topics(admin, &missing).await?;
     let mut report = Report::new(manifest, warnings);
     report.lacking.extend((!plan.losses.is_empty()).then(|| StateKind::Records.name()));
-    state.restore(client, directory, &plan, &mut report, progress).await.map_err(|failure| {
+    state.restore(client, directory, &plan, &hold, &mut report, progress).await.map_err(|failure| {
         failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
     })?;
     Ok(report)
 }
 
-/// Creates the topics, after the cluster has validated all of them.
-pub(crate) async fn create_topics(
-    admin: &Admin,
-    topics: &[&TopicBackup],
-    progress: &dyn Fn(Progress<'_>),
-) -> Result<(), Failure> {
+/// Fails if the cluster would refuse one of the topics.
+pub(crate) async fn validate_topics(admin: &Admin, topics: &[&TopicBackup]) -> Result<(), Failure> {
     for topic in topics {
         admin.create_topic(new_topic(topic).validate_only()).await?;
     }
-    progress(Progress::Changing);
+    Ok(())
+}
+
+pub(crate) async fn create_topics(admin: &Admin, topics: &[&TopicBackup]) -> Result<(), Failure> {
     for topic in topics {
         admin.create_topic(new_topic(topic)).await?;
     }

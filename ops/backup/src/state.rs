@@ -5,6 +5,7 @@ use super::schemas::CheckedSchemas;
 use super::{Options, Progress, Report, access, passwords, queues, restore, schemas, settings};
 use crate::directory::Directory;
 use crate::failure::Failure;
+use crate::ingest::IngestHold;
 use crate::plan::Plan;
 use strandline_client::{AclRule, Client, Error, ErrorKind, StoredUser, SubjectRule};
 use strandline_metadata::inventory::StateKind;
@@ -92,6 +93,7 @@ impl CheckedState {
         client: &Client,
         directory: &dyn Directory,
         plan: &Plan<'_>,
+        hold: &IngestHold,
         report: &mut Report,
         progress: &dyn Fn(Progress<'_>),
     ) -> Result<(), Failure> {
@@ -121,6 +123,9 @@ impl CheckedState {
                 StateKind::Offsets => {
                     restore::commit(admin, manifest).await?;
                     lacks = crate::compare::offsets(admin, manifest).await?;
+                    let lacks_records = report.lacking.contains(StateKind::Records.name());
+                    // Gateways may join their groups from now on. Later, restored ACLs could deny this step.
+                    remarks.extend(hold.end(admin, &manifest.topics, lacks_records).await?);
                 }
                 StateKind::GroupSettings => lacks = queues::restore_settings(admin, &manifest.queues).await?,
                 StateKind::ShareProgress => {

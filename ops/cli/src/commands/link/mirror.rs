@@ -4,7 +4,9 @@ use super::records::LostArgs;
 use super::settings::{CopyArgs, KafkaLoginArgs, parse_address};
 use super::status::{self, StatusArgs};
 use super::verify::VerifyArgs;
-use super::{FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, document, interruptible, plural, wait};
+use super::{
+    FinishArgs, LinkName, ResumeArgs, Session, SkipArgs, document, interruptible, plural, topic_names, wait,
+};
 use crate::cli::{Global, parse_time};
 use crate::client_settings::LoginArgs;
 use crate::commands::connect;
@@ -13,7 +15,8 @@ use crate::output::Output;
 use serde_json::json;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::links::{LinkKind, LinkSettings, LinkState, LinkStatus, Links, Switch};
+use strandline_client::Admin;
+use strandline_client::links::{LinkKind, LinkSettings, LinkState, LinkStatus, Switch};
 
 /// Name of a link that `--link` does not name.
 const DEFAULT_NAME: &str = "mirror";
@@ -240,7 +243,7 @@ pub async fn run(command: MirrorCommand, global: &Global, out: Output) -> Result
 }
 
 impl PrimaryArgs {
-    async fn connect(&self, global: &Global) -> Result<Links, Failure> {
+    async fn connect(&self, global: &Global) -> Result<Admin, Failure> {
         let mut there = Global { bootstrap: self.from.clone().unwrap_or_default(), ..global.clone() };
         if let Some(file) = &self.from_client_config {
             there.login = LoginArgs::of_file(file);
@@ -250,7 +253,7 @@ impl PrimaryArgs {
                 "--from takes the gRPC addresses of the other cluster, and --from-client-config the credentials for it",
             )
         })?;
-        Ok(client.admin().links())
+        Ok(client.admin())
     }
 }
 
@@ -271,13 +274,29 @@ async fn start(session: &Session, args: StartArgs, global: &Global) -> Result<()
     to_mirror.login =
         KafkaLoginArgs { from_config: args.back_config, login_file: args.back_login_file }.read()?;
     let primary = args.primary.connect(global).await?;
-    session.links.start_mirror(&primary, &to_primary, &to_mirror).await?;
-    session.show_first_pass(name, args.no_wait).await
+    session.links.start_mirror(&primary.links(), &to_primary, &to_mirror).await?;
+    let shown = session.show_first_pass(name, args.no_wait).await;
+    warn_of_left_out(session, name, &primary).await;
+    shown
+}
+
+/// Names the state of the primary's ingest pipeline that the mirror does not get. A failed lookup is left to the
+/// command's own calls.
+async fn warn_of_left_out(session: &Session, link: &str, primary: &Admin) {
+    let Ok(status) = session.links.status(link).await else { return };
+    let remote = primary.list_topics().await.unwrap_or_default();
+    let names = remote.iter().map(|topic| &*topic.name);
+    // A link that is still listing may copy any of them.
+    let (copied, left_out): (Vec<_>, Vec<_>) =
+        names.partition(|name| status.listing || status.topic(name).is_some());
+    session.warn_of_ingest(&copied, &left_out);
 }
 
 async fn switch(session: &Session, args: SwitchArgs, global: &Global) -> Result<(), Failure> {
     let link = session.find(&args.name).await?.settings.name;
     let primary = args.primary.connect(global).await?;
+    warn_of_left_out(session, &link, &primary).await;
+    let primary = primary.links();
     if args.dry_run {
         let found = session.links.preview_switch(&primary, &link, &args.topics).await?;
         return super::dry_runs::switch(session, &link, &found.topics, &found.aborted);
@@ -308,11 +327,15 @@ async fn promote(session: &Session, args: PromoteArgs) -> Result<(), Failure> {
     let mut before = session.find_own(&args.name).await?;
     super::names(&before, &args.topics)?;
     if args.yes {
+        before.topics.retain(|topic| args.topics.is_empty() || args.topics.contains(&topic.name));
+        session.hold_ingestion(&before).await;
         before = session.links.promote(&before.settings.name, &args.topics).await?;
     }
     before.topics.retain(|topic| {
         topic.state != LinkState::Open && (args.topics.is_empty() || args.topics.contains(&topic.name))
     });
+    let behind = before.topics.iter().filter(|topic| topic.records_behind() > 0 || topic.behind().is_none());
+    session.warn_of_ingest(&topic_names(&before.topics), &topic_names(behind));
     let mut shown = document::link(&before);
     shown["dry_run"] = args.dry_run.into();
     shown["promoted"] = args.yes.into();
@@ -345,6 +368,8 @@ fn promotion(before: &LinkStatus, is_done: bool) -> String {
 async fn rejoin(session: &Session, args: RejoinArgs, global: &Global) -> Result<(), Failure> {
     let link = session.find(&args.name).await?.settings.name;
     let primary = args.primary.connect(global).await?;
+    warn_of_left_out(session, &link, &primary).await;
+    let primary = primary.links();
     if args.dry_run {
         let cuts = session.links.preview_rejoin(&primary, &link, &args.topics).await?;
         let text = "would cut these records, which only this cluster has, and keep them for `strandline mirror lost`";

@@ -26,7 +26,7 @@ use serde_json::json;
 use std::future::Future;
 use std::time::Duration;
 use strandline_client::links::{LackKind, LinkKind, LinkState, LinkStatus, LinkTopic, Links};
-use strandline_client::{Reason, TopicPartition};
+use strandline_client::{Admin, Reason, TopicPartition};
 
 const NODES_GO_ON: &str = "the nodes go on; `strandline migrate status` shows how far they are";
 const MAY_HAVE_HAPPENED: &str = "the operation may have taken effect";
@@ -77,6 +77,7 @@ pub struct FinishArgs {
 
 /// A command's connection to the cluster.
 struct Session {
+    admin: Admin,
     links: Links,
     /// The kind of link that the command is made for.
     kind: LinkKind,
@@ -85,7 +86,8 @@ struct Session {
 
 impl Session {
     async fn connect(global: &Global, kind: LinkKind, out: Output) -> Result<Session, Failure> {
-        Ok(Session { links: super::connect(global).await?.admin().links(), kind, out })
+        let admin = super::connect(global).await?.admin();
+        Ok(Session { links: admin.links(), admin, kind, out })
     }
 
     /// The beginning of this command's line, for hints.
@@ -155,6 +157,20 @@ impl Session {
         if no_wait || status.paused { Ok(()) } else { self.check_topics(link).await }
     }
 
+    /// Names the state of the ingest pipeline that the link does not bring. `left_out` are topics without a whole copy.
+    fn warn_of_ingest(&self, copied: &[&str], left_out: &[&str]) {
+        for warning in strandline_backup::ingest_warnings(copied, left_out) {
+            self.out.remark(&format!("warning: {warning}"));
+        }
+    }
+
+    /// Keeps the gateways from counting events whose rules the link will never bring.
+    async fn hold_ingestion(&self, status: &LinkStatus) {
+        if let Some(warning) = strandline_backup::hold_unfinished_mirror(&self.admin, status).await {
+            self.out.remark(&format!("warning: {warning}"));
+        }
+    }
+
     /// Fails if a topic that the link selects has no copy. A user who may only see the status has its problems.
     async fn check_topics(&self, link: &str) -> Result<(), Failure> {
         let left_out =
@@ -166,6 +182,10 @@ impl Session {
             };
         lacks::refuse(&left_out, Exit::Warning, "the copy is not complete")
     }
+}
+
+fn topic_names<'a>(topics: impl IntoIterator<Item = &'a LinkTopic>) -> Vec<&'a str> {
+    topics.into_iter().map(|topic| topic.name.as_str()).collect()
 }
 
 impl ResumeArgs {
@@ -238,6 +258,9 @@ impl FinishArgs {
             true => session.lacks(link, &[], wait, |lack| !lack.there).await.unwrap_or_default(),
             false => Vec::new(),
         };
+        if self.force {
+            session.hold_ingestion(&status).await;
+        }
         session.links.finish(link, self.force).await?;
         let lacking = if self.force { lacking } else { Vec::new() };
         session.out.show(

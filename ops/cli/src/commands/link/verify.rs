@@ -31,6 +31,7 @@ impl VerifyArgs {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let status = session.find(&self.name).await?;
         let link = &status.settings.name;
+        session.warn_of_ingest(&super::topic_names(&status.topics), &[]);
         if self.accept_losses {
             session.links.accept_losses(link, &self.topics).await?;
         }
