@@ -75,7 +75,7 @@ fn is_empty(cli: &Cli, topic: &str) -> bool {
         .all(|partition| partition["log_start_offset"] == partition["high_watermark"])
 }
 
-fn wait_until_trimmed(cli: &Cli) {
+pub fn wait_until_trimmed(cli: &Cli) {
     for topic in ["ingest.events", "ingest.rejected"] {
         wait_for("the log to be trimmed", || is_empty(cli, topic));
     }

@@ -1,0 +1,146 @@
+//! Restores and links that have not brought all topics.
+
+use super::*;
+use crate::common::{GUARD, assert_says};
+use crate::ingest_archive::set_rules;
+use strandline_client::{Client, Record, Transaction};
+
+const MARKER: &str = "ingest.restoring";
+const REMEDY: &str = "strandline topic delete ingest.restoring";
+
+/// A cluster whose sum is 10 with its rules, and 1 without them.
+fn original() -> Dev {
+    let cluster = Dev::start(1);
+    set_rules(&cluster.cli(), "[rules]\namount_fields = ['net', 'amount']");
+    produce_raw(&cluster.cli(), "first", r#""amount":1,"net":10"#);
+    wait_for("the event to count", || sum(&cluster.http(1)) == 10);
+    cluster
+}
+
+/// Waits until the status gives this reason. No query may succeed meanwhile.
+fn assert_refuses(address: &str, why: &str) {
+    wait_for(why, || {
+        http::get(address, "/api/aggregations").expect(503);
+        http::get(address, "/get_status").json()["store"].to_string().contains(why)
+    });
+}
+
+#[test]
+fn a_partial_restore_keeps_the_store_closed_until_it_is_completed_or_accepted() {
+    let old = original();
+    let backup = old.dir.path().join("backup").display().to_string();
+    let part = format!("{backup}-part");
+    old.ok(&["cluster", "backup", &backup]);
+    assert_says(
+        &warnings(&old.cli(), &["cluster", "backup", &part, "--topic", "ingest.events"]),
+        &["ingest.rules"],
+    );
+
+    let only_events = ["cluster", "restore", &backup, "--topic", "ingest.events"];
+    let new = Dev::start(1);
+    assert_says(&warnings(&new.cli(), &only_events), &["records of ingest.rules are missing", REMEDY]);
+    assert_refuses(&new.http(1), REMEDY);
+    let new = new.restart_with(1);
+    assert_refuses(&new.http(1), REMEDY);
+    http::post(&new.http(1), "/api/events", r#"{"amount":5}"#).expect(503);
+    let unfinished = format!("{backup}-unfinished");
+    assert_says(&warnings(&new.cli(), &["cluster", "backup", &unfinished]), &["unfinished restore"]);
+    new.ok(&["cluster", "restore", &backup, "--topic", "ingest.rules"]);
+    assert_eq!(sum(&new.http(1)), 10);
+
+    let accepted = Dev::start(1);
+    assert_says(&warnings(&accepted.cli(), &["cluster", "restore", &unfinished]), &[REMEDY]);
+    assert_refuses(&accepted.http(1), REMEDY);
+    accepted.ok(&["topic", "delete", MARKER]);
+    assert_eq!(sum(&accepted.http(1)), 1);
+}
+
+#[test]
+fn an_interrupted_restore_can_be_repeated_while_the_gateways_run() {
+    let cluster = original();
+    let address = cluster.http(1);
+    let backup = cluster.dir.path().join("backup").display().to_string();
+    cluster.ok(&["cluster", "backup", &backup]);
+    cluster.ok(&["topic", "create", MARKER]);
+    wait_for("the store to close", || http::get(&address, "/api/aggregations").status == 503);
+    for topic in ["ingest.rules", "ingest.events", "ingest.rejected", "ingest.dlq"] {
+        cluster.ok(&["topic", "delete", topic]);
+    }
+    wait_for("the gateway to miss its rules", || {
+        query(&address, "/get_status")["rules"]["error"].is_string()
+    });
+    assert_refuses(&address, REMEDY);
+    cluster.ok(&["cluster", "restore", &backup]);
+    assert_eq!(sum(&address), 10);
+    assert_eq!(query(&address, "/get_status")["counts"]["duplicates"], 0);
+}
+
+#[test]
+fn a_new_store_waits_for_a_link_that_is_behind_and_an_old_one_does_not() {
+    let east = original();
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
+    assert_eq!(sum(&west.http(1)), 10);
+
+    // The revision and its event arrive together, in any order.
+    west.ok(&["mirror", "pause"]);
+    set_rules(&east.cli(), "[rules]\namount_fields = ['gross', 'amount']");
+    produce_raw(&east.cli(), "second", r#""net":1,"gross":100"#);
+    west.ok(&["mirror", "resume"]);
+    wait_for("the second event", || sum(&west.http(1)) != 10);
+    assert_eq!(sum(&west.http(1)), 110);
+
+    // After a restart without the primary, the nodes do not know what the copy lacks.
+    west.ok(&["mirror", "pause"]);
+    drop(east);
+    let west = west.restart_with(1);
+    assert_eq!(sum(&west.http(1)), 110);
+    let gateway = Gateway::start(&west.bootstrap());
+    assert_refuses(&gateway.address, "strandline mirror promote");
+    west.ok(&["mirror", "promote", "--yes"]);
+    assert_eq!(sum(&gateway.address), 110);
+}
+
+/// Keeps a link from catching up with the rules: it copies nothing from an open transaction on.
+async fn block_rules(primary: &Dev) -> Transaction {
+    let client = Client::builder().bootstrap(primary.bootstrap()).build().unwrap();
+    let producer =
+        client.producer().transactional_id("block").transaction_timeout(5 * GUARD).build().unwrap();
+    let transaction = producer.begin().await.unwrap();
+    let record = Record::to("ingest.rules").partition(0).value("skipped");
+    transaction.send_with_handle(record).await.unwrap().await.unwrap();
+    transaction
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_reads_no_event_ahead_of_its_rules() {
+    let east = original();
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--from", &east.bootstrap()]);
+    assert_eq!(sum(&west.http(1)), 10);
+    let block = block_rules(&east).await;
+    produce_raw(&east.cli(), "second", r#""net":100"#);
+    wait_for("the reason", || {
+        assert_eq!(sum(&west.http(1)), 10);
+        query(&west.http(1), "/get_status")["store"].to_string().contains("caught up with ingest.rules")
+    });
+    block.abort().await.unwrap();
+    wait_for("the second event", || sum(&west.http(1)) == 110);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_mirror_that_is_promoted_without_its_rules_stays_closed() {
+    let east = Dev::start(1);
+    send(&east.http(1), "POST", "/api/events", r#"{"amount":5,"date":"2024-01-15"}"#);
+    east.ok(&["topic", "create", "ingest.rules", "--partitions", "1"]);
+    let _block = block_rules(&east).await;
+    let west = Dev::start(1);
+    west.ok(&["mirror", "start", "--no-wait", "--from", &east.bootstrap()]);
+    wait_for("all other topics", || {
+        http::get(&west.http(1), "/get_status").body.contains("all of ingest.rules yet")
+    });
+    assert_says(&warnings(&west.cli(), &["mirror", "promote", "--yes"]), &["ingest.rules was never copied"]);
+    assert_refuses(&west.http(1), REMEDY);
+    west.ok(&["topic", "delete", MARKER]);
+    assert_eq!(sum(&west.http(1)), 5);
+}
