@@ -32,6 +32,7 @@ mod link_orders;
 mod link_pull;
 mod link_push;
 mod link_queues;
+mod link_reticent;
 mod link_state;
 mod linked_clients;
 mod listener_config;

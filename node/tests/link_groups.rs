@@ -12,16 +12,16 @@ use strandline_wire::v1;
 use tokio::time::sleep;
 
 /// Time for several rounds of the link.
-const ROUNDS: Duration = Duration::from_secs(8);
+pub const ROUNDS: Duration = Duration::from_secs(8);
 /// Member epochs with which a heartbeat joins and leaves.
-const JOIN: i32 = 0;
+pub const JOIN: i32 = 0;
 const LEAVE: i32 = -1;
 
-async fn wire(side: &Side) -> Wire {
+pub async fn wire(side: &Side) -> Wire {
     Wire::introduced(side.node()).await
 }
 
-async fn await_offset(side: &Side, offset: i64) {
+pub async fn await_offset(side: &Side, offset: i64) {
     eventually(async || {
         let found = committed(&mut wire(side).await).await;
         if found == Some(offset) { Ok(()) } else { Err(found) }
@@ -29,12 +29,12 @@ async fn await_offset(side: &Side, offset: i64) {
     .await;
 }
 
-async fn fill(there: &Side) {
+pub async fn fill(there: &Side) {
     there.create_topic("t", 2, &[("retention.ms", "-1")]).await;
     there.write("t", 0, &["x"; 9]).await;
 }
 
-async fn link(here: &Side, there: &Side) {
+pub async fn link(here: &Side, there: &Side) {
     here.start_link(there.as_source()).await;
     here.await_partitions("t", |it| it.joined && it.records_behind == Some(0)).await;
 }
@@ -172,5 +172,17 @@ fn a_dead_member_in_the_primary_does_not_take_a_group_back_in_the_mirror() {
         assert_eq!(committed(&mut wire(here).await).await, Some(7));
         assert_eq!(beat(&mut dead, LEAVE).await, 0);
         await_offset(there, 7).await;
+    });
+}
+
+#[test]
+fn a_reset_of_kafkajs_is_copied_as_the_log_start_offset() {
+    on_two_clusters(1, 1, async |here, there| {
+        fill(there).await;
+        commit(&mut wire(there).await, 8).await;
+        mirror(here, there).await;
+        await_offset(here, 8).await;
+        commit(&mut wire(there).await, -2).await;
+        await_offset(here, 0).await;
     });
 }

@@ -2,6 +2,7 @@
 
 use super::describe;
 use super::{Failure, Round, some_of};
+use crate::config::NodeConfig;
 use crate::controller::settings::Settings;
 use crate::error::ServeError;
 use crate::link::remote::{self, Metadata};
@@ -34,10 +35,12 @@ fn view(topic: &remote::Topic) -> TopicThere {
     TopicThere { id: topic.id, partitions: topic.partitions.len() }
 }
 
-/// The number of replicas of a topic there. A partition that is being moved has more for the time being.
-pub fn replicas_of(topic: &remote::Topic) -> usize {
-    let fewest = topic.partitions.iter().map(|partition| partition.replicas.len()).min();
-    fewest.unwrap_or(1).clamp(1, MAX_REPLICAS as usize)
+/// The number of replicas for the copy of a topic. A partition that is being moved has more for the time being.
+/// Azure Event Hubs names no replicas, so its topics get `default.replication.factor`.
+pub fn replicas_of(topic: &remote::Topic, config: &NodeConfig) -> usize {
+    let counts = topic.partitions.iter().map(|partition| partition.replicas.len());
+    let fewest = counts.filter(|count| *count > 0).min();
+    fewest.unwrap_or(config.default_replication_factor as usize).min(MAX_REPLICAS as usize)
 }
 
 impl Round<'_> {
@@ -62,7 +65,9 @@ impl Round<'_> {
         // The newest image has the topics that this round has created, so that they spread over the nodes.
         let image = self.context.image();
         let count = count.min(PARTITIONS_PER_COMMAND);
-        let placed = placement::place(&image, id, count, replicas_of(there), self.context.random_u64());
+        let config = Settings::of(&image, self.context.id).over(&self.context.config);
+        let placed =
+            placement::place(&image, id, count, replicas_of(there, &config), self.context.random_u64());
         placed.map_err(|error| ServeError::ClusterNotReady(error.to_string()).into())
     }
 }

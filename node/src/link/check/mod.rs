@@ -132,9 +132,8 @@ pub async fn cluster(links: &Links, link: &Link) -> LinkCheck {
         );
     }
     let mut result = survey.result;
-    let has_records = result.topics.iter().any(|topic| topic.records > 0);
-    result.duration_ms =
-        (result.bytes > 0 || !has_records).then(|| result.bytes.saturating_mul(1000) / speed(link));
+    let knows_size = result.findings.iter().all(|finding| finding.kind != topics::UNKNOWN_SIZE);
+    result.duration_ms = knows_size.then(|| result.bytes.saturating_mul(1000) / speed(link));
     result
 }
 

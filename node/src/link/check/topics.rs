@@ -10,10 +10,13 @@ use kafka_protocol::messages::{DescribeLogDirsRequest, FetchRequest};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::link::catalog::{is_on_every_cluster, selects};
 use strandline_kafka::requests::fetch;
-use strandline_metadata::configs::{RecordCheck, checks_schema_ids, keys_that_refuse};
+use strandline_metadata::configs::{RETENTION_MS, RecordCheck, checks_schema_ids, keys_that_refuse};
 use strandline_metadata::links::LinkKind;
 use strandline_record::RecordPart;
 use strandline_wire::v1::LinkCheckTopic;
+
+/// The kind of the finding that the sizes are incomplete.
+pub(super) const UNKNOWN_SIZE: &str = "unknown-size";
 
 /// Bytes by topic and partition.
 type Sizes = BTreeMap<String, BTreeMap<i32, u64>>;
@@ -38,6 +41,8 @@ impl Survey<'_> {
         let mut compacted = names.clone();
         compacted.retain(|name| matches!(described.get(*name), Some(Ok(it)) if it.settings.is_compacted()));
         self.measure(&names, &compacted).await;
+        self.judge_replicas();
+        self.judge_retention(&described);
         self.judge_settings(&described);
         if self.link.kind == LinkKind::Kafka {
             self.judge_topic_values(&described);
@@ -107,11 +112,14 @@ impl Survey<'_> {
 
         let mut offsets = starts.iter().zip(&ends).zip(&firsts);
         let mut offline = Vec::new();
+        let mut unmeasured = Vec::new();
+        let config = self.config_in_force();
         for (name, topic) in topics {
             let partitions = topic.partitions.len() as u32;
-            let replicas = replicas_of(topic) as u32;
+            let replicas = replicas_of(topic, &config) as u32;
             let mut sum =
                 LinkCheckTopic { name: name.to_owned(), partitions, replicas, bytes: 0, records: 0 };
+            let mut lacks_size = false;
             for (index, listed) in (0..partitions as i32).zip(offsets.by_ref()) {
                 let ((Ok(start), Ok(end)), Ok(first)) = listed else {
                     offline.push(format!("{name}/{index}"));
@@ -119,11 +127,16 @@ impl Survey<'_> {
                 };
                 let first = if compacted.binary_search(&name).is_ok() { start } else { first };
                 let count = |from: i64| if from < 0 { 0 } else { (end.offset - from).max(0) as u64 };
-                let bytes = sizes.get(name).and_then(|of| of.get(&index)).copied().unwrap_or(0);
+                let bytes = sizes.get(name).and_then(|of| of.get(&index)).copied();
+                lacks_size |= bytes.is_none();
+                let bytes = bytes.unwrap_or(0);
                 let share = u128::from(bytes) * u128::from(count(first.offset))
                     / u128::from(count(start.offset).max(1));
                 sum.records = sum.records.saturating_add(count(first.offset));
                 sum.bytes = sum.bytes.saturating_add(share.min(bytes.into()) as u64);
+            }
+            if sum.records > 0 && lacks_size {
+                unmeasured.push(name);
             }
             self.result.bytes = self.result.bytes.saturating_add(sum.bytes);
             self.result.topics.push(sum);
@@ -132,9 +145,78 @@ impl Survey<'_> {
             let message = format!("the leaders of these partitions do not respond: {}", some_of(&offline));
             self.obstacle("offline-partition", message, "start their brokers; the copy waits for them");
         }
-        if sizes.is_empty() {
-            let message = "the brokers do not tell the sizes of their logs, so time and space are unknown";
-            self.remark("unknown-size", message, "grant the link's user Describe on the cluster");
+        if !unmeasured.is_empty() {
+            self.name_unmeasured(&unmeasured, compacted);
+        }
+    }
+
+    /// Names the checks that are impossible without the sizes of these topics.
+    fn name_unmeasured(&mut self, unmeasured: &[&str], compacted: &[&str]) {
+        let message = format!(
+            "the brokers do not tell the sizes of their logs, so time and disk space are not checked: {}",
+            some_of(unmeasured)
+        );
+        let remedy = "compare the provider's figures with the free space here; Kafka tells sizes to a user with Describe \
+            on the cluster, but services such as Confluent Cloud never do";
+        self.remark(UNKNOWN_SIZE, message, remedy);
+        if !compacted.is_empty() && !self.link.hold_deletes {
+            let message = format!(
+                "if the first pass takes longer than delete.retention.ms, deleted keys could return in {}",
+                some_of(compacted)
+            );
+            self.remark("deleted-keys", message, "start with --hold-deletes");
+        }
+    }
+
+    /// Names the topics whose replicas are unknown, and the copies that get fewer replicas than a new topic here.
+    fn judge_replicas(&mut self) {
+        let default = self.config_in_force().default_replication_factor;
+        let usual = default.min(self.image.brokers.size() as u32);
+        let mut untold = Vec::new();
+        let mut fewer = Vec::new();
+        for copy in &self.result.topics {
+            let Some(topic) = self.there.topics.get(&copy.name) else { continue };
+            if topic.partitions.iter().all(|partition| partition.replicas.is_empty()) {
+                untold.push(copy.name.clone());
+            } else if copy.replicas < usual {
+                fewer.push(copy.name.clone());
+            }
+        }
+        if !untold.is_empty() {
+            let message = format!(
+                "the brokers name no replicas, so default.replication.factor={default} applies to {}",
+                some_of(&untold)
+            );
+            self.remark("unknown-replicas", message, "");
+            let message = "such a service, like Azure Event Hubs, may not list groups without members";
+            self.remark("hidden-groups", message, "give the full name of each group with --group");
+        }
+        if !fewer.is_empty() {
+            let message = format!(
+                "like their originals, these copies get fewer replicas than default.replication.factor={default}: {}",
+                some_of(&fewer)
+            );
+            self.remark(
+                "few-replicas",
+                message,
+                "add replicas with `strandline topic alter TOPIC --replication N`",
+            );
+        }
+    }
+
+    fn judge_retention(&mut self, described: &DescribedTopics) {
+        let mut untold = Vec::new();
+        for (name, described) in described {
+            if described.as_ref().is_ok_and(|topic| topic.settings.get(RETENTION_MS).is_none()) {
+                untold.push(name);
+            }
+        }
+        if !untold.is_empty() {
+            let message = format!(
+                "the brokers do not tell retention.ms, so records do not expire in the copies of {}",
+                some_of(&untold)
+            );
+            self.remark("unknown-retention", message, "set retention.ms here after the cutover");
         }
     }
 

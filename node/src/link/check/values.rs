@@ -50,7 +50,7 @@ impl Survey<'_> {
         let defaults = self.context.topic_defaults(image);
         for (name, described) in described {
             let (Ok(described), Some(topic)) = (described, self.there.topics.get(name)) else { continue };
-            let replicas = replicas_of(topic);
+            let replicas = replicas_of(topic, &config);
             let mut here = defaults.clone();
             here.extend(config.agreed_topic_defaults(replicas as u32));
             here.extend(described.settings.for_new_copy(&defaults, self.context.can_tier(image)).configs);
@@ -124,7 +124,7 @@ impl Survey<'_> {
         }
     }
 
-    fn config_in_force(&self) -> NodeConfig {
+    pub(super) fn config_in_force(&self) -> NodeConfig {
         Settings::of(&self.image, self.context.id).over(&self.context.config)
     }
 

@@ -1,6 +1,7 @@
 //! Names the groups whose newest offsets one side lacks, for the commands that compare both sides.
 
 use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal};
+use super::remote_offsets::{has_copies, named_groups};
 use super::there;
 use crate::error::ServeError;
 use crate::link::Links;
@@ -36,6 +37,12 @@ pub fn differences<'a>(
         listing.map_err(|why| ServeError::OtherCluster(format!("cannot list the groups there: {why}")))?;
         groups
             .extend(image.links.groups_here(&link.name).filter(|group| link.groups.matches(group)).cloned());
+        // Some services with Kafka's protocol do not list groups without members.
+        if link.kind == LinkKind::Kafka {
+            let selected = image.groups_with_offsets().filter(|group| link.groups.matches(group));
+            groups.extend(selected.filter(|group| has_copies(image, link, group)).cloned());
+            groups.extend(named_groups(image, link).into_iter().cloned());
+        }
         let first = compare(links, link, groups, topics).await?;
         if first.is_empty() {
             return Ok(Vec::new());

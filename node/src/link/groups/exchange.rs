@@ -1,7 +1,7 @@
 //! One pass of copying groups' offsets here, or of sending them there.
 
 use super::gate::Gate;
-use super::there;
+use super::{remote_offsets, there};
 use crate::controller::log_ends::ask_sizes;
 use crate::error::ServeError;
 use crate::link::Links;
@@ -109,10 +109,8 @@ impl<'a> Exchange<'a> {
             let Exchange { remote, image, link, .. } = self;
             let mut counted = groups.to_vec();
             counted.retain(|group| purpose == Purpose::Count || has_run_here(image, link, group));
-            let (mut offsets, mut members) = futures::join!(
-                there::offsets(remote, groups, purpose == Purpose::Arrive),
-                there::members(remote, &counted)
-            );
+            let (mut offsets, mut members) =
+                futures::join!(remote_offsets::read(self, groups, purpose), there::members(remote, &counted));
             let compare = |group: &Arc<str>| {
                 let there = offsets.remove(group).ok_or(Unequal::NoAnswer)??;
                 let members_there = members.remove(group).and_then(Result::ok);

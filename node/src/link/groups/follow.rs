@@ -2,6 +2,7 @@
 
 use super::exchange::{Comparison, Exchange, GROUPS_AT_ONCE, Purpose, Unequal, in_time};
 use super::gate::Gate;
+use super::remote_offsets::{has_copies, named_groups};
 use super::there;
 use crate::link::Links;
 use crate::link::board::GroupProgress;
@@ -175,21 +176,17 @@ impl Follower {
         }
     }
 
-    /// Follows the groups that are listed there, have run here, or have offsets that came from there.
+    /// Follows the groups that are listed there, are named by the link, have run here, or have offsets that came from there.
     fn choose_groups(&mut self, exchange: &Exchange<'_>) {
         let Exchange { image, link, .. } = exchange;
         let own = Some(self.links.context.id);
         let is_own = |group: &&Arc<str>| link.groups.matches(group) && image.coordinator(group) == own;
-        let has_copies = |group: &&Arc<str>| {
-            let mut offsets = image.group_offsets(group);
-            has_run_here(image, link, group)
-                || offsets.any(|(tp, offset)| {
-                    offset.origin.is_copied() && image.links.shares_offsets(&link.name, tp.topic)
-                })
-        };
-        let known = self.listed.iter().chain(image.links.groups_here(&link.name)).filter(is_own);
+        let is_shared =
+            |group: &&Arc<str>| has_run_here(image, link, group) || has_copies(image, link, group);
+        let known = self.listed.iter().chain(image.links.groups_here(&link.name));
+        let known = known.chain(named_groups(image, link)).filter(is_own);
         let names: BTreeSet<&Arc<str>> =
-            known.chain(image.groups_with_offsets().filter(is_own).filter(has_copies)).collect();
+            known.chain(image.groups_with_offsets().filter(is_own).filter(is_shared)).collect();
         self.groups.retain(|name, _| names.contains(name));
         for name in names {
             self.groups.entry(name.clone()).or_default().progress.members_here = members_here(image, name);

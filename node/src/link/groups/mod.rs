@@ -11,6 +11,7 @@ mod exchange;
 mod follow;
 mod gate;
 pub(super) mod queues;
+mod remote_offsets;
 mod there;
 
 pub(super) use differences::differences;

@@ -2,14 +2,14 @@
 
 use super::exchange::{Unequal, in_time};
 use super::queues::SHARE;
-use crate::link::remote::{LATEST, Metadata, Remote, RemoteError, Target};
+use crate::link::remote::{EARLIEST, LATEST, Metadata, Remote, RemoteError, Target};
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use kafka_protocol::messages::offset_commit_request::{
     OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
-use kafka_protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
+use kafka_protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopic};
 use kafka_protocol::messages::{
     BrokerId, ConsumerGroupDescribeRequest, DescribeGroupsRequest, GroupId, ListGroupsRequest,
     ListOffsetsRequest, OffsetCommitRequest, OffsetFetchRequest,
@@ -111,8 +111,10 @@ macro_rules! offsets_in {
         exists($remote, $group, $answer.error_code).map(|exists| {
             let mut offsets = OffsetsThere::new();
             for topic in $answer.topics.iter().filter(|_| exists) {
-                for one in
-                    topic.partitions.iter().filter(|one| one.error_code != 0 || one.committed_offset >= 0)
+                for one in topic
+                    .partitions
+                    .iter()
+                    .filter(|one| one.error_code != 0 || is_offset(one.committed_offset))
                 {
                     let position = || Position::new(one.committed_offset, one.metadata.as_deref());
                     let key = (topic.name.to_string(), one.partition_index);
@@ -157,6 +159,50 @@ async fn offsets_of(remote: &Remote, group: &str, stable: bool) -> Result<Offset
     };
     let (_, answer) = remote.call_with(Target::Group(group), 2..=STABLE_OFFSETS, request).await?;
     offsets_in!(remote, group, answer)
+}
+
+/// Reads a group's offsets in these partitions. A partition is missing in the result only if the coordinator has said
+/// that it has no offset.
+pub async fn named_offsets(
+    remote: &Remote,
+    group: &str,
+    partitions: &[(&str, i32)],
+    stable: bool,
+) -> Result<OffsetsThere, RemoteError> {
+    let mut offsets = OffsetsThere::new();
+    let mut by_topic: BTreeMap<&str, Vec<i32>> = BTreeMap::new();
+    for &(name, number) in partitions {
+        offsets.insert((name.to_owned(), number), None);
+        by_topic.entry(name).or_default().push(number);
+    }
+    let mut topics = Vec::new();
+    for (name, numbers) in by_topic {
+        topics.push(
+            OffsetFetchRequestTopic::default().with_name(topic_name(name)).with_partition_indexes(numbers),
+        );
+    }
+    let request = OffsetFetchRequest::default().with_group_id(GroupId(text(group))).with_topics(Some(topics));
+    let request = move |version: i16| request.with_require_stable(stable && version >= STABLE_OFFSETS);
+    let (_, response) = remote.call_with(Target::Group(group), 2..=STABLE_OFFSETS, request).await?;
+    if !exists(remote, group, response.error_code)? {
+        return Ok(offsets);
+    }
+    for topic in &response.topics {
+        for one in topic.partitions.iter().filter(|one| one.error_code == 0) {
+            let key = (topic.name.to_string(), one.partition_index);
+            if is_offset(one.committed_offset) {
+                offsets.insert(key, Some(Position::new(one.committed_offset, one.metadata.as_deref())));
+            } else {
+                offsets.remove(&key);
+            }
+        }
+    }
+    Ok(offsets)
+}
+
+/// Whether a committed number stands for a place in the log.
+fn is_offset(committed: i64) -> bool {
+    committed >= 0 || committed == EARLIEST
 }
 
 async fn members_at(

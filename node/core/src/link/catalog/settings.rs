@@ -132,6 +132,12 @@ impl SettingsThere {
     /// `can_tier`, but never with uploads turned off: its own bucket has nothing yet.
     pub fn for_new_copy(&self, defaults: &TopicConfigs, can_tier: bool) -> Wanted {
         let mut wanted = self.wanted(defaults);
+        // If the other cluster does not tell a limit, the default here must not delete records that it keeps.
+        for key in [RETENTION_MS, RETENTION_BYTES] {
+            if self.get(key).is_none() && configs::effective(defaults, key) != Some("-1") {
+                wanted.configs.insert(key.into(), "-1".into());
+            }
+        }
         if can_tier && self.get(REMOTE_STORAGE_ENABLE) == Some("true") {
             let mut tiered = wanted.configs.clone();
             let keys =

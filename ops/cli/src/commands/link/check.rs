@@ -58,6 +58,12 @@ fn document(check: &LinkCheck) -> Value {
 
 fn page(check: &LinkCheck) -> String {
     let bytes = |count: u64| human_bytes(count as f64);
+    // Without the sizes of all logs, the nodes estimate no duration.
+    let size = |count: u64| match (check.duration, count) {
+        (Some(_), _) => bytes(count),
+        (None, 0) => "unknown".to_owned(),
+        (None, _) => format!("at least {}", bytes(count)),
+    };
     let partitions: u64 = check.topics.iter().map(|topic| u64::from(topic.partitions)).sum();
     let others = [(check.groups, "group"), (check.access_rules, "ACL"), (check.quotas, "quota")];
     let time = match check.duration {
@@ -65,6 +71,10 @@ fn page(check: &LinkCheck) -> String {
         Some(time) if time.as_secs() < 60 => "less than a minute".to_owned(),
         Some(time) => format!("about {}", status::span(time)),
     };
+    let mut total = size(check.bytes);
+    if check.duration.is_some() || check.bytes > 0 {
+        total += " in one replica";
+    }
     let mut page = facts([
         (
             "there",
@@ -76,7 +86,7 @@ fn page(check: &LinkCheck) -> String {
             ),
         ),
         ("topics", format!("{} with {}", check.topics.len(), plural(partitions, "partition"))),
-        ("size", format!("{} in one replica", bytes(check.bytes))),
+        ("size", total),
         ("also", others.map(|(count, noun)| plural(count, noun)).join(", ")),
         ("time", time),
     ]);
@@ -85,7 +95,7 @@ fn page(check: &LinkCheck) -> String {
     if !topics.is_empty() {
         let rows = topics.iter().take(TOPICS_SHOWN).map(|topic| {
             let [partitions, replicas] = [topic.partitions, topic.replicas].map(|count| count.to_string());
-            [topic.name.clone(), partitions, replicas, topic.records.to_string(), bytes(topic.bytes)]
+            [topic.name.clone(), partitions, replicas, topic.records.to_string(), size(topic.bytes)]
         });
         page += &format!("\n{}\n", table(["topic", "partitions", "replicas", "records", "size"], rows));
     }
@@ -96,7 +106,7 @@ fn page(check: &LinkCheck) -> String {
     let rows = check.nodes.iter().map(|node| {
         let reached = (check.brokers as usize).saturating_sub(node.unreachable.len());
         let reached = format!("{reached} of {}", check.brokers);
-        [node.node_id.to_string(), bytes(node.needed_bytes), or_dash(node.free_bytes.map(bytes)), reached]
+        [node.node_id.to_string(), size(node.needed_bytes), or_dash(node.free_bytes.map(bytes)), reached]
     });
     page += &format!("\n{}\n\n", table(["node", "needs", "free", "brokers reached"], rows));
     for finding in &check.findings {
