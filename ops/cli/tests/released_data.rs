@@ -34,8 +34,8 @@ fn answers(dev: &Dev) -> String {
 }
 
 /// Raises the metadata version, after which the schema registry and transactions work. Before, they refuse in the
-/// cluster of a release that lacked them.
-fn upgrade(dev: &Dev, lacked_them: bool) {
+/// cluster of a release that lacked them. Returns the warnings of the command.
+fn upgrade(dev: &Dev, lacked_them: bool) -> String {
     let json = ["content-type: application/json"];
     let register = || request(&dev.http(2), "POST", "/subjects/s/versions", &json, r#"{"schema":"\"int\""}"#);
     dev.ok(&["topic", "create", "atomic"]);
@@ -54,10 +54,18 @@ fn upgrade(dev: &Dev, lacked_them: bool) {
             "{refusal}"
         );
     }
+    dev.ok(&["topic", "create", "packed", "--config", "compression.type=lz4"]);
+    dev.ok(&["topic", "create", "as-sent", "--config", "compression.type=producer"]);
     // The upgrade is refused while a node does not answer in time.
-    wait_for("the upgrade", || dev.run(&["cluster", "upgrade"]).status.success());
+    let mut warnings = String::new();
+    wait_for("the upgrade", || {
+        let output = dev.run(&["cluster", "upgrade"]);
+        warnings += &String::from_utf8_lossy(&output.stderr);
+        output.status.success()
+    });
     assert_eq!(register().expect(200)["id"], 1);
     transact().expect(200);
+    warnings
 }
 
 #[test]
@@ -81,7 +89,11 @@ fn data_of_earlier_releases_opens_completely() {
         // The release had not compacted its topic yet.
         let flags = ["--", "--upgrade-automatic", "false", "--log-cleaner-backoff-ms", "3600000"];
         let dev = Dev::start_on(dir, 3, &flags);
-        upgrade(&dev, ["645cf40", "a741b83"].iter().any(|early| release.ends_with(early)));
+        let warnings = upgrade(&dev, ["645cf40", "a741b83"].iter().any(|early| release.ends_with(early)));
+        if release.ends_with("aef29e5") {
+            assert!(warnings.contains("packed: compression.type=lz4"), "{warnings}");
+        }
+        assert!(!warnings.contains("as-sent"), "{warnings}");
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");
         let found = get(&dev.http(1), "/api/aggregations").expect(200);

@@ -10,6 +10,7 @@ mod remove;
 mod replace;
 mod settings;
 mod status;
+mod upgrade;
 
 pub use drain::names;
 pub use moves::show_cancelled;
@@ -20,8 +21,6 @@ use super::{client, connect};
 use crate::cli::Global;
 use crate::exit::Failure;
 use crate::output::Output;
-use serde_json::json;
-use strandline_client::Admin;
 
 /// Show the state of the cluster and manage its nodes
 #[derive(Debug, clap::Subcommand)]
@@ -50,7 +49,7 @@ Examples:
     strandline cluster upgrade --dry-run
     strandline cluster upgrade")]
     Upgrade {
-        /// Only show the version in use and the newest possible one
+        /// Only show the version in use, the newest possible one, and the stored topic settings that would take effect
         #[arg(long)]
         dry_run: bool,
     },
@@ -138,26 +137,7 @@ async fn execute(
         ClusterCommand::ResumeReplacement(args) => settings::resume(&args, &admin, out).await,
         ClusterCommand::Settings(command) => settings::run(command, &client, out).await,
         ClusterCommand::RemoveNode(args) => remove::run(&args, &admin, out, watch).await,
-        ClusterCommand::Upgrade { dry_run } => upgrade(&admin, dry_run, out).await,
+        ClusterCommand::Upgrade { dry_run } => upgrade::run(&admin, dry_run, out).await,
         ClusterCommand::TransferLeadership(args) => leadership::run(&args, &admin, global, out).await,
     }
-}
-
-async fn upgrade(admin: &Admin, dry_run: bool, out: Output) -> Result<(), Failure> {
-    let versions = if dry_run { admin.metadata_versions().await? } else { admin.upgrade().await? };
-    let used = versions.used;
-    let possible = versions.possible;
-    let document = json!({ "used": if dry_run { used } else { possible }, "possible": possible });
-    out.show(&document, || match (used < possible, dry_run) {
-        (false, _) => {
-            format!("the cluster uses metadata version {used}, the newest that all nodes support")
-        }
-        (true, true) => format!(
-            "the cluster uses metadata version {used} and can use {possible}; after that upgrade, no node can return to \
-             the previous release"
-        ),
-        (true, false) => {
-            format!("the cluster now uses metadata version {possible}; before it was {used}")
-        }
-    })
 }
