@@ -22,6 +22,7 @@ mod run;
 mod service;
 mod share;
 
+pub use access::public_authorities;
 pub use env::descriptors;
 pub use error::{RunError, ServeError};
 #[doc(hidden)]
@@ -32,4 +33,4 @@ pub use membership::recover;
 pub use net::ServedIo;
 pub use net::https::{HttpsError, HttpsListener};
 pub use net::tls::NodeTls;
-pub use run::{run, run_observed};
+pub use run::{check, run, run_observed};

@@ -3,14 +3,17 @@
 //! They are read again every [`REFRESH`], and when a token names a key that is not known yet, at most once
 //! per [`AT_MOST_EVERY`]. If that fails, the old ones stay in use.
 
+use super::fetch::{ProviderClient, public_authorities};
 use super::{Access, LoginError};
-use crate::config::without_secrets;
+use crate::config::{NodeConfig, without_secrets};
+use crate::env::Env;
 use jsonwebtoken::jwk::{AlgorithmParameters, Jwk, KeyAlgorithm, PublicKeyUse};
 use jsonwebtoken::{Algorithm, DecodingKey};
 use parking_lot::Mutex;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_storage::disk::Disk;
 use tokio::time::Instant;
 
 const REFRESH: Duration = Duration::from_secs(600);
@@ -101,18 +104,15 @@ impl Keys {
         if self.known.lock().read_at.is_some_and(|at| at.elapsed() < age) {
             return;
         }
-        let read = tokio::time::timeout(DEADLINE, read(access, source)).await;
-        let read = read.unwrap_or_else(|_| Err(format!("no response within {} s", DEADLINE.as_secs())));
+        let loaded = load(source, read(access, source)).await;
         let mut known = self.known.lock();
         known.read_at = Some(Instant::now());
-        match read.and_then(|text| parse(&text)) {
+        match loaded {
             Ok(keys) => {
                 known.keys = Arc::new(keys);
                 known.problem = None;
             }
-            Err(why) => {
-                let source = without_secrets("sasl.oauthbearer.jwks.endpoint.url", source);
-                let problem = format!("cannot read the keys for tokens from {source}: {why}");
+            Err(problem) => {
                 if known.problem.as_ref() != Some(&problem) {
                     tracing::warn!(known = known.keys.len(), "{problem}");
                 }
@@ -122,12 +122,44 @@ impl Keys {
     }
 }
 
+/// Reads the keys once, without a running node. Blocks while it reads files.
+pub async fn check_keys(config: &NodeConfig, env: &dyn Env) -> Result<(), String> {
+    let Some(source) = &config.sasl_oauthbearer_jwks_endpoint_url else { return Ok(()) };
+    let reading = async {
+        if !source.starts_with("https://") {
+            return read_file(&*env.disk(), source);
+        }
+        let authorities = public_authorities(env, config.tls_ca_file.as_deref())?;
+        ProviderClient::new(env, authorities).get(source, MAX_BYTES as usize).await
+    };
+    load(source, reading).await.map(drop)
+}
+
+/// Waits for the text of `source`, and parses it.
+async fn load(
+    source: &str,
+    reading: impl Future<Output = Result<Vec<u8>, String>>,
+) -> Result<Vec<Jwk>, String> {
+    let read = tokio::time::timeout(DEADLINE, reading).await;
+    let read = read.unwrap_or_else(|_| Err(format!("no response within {} s", DEADLINE.as_secs())));
+    let source = without_secrets("sasl.oauthbearer.jwks.endpoint.url", source);
+    let keys = read.and_then(|text| parse(&text));
+    keys.map_err(|why| format!("cannot read the keys for tokens from {source}: {why}"))
+}
+
 async fn read(access: &Access, source: &str) -> Result<Vec<u8>, String> {
     if source.starts_with("https://") {
-        return super::fetch::get(access, source, MAX_BYTES as usize).await;
+        let client = access.provider_client().await?;
+        // Boxed, so that each login does not carry this future.
+        return Box::pin(client.get(source, MAX_BYTES as usize)).await;
     }
     let disk = access.env.disk();
-    let path = source.strip_prefix("file://").unwrap_or(source).to_owned();
-    let read = access.reads.run(move || disk.read_file(Path::new(&path), MAX_BYTES)).await;
-    read.ok_or("this node is shutting down")?.map_err(|error| error.to_string())
+    let source = source.to_owned();
+    let read = access.reads.run(move || read_file(&*disk, &source)).await;
+    read.ok_or("this node is shutting down")?
+}
+
+fn read_file(disk: &dyn Disk, source: &str) -> Result<Vec<u8>, String> {
+    let path = source.strip_prefix("file://").unwrap_or(source);
+    disk.read_file(Path::new(path), MAX_BYTES).map_err(|error| error.to_string())
 }

@@ -24,6 +24,7 @@ use std::time::Duration;
 use strandline_core::access::scram;
 use strandline_metadata::access::{CLUSTER_SECRET, MAX_ACCESS_NAME_BYTES, is_reserved};
 use strandline_metadata::{Image, ScramCredential, ScramMechanism, UserCredentials};
+use strandline_storage::disk::Disk;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
@@ -384,15 +385,8 @@ impl Access {
     pub(super) async fn read_first_password(&self) -> Result<(), String> {
         let Some(path) = self.config.super_user_password_file.clone() else { return Ok(()) };
         let disk = self.env.disk();
-        let file = path.clone();
-        let read = self.reads.run(move || disk.read_file(Path::new(&file), MAX_PASSWORD_BYTES as u64)).await;
-        let read = read.ok_or("this node is shutting down")?;
-        let text = read.map_err(|error| format!("cannot read super.user.password.file {path}: {error}"))?;
-        let text = String::from_utf8(text).map_err(|_| format!("{path} is not text"))?;
-        let password = Secret::new(text.trim_end_matches(['\r', '\n']));
-        if password.expose().is_empty() {
-            return Err(format!("{path} is empty; write the password into it"));
-        }
+        let read = self.reads.run(move || read_password_file(&*disk, &path)).await;
+        let password = read.ok_or("this node is shutting down")??;
         let digest = self.logins.digest("", password.expose());
         if self.logins.first_password.lock().as_ref().is_some_and(|known| known.digest == digest) {
             return Ok(());
@@ -413,6 +407,18 @@ impl Access {
         }
         Ok(())
     }
+}
+
+/// Reads `super.user.password.file`. Blocks.
+pub fn read_password_file(disk: &dyn Disk, path: &str) -> Result<Secret, String> {
+    let read = disk.read_file(Path::new(path), MAX_PASSWORD_BYTES as u64);
+    let text = read.map_err(|error| format!("cannot read super.user.password.file {path}: {error}"))?;
+    let text = String::from_utf8(text).map_err(|_| format!("{path} is not text"))?;
+    let password = Secret::new(text.trim_end_matches(['\r', '\n']));
+    if password.expose().is_empty() {
+        return Err(format!("{path} is empty; write the password into it"));
+    }
+    Ok(password)
 }
 
 /// The secret that all nodes know, and no client.

@@ -19,9 +19,11 @@ mod rights;
 mod token;
 
 pub use audit::Asked;
+pub use fetch::public_authorities;
 pub use identity::{CLUSTER_NAME, Credentials, Door, Gateway, Identity, LoginError, Resource, Secret};
 pub use keeper::keep;
-pub use login::{Proven, ScramLogin};
+pub use keys::check_keys;
+pub use login::{Proven, ScramLogin, read_password_file};
 pub use rights::Rights;
 
 use crate::config::{ClientAuthentication, NodeConfig};

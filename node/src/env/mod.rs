@@ -187,7 +187,7 @@ impl Env for RealEnv {
     }
 
     fn system_authorities(&self) -> Vec<CertificateDer<'static>> {
-        rustls_native_certs::load_native_certs().certs
+        strandline_http::system_certificates()
     }
 
     fn workers(&self) -> Arc<dyn WorkerHost> {

@@ -8,10 +8,13 @@
 //! ```
 
 mod background;
+mod check;
 mod clients;
 mod dedup;
 mod paced;
 mod transactions;
+
+pub use check::check;
 
 use crate::access;
 use crate::config::NodeConfig;
@@ -44,6 +47,7 @@ use std::future::Future;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_bucket::Bucket;
 use strandline_metadata::version::NAMED_LISTENERS_SINCE;
 use strandline_raft::io::Connect;
 use strandline_raft::{LogConfig, RaftConfig, RaftHandle};
@@ -111,14 +115,11 @@ async fn run_node(
     // Listeners come first, so that a port in use is reported before anything on disk changes.
     let peer_listener = listen(&env, &config.bound_peer().to_string()).await?;
     let sockets = clients::Sockets::bind(&config, &env).await?;
-    if config.form_cluster.is_none()
-        && config.join.is_empty()
-        && matches!(Store::is_new(&*disk, &config.data_dir), Ok(true))
-    {
-        return Err(RunError::Config(lifecycle::NO_CLUSTER.to_owned()));
+    check_has_cluster(&config, &*env)?;
+    let (bucket, tls) = open_bucket_and_tls(&config, &env)?;
+    if let Some(warning) = config.bucket().and_then(|bucket| bucket.warning()) {
+        tracing::warn!("{warning}");
     }
-    let bucket = env.bucket(&config).map_err(RunError::Config)?;
-    let tls = NodeTls::open(&config, &env).map_err(RunError::Config)?;
     let connect = tls.connector(env.connect());
     net::strangers::warn_if_open(&config);
     let store_config = store_config(&config, &*env);
@@ -260,6 +261,27 @@ async fn run_node(
         tracing::error!(%error, "the data directory could not be closed cleanly; recovery runs at the next start");
     }
     ended
+}
+
+/// Refuses a new node that is told neither to form a cluster nor to join one.
+fn check_has_cluster(config: &NodeConfig, env: &dyn Env) -> Result<(), RunError> {
+    if config.form_cluster.is_none()
+        && config.join.is_empty()
+        && matches!(Store::is_new(&*env.disk(), &config.data_dir), Ok(true))
+    {
+        return Err(RunError::Config(lifecycle::NO_CLUSTER.to_owned()));
+    }
+    Ok(())
+}
+
+/// Reads the credentials of the bucket and the files of TLS.
+fn open_bucket_and_tls(
+    config: &NodeConfig,
+    env: &Arc<dyn Env>,
+) -> Result<(Option<Arc<dyn Bucket>>, NodeTls), RunError> {
+    let bucket = env.bucket(config).map_err(RunError::Config)?;
+    let tls = NodeTls::open(config, env).map_err(RunError::Config)?;
+    Ok((bucket, tls))
 }
 
 /// The node's critical tasks: if one panics, the node stops. Otherwise the node would keep its session, and its

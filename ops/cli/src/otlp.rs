@@ -9,7 +9,8 @@ use axum::http::HeaderMap;
 use opentelemetry::propagation::{Extractor, TextMapPropagator};
 use opentelemetry::trace::{TraceContextExt, TracerProvider};
 use opentelemetry::{Context, Key, KeyValue};
-use opentelemetry_otlp::{SpanExporter, WithExportConfig};
+use opentelemetry_otlp::tonic_types::transport::ClientTlsConfig;
+use opentelemetry_otlp::{SpanExporter, WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::error::OTelSdkResult;
 use opentelemetry_sdk::propagation::TraceContextPropagator;
@@ -18,6 +19,8 @@ use opentelemetry_sdk::trace::{BatchSpanProcessor, Sampler, SdkTracer, SdkTracer
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use strandline_node::config::NodeConfig;
+use strandline_node::env::RealEnv;
+use strandline_node::public_authorities;
 use tracing::Span;
 use tracing_opentelemetry::{OpenTelemetryLayer, OpenTelemetrySpanExt};
 
@@ -47,9 +50,7 @@ impl Traces {
             "none" => return Ok(None),
             endpoint => endpoint,
         };
-        let exporter =
-            SpanExporter::builder().with_tonic().with_endpoint(endpoint).with_timeout(EXPORT_TIMEOUT).build();
-        let exporter = exporter
+        let exporter = exporter(config, endpoint)
             .map_err(|error| Failure::usage(format_args!("invalid otlp.endpoint {endpoint}: {error}")))?;
         // A caller's sampling decision applies; other requests are sampled at this ratio.
         let ratio = Sampler::TraceIdRatioBased(1.0 / f64::from(config.otlp_sample_one_in.max(1)));
@@ -72,6 +73,24 @@ impl Traces {
         let layer = tracing_opentelemetry::layer().with_tracer(self.0.tracer("strandline"));
         layer.with_location(false).with_threads(false).with_target(false)
     }
+}
+
+/// Builds an exporter that trusts the system's CAs and `tls.ca.file`. By itself, the library trusts no CA.
+fn exporter(config: &NodeConfig, endpoint: &str) -> Result<SpanExporter, String> {
+    let mut builder =
+        SpanExporter::builder().with_tonic().with_endpoint(endpoint).with_timeout(EXPORT_TIMEOUT);
+    let scheme = endpoint.split_once("://").map(|(scheme, _)| scheme.to_ascii_lowercase());
+    if scheme.as_deref().is_none_or(|scheme| scheme == "https") {
+        match public_authorities(&RealEnv::new(), config.tls_ca_file.as_deref()) {
+            Ok(trusted) => {
+                builder = builder.with_tls_config(ClientTlsConfig::new().trust_anchors(trusted.roots))
+            }
+            Err(why) if scheme.is_some() => return Err(why),
+            // With `OTEL_EXPORTER_OTLP_INSECURE`, an endpoint without a scheme needs no CA.
+            Err(_) => {}
+        }
+    }
+    builder.build().map_err(|error| error.to_string())
 }
 
 /// Attributes of this process. The standard variables `OTEL_SERVICE_NAME` and `OTEL_RESOURCE_ATTRIBUTES`

@@ -159,9 +159,9 @@ fn a_bad_configuration_is_explained_and_an_unknown_key_corrected() {
     cli.refuses(&["gateway", "--ingest-store", "mysql"], "", 2, &["ingest.store mysql", "sqlite:PATH"]);
 
     for output in [&["config", "check"][..], &["--json", "config", "check"]] {
-        let store = ["--ingest-store", "postgres://events:hunter2@db.example/events"];
+        let store = ["--ingest-store", "postgres://events:hunter2@127.0.0.1:0/events"];
         let shown = cli.ok(&[output, &serve[1..], &store].concat());
-        assert!(shown.contains("db.example/events") && !shown.contains("hunter2"), "{shown}");
+        assert!(shown.contains("127.0.0.1:0/events") && !shown.contains("hunter2"), "{shown}");
     }
 
     let output = cli.run(&["topic", "create", "--json"]);

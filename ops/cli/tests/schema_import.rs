@@ -219,7 +219,7 @@ fn an_alias_hides_no_version_from_an_import_and_puts_no_foreign_id_into_records(
 }
 
 #[test]
-fn subjects_that_urls_would_drop_are_imported_and_no_proxy_is_used() {
+fn subjects_that_urls_would_drop_are_imported_and_plain_http_prefers_no_proxy() {
     let source = Registry::start();
     let target = Registry::start();
     source.register("%2E", fixed(1));

@@ -11,6 +11,7 @@ use opentelemetry_proto::tonic::collector::trace::v1::{
 use opentelemetry_proto::tonic::common::v1::any_value::Value;
 use opentelemetry_proto::tonic::trace::v1::Span;
 use std::sync::{Arc, Mutex};
+use tonic::transport::{Identity, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status};
 
 /// Stores every span, with the instance that sent it.
@@ -37,11 +38,11 @@ impl TraceService for Receiver {
 }
 
 impl Receiver {
-    fn start(&self, port: u16) -> tokio::runtime::Runtime {
+    fn start(&self, mut server: Server, port: u16) -> tokio::runtime::Runtime {
         let runtime = tokio::runtime::Runtime::new().expect("a runtime");
         let service = TraceServiceServer::new(self.clone());
         let address = ([127, 0, 0, 1], port).into();
-        runtime.spawn(tonic::transport::Server::builder().add_service(service).serve(address));
+        runtime.spawn(server.add_service(service).serve(address));
         runtime
     }
 
@@ -75,7 +76,7 @@ fn bytes(hex: &str) -> Vec<u8> {
 fn requests_are_exported_as_children_of_the_callers_span() {
     let receiver = Receiver::default();
     let port = common::free_ports(1);
-    let _running = receiver.start(port);
+    let _running = receiver.start(Server::builder(), port);
     let endpoint = format!("http://127.0.0.1:{port}");
     let flags = ["--", "--otlp-endpoint", &endpoint, "--otlp-sample-one-in", "1"];
     let names = [("OTEL_SERVICE_NAME", "shop"), ("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment=test")];
@@ -115,6 +116,35 @@ fn requests_are_exported_as_children_of_the_callers_span() {
         all.iter().all(|(_, span)| span.trace_id != bytes("11111111111111111111111111111111")),
         "the caller decides what is traced"
     );
+}
+
+#[test]
+fn traces_arrive_over_tls_with_a_ca_of_the_system_or_of_the_node() {
+    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let ca_file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&ca_file, made.cert.pem()).unwrap();
+    let ca_file = ca_file.path().to_str().unwrap();
+    let tls = ServerTlsConfig::new()
+        .identity(Identity::from_pem(made.cert.pem(), made.signing_key.serialize_pem()));
+    for (scheme, of_system, of_node) in [("https://", ca_file, None), ("", "/dev/null", Some(ca_file))] {
+        let receiver = Receiver::default();
+        let port = common::free_ports(1);
+        let _running = receiver.start(Server::builder().tls_config(tls.clone()).unwrap(), port);
+        let endpoint = format!("{scheme}127.0.0.1:{port}");
+        let mut flags = vec!["--", "--otlp-endpoint", &endpoint, "--otlp-sample-one-in", "1"];
+        if let Some(file) = of_node {
+            flags.extend(["--tls-ca-file", file]);
+        }
+        let env = [
+            ("OTEL_SERVICE_NAME", "shop"),
+            ("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment=test"),
+            ("OTEL_BSP_SCHEDULE_DELAY", "100"),
+            ("SSL_CERT_FILE", of_system),
+        ];
+        let dev = Dev::start_with_env(1, &flags, &env);
+        http::post(&dev.http(1), "/produce", r#"{"value":1}"#).expect(200);
+        receiver.wait_for("the request", |span| span.name == "POST /produce");
+    }
 }
 
 #[test]

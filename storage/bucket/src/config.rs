@@ -89,7 +89,7 @@ impl BucketConfig {
             !text.is_empty() && text.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
         };
         let is_url = |text: &str| {
-            reqwest::Url::parse(text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
+            url::Url::parse(text).is_ok_and(|url| ["http", "https"].contains(&url.scheme()))
                 && text.bytes().all(|b| b.is_ascii_graphic() && !b"@?#".contains(&b))
         };
         if !is_name(name) || !self.region.as_deref().is_none_or(is_name) {
@@ -114,6 +114,26 @@ impl BucketConfig {
         } else {
             Ok(())
         }
+    }
+
+    /// Returns a warning if no request would name the bucket. The endpoint is not corrected, because that of an access
+    /// point rightly has another name.
+    pub fn warning(&self) -> Option<String> {
+        use AmazonS3ConfigKey::{Endpoint, S3Endpoint, VirtualHostedStyleRequest};
+        let ("s3", name, _) = self.parts()? else { return None };
+        let builder = self.amazon(name).ok()?;
+        let style = builder.get_config_value(&VirtualHostedStyleRequest)?.to_ascii_lowercase();
+        let is_virtual_host = ["1", "true", "on", "yes", "y"].contains(&style.as_str());
+        let endpoint = [S3Endpoint, Endpoint].iter().find_map(|key| builder.get_config_value(key))?;
+        let names_bucket =
+            endpoint.contains(&format!("//{name}.")) || endpoint.split(['/', ':']).any(|part| part == name);
+        if !is_virtual_host || names_bucket {
+            return None;
+        }
+        Some(format!(
+            "with AWS_VIRTUAL_HOSTED_STYLE_REQUEST, the endpoint must name the bucket, as in \
+             https://{name}.s3.example.com; add the name, or unset the variable"
+        ))
     }
 
     /// Returns the client, and the location's path in it.

@@ -3,7 +3,6 @@
 use super::guard::AllowList;
 use super::rule::check_name;
 use super::signature::Signer;
-use reqwest::Certificate;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
@@ -109,14 +108,13 @@ impl WebhooksConfig {
     }
 
     /// The certificates of `ca_file`.
-    pub(super) fn authorities(&self) -> Result<Vec<Certificate>, String> {
+    pub(super) fn authorities(&self) -> Result<Vec<CertificateDer<'static>>, String> {
         let Some(path) = &self.ca_file else { return Ok(Vec::new()) };
         let unusable = |why: &dyn fmt::Display| format!("ingest.webhooks.ca_file {}: {why}", path.display());
         let mut found = Vec::new();
         let text = strandline_client::read_small_file(path).map_err(|error| unusable(&error))?;
         for certificate in CertificateDer::pem_slice_iter(&strandline_client::pem::tidy(&text)) {
-            let certificate = certificate.map_err(|_| unusable(&"the PEM text is damaged"))?;
-            found.push(Certificate::from_der(&certificate).map_err(|error| unusable(&error))?);
+            found.push(certificate.map_err(|_| unusable(&"the PEM text is damaged"))?);
         }
         if found.is_empty() { Err(unusable(&"it has no certificate")) } else { Ok(found) }
     }

@@ -4,9 +4,9 @@
 //! address of that name must be public or have an entry too.
 
 use ipnet::IpNet;
-use reqwest::Url;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
+use url::Url;
 
 /// The range in which public IPv6 addresses are assigned.
 static GLOBAL_UNICAST: LazyLock<IpNet> = LazyLock::new(|| "2000::/3".parse().expect("a network"));

@@ -2,9 +2,9 @@
 
 use crate::normalise::EventId;
 use crate::tenant::Tenant;
-use reqwest::Url;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
+use url::Url;
 
 /// Maximum number of webhooks in a cluster.
 const MAX_WEBHOOKS: usize = 50;

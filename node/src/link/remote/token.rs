@@ -4,9 +4,9 @@ use super::dial::check_host;
 use crate::context::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use hyper::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::time::Duration;
+use strandline_http::Uri;
 use strandline_metadata::links::Secret;
 use tokio::time::Instant;
 
@@ -46,7 +46,10 @@ impl Tokens {
         let scope = scope.map(|scope| format!("&scope={}", form_encoded(scope))).unwrap_or_default();
         let form = format!("grant_type=client_credentials{scope}");
         let asked = Instant::now();
-        let answer = context.access.post_form(url, &login, form, ANSWER_BYTES_MAX);
+        let answer = async {
+            let client = context.access.provider_client().await?;
+            client.post_form(url, &login, form, ANSWER_BYTES_MAX).await
+        };
         let answer = tokio::time::timeout(TIMEOUT, answer).await;
         let answer = answer.map_err(|_| format!("{address} did not respond within {TIMEOUT:?}"))??;
         let (token, reuse) =

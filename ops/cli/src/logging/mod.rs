@@ -54,7 +54,7 @@ pub fn for_command(verbosity: u8) {
 
 /// Builds the log filter. At `info` and `warn`, libraries are limited to what operators can use. Naming a
 /// module, or the level `debug`, shows everything.
-fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
+pub fn filter(name: &str, level: &str) -> Result<EnvFilter, Failure> {
     let quiet = match level.trim() {
         plain @ ("info" | "warn") => {
             // These log each call that meets a stopped Raft, including in a clean stop. The node reports

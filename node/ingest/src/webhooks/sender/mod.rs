@@ -1,8 +1,7 @@
 //! One attempt to deliver a message: the only code of the webhooks that touches the network.
 //!
-//! Invariant: a connection goes to an address that the [allow list](super::guard) has passed. A URL with an IP
-//! address is checked once. A name is resolved here for each connection, and the HTTP client gets only the allowed
-//! addresses. It uses no proxy and follows no redirect.
+//! Invariant: a connection goes to an address that the [allow list](super::guard) has passed. A name is resolved
+//! here for each connection, and the HTTP client and its proxy get only the allowed addresses. No redirect is followed.
 
 use super::config::WebhooksConfig;
 use super::guard::AllowList;
@@ -11,22 +10,20 @@ use super::rule::WebhookRule;
 use super::signature::Signer;
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::header::{CONTENT_TYPE, RETRY_AFTER};
-use reqwest::{Response, StatusCode, Url, redirect};
-use std::error::Error;
+use rustls::RootCertStore;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_http::header::{CONTENT_TYPE, RETRY_AFTER};
+use strandline_http::{Client, Guard, Options, Request, StatusCode, read_body};
+use url::Url;
 
 /// Limits for reading the body of an answer, which is only read so that the connection can be used again.
 const MAX_ANSWER_BYTES: usize = 64 << 10;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Longest `Retry-After` that is obeyed.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(60 * 60);
-/// Time for which an unused connection is kept.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Longest description of a failure, in bytes.
 const MAX_ERROR_BYTES: usize = 200;
 
@@ -65,7 +62,7 @@ pub(super) enum Cause {
 
 /// The receiver of one webhook.
 pub(super) struct Sender {
-    http: reqwest::Client,
+    http: Client,
     url: Url,
     signer: Signer,
     timeout: Duration,
@@ -79,43 +76,36 @@ impl Sender {
         allowed.check_url(&url)?;
         let signer = config.signer(&rule.secret)?;
         let timeout = Duration::from_millis(config.timeout_ms);
-        let port = url.port_or_known_default().unwrap_or_default();
-        let builder = reqwest::Client::builder()
-            .dns_resolver(Arc::new(GuardedResolver { allowed: Arc::new(allowed), port, lookup }))
-            .no_proxy()
-            .redirect(redirect::Policy::none())
-            .timeout(timeout)
-            .pool_idle_timeout(IDLE_TIMEOUT)
-            .user_agent(concat!("strandline/", env!("CARGO_PKG_VERSION")));
-        let builder = match url.scheme() {
-            "https" => builder.tls_certs_merge(config.authorities()?),
-            // Plain HTTP must work on a system without certificates.
-            _ => builder.tls_certs_only([]),
-        };
-        let http = builder.build().map_err(|error| format!("cannot set up TLS: {}", root_cause(error)))?;
-        Ok(Sender { http, url, signer, timeout })
+        // Plain HTTP must work on a system without certificates.
+        let mut options = Options::trusting(RootCertStore::empty());
+        if url.scheme() == "https" {
+            let mut certificates = strandline_http::system_certificates();
+            certificates.extend(config.authorities()?);
+            options.authorities = strandline_http::authorities(certificates)?;
+        }
+        options.guard = Some(Box::new(GuardedResolver { allowed, lookup }));
+        options.offers_http2 = true;
+        // A silent proxy must leave time for the direct route.
+        options.head_start = options.head_start.min(timeout / 4);
+        Ok(Sender { http: Client::new(options), url, signer, timeout })
     }
 
     /// Signs a message and sends it once.
     pub(super) async fn send(&self, id: &str, body: Bytes, now_ms: i64) -> Result<(), Failure> {
         let timestamp_s = now_ms.div_euclid(1000);
-        let request = self
-            .http
-            .post(self.url.clone())
+        let request = Request::post(self.url.as_str())
             .header(CONTENT_TYPE, "application/json")
             .header("webhook-id", id)
             .header("webhook-timestamp", timestamp_s)
             .header("webhook-signature", self.signer.sign(id, timestamp_s, &body));
-        let answer = request.body(body).send().await.map_err(|error| {
-            let error = match error.is_timeout() {
-                true => format!("no response within {:?}", self.timeout),
-                false => root_cause(error),
-            };
-            Failure { cause: Cause::Unavailable, error, retry_after: None }
-        })?;
+        let request = request.body(body).map_err(unavailable)?;
+        let answer = match tokio::time::timeout(self.timeout, self.http.send(request)).await {
+            Ok(answer) => answer.map_err(unavailable)?,
+            Err(_) => return Err(unavailable(format!("no response within {:?}", self.timeout))),
+        };
         let retry_after = answer.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok());
         let outcome = judge(answer.status(), retry_after.and_then(|text| pause_in(text, now_ms)));
-        let _ = tokio::time::timeout(ANSWER_TIMEOUT, drain(answer)).await;
+        let _ = tokio::time::timeout(ANSWER_TIMEOUT, read_body(answer, MAX_ANSWER_BYTES)).await;
         outcome
     }
 }
@@ -144,37 +134,26 @@ fn pause_in(text: &str, now_ms: i64) -> Option<Duration> {
     Some(pause.min(MAX_RETRY_AFTER))
 }
 
-async fn drain(mut answer: Response) {
-    let mut bytes = 0;
-    while bytes < MAX_ANSWER_BYTES
-        && let Ok(Some(chunk)) = answer.chunk().await
-    {
-        bytes += chunk.len();
-    }
-}
-
-fn root_cause(error: reqwest::Error) -> String {
-    let error = error.without_url();
-    let mut cause: &dyn Error = &error;
-    while let Some(source) = cause.source() {
-        cause = source;
-    }
-    cut(&cause.to_string(), MAX_ERROR_BYTES).to_owned()
+fn unavailable(why: impl ToString) -> Failure {
+    let error = cut(&why.to_string(), MAX_ERROR_BYTES).to_owned();
+    Failure { cause: Cause::Unavailable, error, retry_after: None }
 }
 
 /// Resolves the name of a receiver to those of its addresses that are allowed.
 struct GuardedResolver {
-    allowed: Arc<AllowList>,
-    port: u16,
+    allowed: AllowList,
     lookup: Lookup,
 }
 
-impl Resolve for GuardedResolver {
-    fn resolve(&self, name: Name) -> Resolving {
-        let allowed = self.allowed.clone();
-        let port = self.port;
-        let resolved = (self.lookup)(name.as_str().into());
-        Box::pin(async move { Ok(Box::new(allowed.select(&resolved.await?, port)?.into_iter()) as Addrs) })
+impl Guard for GuardedResolver {
+    fn addresses<'a>(&'a self, host: &'a str, port: u16) -> BoxFuture<'a, Result<Vec<SocketAddr>, String>> {
+        Box::pin(async move {
+            let resolved = match host.parse::<IpAddr>() {
+                Ok(address) => vec![address],
+                Err(_) => (self.lookup)(host.to_owned()).await.map_err(|error| error.to_string())?,
+            };
+            self.allowed.select(&resolved, port)
+        })
     }
 }
 

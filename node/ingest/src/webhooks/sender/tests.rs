@@ -7,7 +7,6 @@ use super::super::signature::tests::SECRET;
 use super::*;
 use parking_lot::Mutex;
 use rustls::pki_types::PrivateKeyDer;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;

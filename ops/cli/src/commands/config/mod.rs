@@ -1,5 +1,6 @@
 //! `strandline config`: documents the configuration keys, metrics and commands, and checks a node's configuration.
 
+mod check;
 mod import;
 
 use super::reference;
@@ -7,15 +8,11 @@ use crate::exit::Failure;
 use crate::metrics;
 use crate::node_flags::{NodeConfigArgs, aliases_of};
 use crate::output::Output;
-use crate::pipeline::ingest_config;
 use crate::table::table;
 use serde_json::json;
-use std::sync::Arc;
-use strandline_node::NodeTls;
 use strandline_node::config::{
-    KEYS, Key, TOPIC_KEYS, TopicKey, markdown, sample_toml, suggest, topic_markdown, without_secrets,
+    KEYS, Key, TOPIC_KEYS, TopicKey, markdown, sample_toml, suggest, topic_markdown,
 };
-use strandline_node::env::{Env, RealEnv};
 
 /// List configuration keys, metrics and commands, check a configuration, import that of Kafka
 #[derive(Debug, clap::Subcommand)]
@@ -79,6 +76,9 @@ Examples:
     #[command(after_help = "Example:\n    strandline config sample > node.toml")]
     Sample,
     /// Show the configuration that a node would use and where each value comes from
+    ///
+    /// Tries the steps of a start that change nothing, and contacts the ingest database and the identity provider. Obstacles
+    /// that may be gone by the start, such as a port in use or an unreachable server, are warnings.
     #[command(after_help = "Example:\n    strandline config check --config node.toml --log-level debug")]
     Check(Box<NodeConfigArgs>),
     Import(import::ImportArgs),
@@ -96,7 +96,7 @@ pub fn run(command: ConfigCommand, out: Output) -> Result<(), Failure> {
         ConfigCommand::Commands { name, .. } => reference::list(name.as_deref().unwrap_or(""), out),
         ConfigCommand::KafkaTables => out.line(&strandline_node::kafka_tables()),
         ConfigCommand::Sample => out.show(&json!({ "toml": sample_toml() }), sample_toml),
-        ConfigCommand::Check(args) => check(&args, out),
+        ConfigCommand::Check(args) => check::run(&args, out),
         ConfigCommand::Import(args) => import::run(&args, out),
     }
 }
@@ -182,29 +182,4 @@ fn details(key: &Key) -> String {
         ("flag", format!("--{}", key.flag())),
         ("aliases", crate::table::list(aliases_of(key).map(|alias| alias.name))),
     ])
-}
-
-fn check(args: &NodeConfigArgs, out: Output) -> Result<(), Failure> {
-    let mut loaded = args.load()?;
-    let budgets = crate::limits::Budgets::fit_node(&mut loaded)?;
-    budgets
-        .warnings
-        .iter()
-        .for_each(|warning| crate::logging::writer::write_error(&format!("warning: {warning}\n")));
-    // A node reads this file when it starts its gateway, and ends if the file is invalid.
-    ingest_config(&loaded.config, &loaded.config.data_dir)?;
-    let env: Arc<dyn Env> = Arc::new(RealEnv::new());
-    NodeTls::open(&loaded.config, &env).map_err(Failure::usage)?;
-    let value = |key: &Key| without_secrets(key.name, &key.get(&loaded.config));
-    let from = |key: &Key| budgets.origin(key.name).unwrap_or_else(|| loaded.origin(key.name).to_string());
-    let document = |key: &Key| json!({ "name": key.name, "value": value(key), "from": from(key) });
-    let documents: Vec<_> = KEYS.iter().map(document).collect();
-    out.show(&documents, || {
-        let rows = KEYS.iter().map(|key| {
-            let value = value(key);
-            let value = if value.is_empty() { "-".to_owned() } else { value };
-            [key.name.to_owned(), value, from(key)]
-        });
-        table(["key", "value", "from"], rows)
-    })
 }

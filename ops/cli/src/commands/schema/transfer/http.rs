@@ -1,26 +1,19 @@
-//! An HTTP client that reads JSON from one server. It uses no proxy and follows no redirects, so the login
-//! reaches no other server. It sends paths as they are; reqwest would drop the subject `%2E` from them.
+//! Reads JSON from one schema registry, with retries. No redirect is followed, so the login reaches no other server.
 
 use crate::exit::{Exit, Failure};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
-use hyper::header::{ACCEPT, AUTHORIZATION, HeaderValue, USER_AGENT};
-use hyper::{Request, StatusCode, Uri};
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::connect::HttpConnector;
-use hyper_util::client::legacy::{self, Client};
-use hyper_util::rt::TokioExecutor;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use rustls::{ClientConfig, RootCertStore};
+use rustls::RootCertStore;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
 use serde::de::DeserializeOwned;
-use std::error::Error;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
+use strandline_http::header::{ACCEPT, AUTHORIZATION, HeaderValue};
+use strandline_http::{Client, Error, Options, Request, StatusCode, Uri, read_body};
 use tokio::time::Instant;
 
 const ANSWER_MAX_BYTES: usize = 32 << 20;
@@ -63,7 +56,7 @@ enum Login {
 pub struct HttpClient {
     /// Without a slash at the end.
     url: String,
-    http: Client<HttpsConnector<HttpConnector>, Empty<Bytes>>,
+    http: Client,
     login: Login,
     /// Time for one request with all its attempts.
     timeout: Duration,
@@ -99,14 +92,7 @@ impl HttpClient {
             Some("https") => authorities(args.from_ca_file.as_deref())?,
             _ => return Err(invalid()),
         };
-        let tls = ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .map_err(|error| Failure::new(Exit::Failure, error))?
-            .with_root_certificates(trusted)
-            .with_no_client_auth();
-        let connector =
-            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().build();
-        let http = Client::builder(TokioExecutor::new()).build(connector);
+        let http = Client::new(Options::trusting(trusted));
         let login = match (&args.from_user, &args.from_password_file, &args.from_token_file) {
             (Some(user), Some(file), _) => {
                 let encoded = BASE64_STANDARD.encode(format!("{user}:{}", secret(file)?));
@@ -155,7 +141,7 @@ impl HttpClient {
     }
 
     /// Repeats a GET until it has a lasting answer, or the time is over.
-    async fn get(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Failure> {
+    async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), Failure> {
         let deadline = Instant::now() + self.timeout;
         let mut pause = RETRY.0;
         let mut cause = "no response".to_owned();
@@ -182,9 +168,8 @@ impl HttpClient {
         ))
     }
 
-    async fn attempt(&self, path: &str) -> Result<(StatusCode, Vec<u8>), Fault> {
+    async fn attempt(&self, path: &str) -> Result<(StatusCode, Bytes), Fault> {
         let mut request = Request::get(format!("{}{path}", self.url))
-            .header(USER_AGENT, concat!("strandline/", env!("CARGO_PKG_VERSION")))
             .header(ACCEPT, "application/vnd.schemaregistry.v1+json, application/json")
             // Without it, Confluent's registry leaves out the guids.
             .header("confluent-accept-unknown-properties", "true");
@@ -196,33 +181,27 @@ impl HttpClient {
             }
         }
         let request =
-            request.body(Empty::new()).map_err(|error| Fault::Lasting(Failure::new(Exit::Failure, error)))?;
-        let mut response = self.http.request(request).await?;
-        let too_large = |what: String| Fault::Lasting(Failure::new(Exit::Failure, what));
-        let mut body = Vec::new();
-        while let Some(frame) = response.body_mut().frame().await {
-            let frame = frame.map_err(|error| Fault::Temporary(root_cause(&error).to_string()))?;
-            let chunk = frame.into_data().unwrap_or_default();
-            if body.len() + chunk.len() > ANSWER_MAX_BYTES {
-                return Err(too_large(format!("the response exceeds {ANSWER_MAX_BYTES} bytes")));
-            }
-            body.extend_from_slice(&chunk);
-        }
+            request.body(Bytes::new()).map_err(|error| Fault::Lasting(Failure::new(Exit::Failure, error)))?;
+        let response = self.http.send(request).await?;
+        let status = response.status();
+        let body = read_body(response, ANSWER_MAX_BYTES).await?;
         if self.round_bytes.fetch_add(body.len(), Ordering::Relaxed) > ROUND_MAX_BYTES {
-            return Err(too_large(format!("the responses exceed {ROUND_MAX_BYTES} bytes in all")));
+            let message = format!("the responses exceed {ROUND_MAX_BYTES} bytes in all");
+            return Err(Fault::Lasting(Failure::new(Exit::Failure, message)));
         }
-        Ok((response.status(), body))
+        Ok((status, body))
     }
 }
 
-impl From<legacy::Error> for Fault {
-    fn from(error: legacy::Error) -> Fault {
-        match root_cause(&error) {
-            cause if error.is_connect() && cause.is::<rustls::Error>() => Fault::Lasting(
-                Failure::new(Exit::Failure, format_args!("TLS failed: {cause}"))
-                    .hint("name the CA of the source's certificate with --from-ca-file, or use http:// if it has none"),
-            ),
-            cause => Fault::Temporary(cause.to_string()),
+impl From<Error> for Fault {
+    fn from(error: Error) -> Fault {
+        match error {
+            Error::Tls(_) => {
+                let hint = "name the CA of the source's certificate with --from-ca-file, or use http:// if it has none";
+                Fault::Lasting(Failure::new(Exit::Failure, error).hint(hint))
+            }
+            Error::TooLarge(_) => Fault::Lasting(Failure::new(Exit::Failure, error)),
+            Error::Connection(cause) => Fault::Temporary(cause),
         }
     }
 }
@@ -231,14 +210,6 @@ impl From<legacy::Error> for Fault {
 fn has_valid_port(uri: &Uri) -> bool {
     uri.authority()
         .is_some_and(|authority| authority.port().is_some() || authority.as_str() == authority.host())
-}
-
-fn root_cause<'a>(error: &'a (dyn Error + 'static)) -> &'a (dyn Error + 'static) {
-    // The `source` of an I/O error skips the error that it wraps.
-    match error.downcast_ref().and_then(std::io::Error::get_ref) {
-        Some(wrapped) => root_cause(wrapped),
-        None => error.source().map_or(error, root_cause),
-    }
 }
 
 /// Reads the CA certificates of a file, or else those of the system.
@@ -253,14 +224,12 @@ fn authorities(file: Option<&Path>) -> Result<RootCertStore, Failure> {
             (found, unusable("it has no certificate"))
         }
         None => (
-            rustls_native_certs::load_native_certs().certs,
+            strandline_http::system_certificates(),
             Failure::usage("this system has no certificates of public CAs")
                 .hint("name one with --from-ca-file"),
         ),
     };
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(found);
-    if roots.is_empty() { Err(if_none) } else { Ok(roots) }
+    strandline_http::authorities(found).map_err(|_| if_none)
 }
 
 /// Returns the content of a file, without a byte order mark and the line break at its end.

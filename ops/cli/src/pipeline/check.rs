@@ -1,0 +1,18 @@
+//! The check of the ingest store for `strandline config check`.
+
+use crate::exit::Failure;
+use std::time::Duration;
+use strandline_ingest::IngestConfig;
+use strandline_ingest::store::StoreError;
+
+const DEADLINE: Duration = Duration::from_secs(5);
+
+/// Refuses a database that cannot hold a store. Returns a warning if it is unreachable, because a gateway waits for it.
+pub async fn check_store(config: &IngestConfig) -> Result<Option<String>, Failure> {
+    let Some(store) = &config.store else { return Ok(None) };
+    match store.check(DEADLINE).await {
+        Ok(()) => Ok(None),
+        Err(StoreError::Unavailable(why)) => Err(Failure::usage(format_args!("ingest.store: {why}"))),
+        Err(error) => Ok(Some(format!("ingest.store could not be checked: {error}"))),
+    }
+}
