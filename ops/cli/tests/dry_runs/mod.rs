@@ -122,3 +122,25 @@ fn writes_are_spread_and_misplaced_input_is_named() {
     let idle = cli.run(&words("topic alter t --config segment.ms=1h --no-wait"));
     assert_says(&String::from_utf8_lossy(&idle.stderr), &["--no-wait has no effect"]);
 }
+
+#[test]
+fn a_deletion_ignores_needless_input_unless_it_may_be_meant_as_a_limit() {
+    let dev = Dev::start(1);
+    let delete =
+        |rest: &str, body: &str| request(&dev.http(1), "DELETE", &format!("/v1/topics/t{rest}"), &[], body);
+    dev.ok(&words("topic create t --partitions 1"));
+    for rest in
+        ["?preview", "?dyrRun=1", "?partition=1", "?if-empty=true", "?confirm=no", "/records?force=true"]
+    {
+        delete(rest, "").expect(400);
+    }
+    for body in
+        [r#"{"options":{"dryRun":true}}"#, r#"{"partition":1}"#, "a=b&dry_run=1", "{dryRun: true}", "[1]"]
+    {
+        delete("", body).expect(400);
+    }
+    delete("/records", r#"{"reason":"a test"}"#).expect(200);
+    let deleted = delete("?force=true&api_key=k", r#"{"name":"t","force":true}"#);
+    assert_eq!(deleted.header("strandline-ignored-parameters"), Some("force, api_key"));
+    delete("", "").expect(404);
+}
