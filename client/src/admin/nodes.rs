@@ -219,6 +219,9 @@ pub struct NodeStatus {
     pub replacement_suspended: bool,
     /// The reason why the cluster has marked the node as slow. Other nodes do its work until it has recovered.
     pub slow: Option<String>,
+    /// Whether the node lacks a listener that at least half of the nodes have. Other nodes then lead and coordinate in
+    /// its place.
+    pub lacks_listener: bool,
     /// The node's report; `None` if it could not be asked.
     pub report: Option<NodeReport>,
     /// Reason why there is no report; otherwise empty.
@@ -270,6 +273,7 @@ impl Admin {
                 cordoned: node.cordoned,
                 standby: node.standby,
                 replacement_suspended: node.replacement_suspended,
+                lacks_listener: node.lacks_listener,
                 slow: Some(node.slow).filter(|why| !why.is_empty()),
                 report: node.report.map(NodeReport::parse),
                 unreachable: node.unreachable,

@@ -273,8 +273,7 @@ fn missing(name: &str, groups: &Groups<'_>, findings: &mut Vec<Finding>) {
     let lacking: Vec<u64> = of_protocol.iter().filter(|(_, own)| !has_it(own)).map(|(id, _)| *id).collect();
     if !lacking.is_empty() {
         let what = format!(
-            "the {} listener {name} of node {first} is missing on {}, so its clients cannot use the partitions and \
-             groups there",
+            "the {} listener {name} of node {first} is missing on {}, so its clients cannot connect there",
             listener.protocol,
             nodes(&lacking)
         );

@@ -54,6 +54,7 @@ fn healthy() -> Facts {
         standby: false,
         slow: None,
         replacement_suspended: false,
+        lacks_listener: false,
         report: Some(report()),
         unreachable: String::new(),
     };

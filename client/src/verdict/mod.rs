@@ -114,8 +114,9 @@ impl Verdict {
 
     /// Says in words why the cluster is not healthy; empty if it is.
     ///
-    /// A node without a Kafka listener is a reason only if some node has had a Kafka request since its start. Until then
-    /// no client is affected, and a rolling restart that adds the listener can wait for health after each node.
+    /// A node without a Kafka listener is a reason only if it leads or coordinates, and some node has had a Kafka request
+    /// since its start. Otherwise no client is affected, and a rolling restart that adds the listener can wait for health
+    /// after each node.
     pub fn reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         if !self.status.confirmed {
@@ -124,7 +125,8 @@ impl Verdict {
         let has_kafka_clients =
             self.nodes.iter().flat_map(|node| &node.report).any(|report| report.has_served_kafka);
         for unserved in &self.unserved {
-            if unserved.cause != NodeFault::NoKafkaListener || has_kafka_clients {
+            let has_work = unserved.groups || !unserved.partitions.is_empty();
+            if unserved.cause != NodeFault::NoKafkaListener || (has_work && has_kafka_clients) {
                 reasons.push(unserved.to_string());
             }
         }
@@ -201,8 +203,9 @@ impl Verdict {
         let cluster = &evidence.cluster;
         for broker in &self.status.brokers {
             if let Some(cause) = cluster.fault(broker.id) {
-                let is_slow = self.nodes.iter().any(|node| node.id == broker.id && node.slow.is_some());
-                let groups = !broker.fenced && !is_slow;
+                let node = self.nodes.iter().find(|node| node.id == broker.id);
+                let is_replaced = node.is_some_and(|node| node.slow.is_some() || node.lacks_listener);
+                let groups = !broker.fenced && !is_replaced;
                 self.unserved.push(Unserved { node: broker.id, cause, partitions: Vec::new(), groups });
             }
         }

@@ -22,6 +22,7 @@ pub(crate) fn cluster(racks: &[&str]) -> Survey {
         cordoned: false,
         standby: false,
         replacement_suspended: false,
+        lacks_listener: false,
         slow: None,
         report: Some(NodeReport::parse(v1::NodeReport::default())),
         unreachable: String::new(),
@@ -106,6 +107,20 @@ fn a_node_without_kafka_is_unhealthy_once_kafka_clients_have_come() {
         ["node 1 has no Kafka listener (1 partition and its groups are affected)"]
     );
     assert!(mixed(true).node_losses[&2].is_harmless(), "it still replicates and votes");
+}
+
+#[test]
+fn a_node_without_kafka_is_healthy_while_others_do_its_work() {
+    for (lacking, reasons) in [(0, vec!["node 1 has no Kafka listener (1 partition affected)"]), (2, vec![])]
+    {
+        let verdict = judged(|survey| {
+            survey.status.brokers.iter_mut().for_each(|broker| broker.kafka = "h:9092".to_owned());
+            survey.status.brokers[lacking].kafka.clear();
+            survey.nodes[lacking].lacks_listener = true;
+            report(survey, 2).has_served_kafka = true;
+        });
+        assert_eq!(verdict.reasons(), reasons);
+    }
 }
 
 #[test]

@@ -135,9 +135,6 @@ node_config! {
         /// Peer addresses of nodes in an existing cluster that this node joins. One address is enough;
         /// further ones are tried when it does not respond.
         join: Vec<HostPort> = Vec::new(), "join", "10.0.0.1:7170,10.0.0.2:7170";
-        /// Lets this node join without the Kafka listener that all other nodes have. Kafka clients then cannot use
-        /// the partitions that it leads and the groups that it coordinates. When false, the cluster refuses it.
-        kafka_listener_optional: bool = true, "kafka.listener.optional", "false";
         /// Enables the features of a new release as soon as every node runs it. When false, `strandline
         /// cluster upgrade` enables them, and until then each node can return to the previous release.
         /// `strandline dev` sets it to true.

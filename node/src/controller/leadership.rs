@@ -190,6 +190,11 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
     if let Some(slowness) = image.relief(to) {
         return Some(format!("it is slow: {slowness}. Wait until it has recovered"));
     }
+    if image.lacking_listener.contains(&to) {
+        return Some(
+            "it lacks a listener of the other nodes. `strandline cluster doctor` names it".to_owned(),
+        );
+    }
     if image.gives_up_leadership(to) {
         return Some(format!("it is being drained. Run `strandline cluster drain {to} --undo` first"));
     }

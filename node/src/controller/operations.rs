@@ -110,7 +110,7 @@ impl Controller {
                 "no other live node could take over from node {id}; start one first"
             )));
         }
-        if !replicas && others().all(|other| image.gives_up_leadership(other.id)) {
+        if !replicas && others().all(|other| image.refuses_leadership(other.id)) {
             return Err(ServeError::InvalidRequest(format!(
                 "no other node could lead in place of node {id}, because all that run are drained of their leaders; run \
                  `strandline cluster drain NODE --undo` for one of them first"

@@ -98,14 +98,6 @@ impl PeerService {
             return Err(Refusal::Final(format!(
                 "node id {id} is taken by a voter that has not registered yet"
             )));
-        } else if request.lacks_kafka
-            && !image.brokers.is_empty()
-            && image.brokers.values().all(|broker| broker.endpoints.kafka.is_some())
-        {
-            return Err(Refusal::Final(format!(
-                "node {id} has no Kafka listener, but all other nodes have one, so Kafka clients could not use the \
-                 partitions and groups on it; set listen.kafka (--listen-kafka), or kafka.listener.optional=true to accept that"
-            )));
         }
         if request.check_only {
             // The new node's log is empty, so it is not the member that had the id before and received

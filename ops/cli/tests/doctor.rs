@@ -105,23 +105,21 @@ fn the_doctor_says_that_a_node_was_refused_with_an_empty_directory_until_it_retu
 }
 
 #[test]
-fn a_node_without_kafka_joins_unless_a_key_forbids_it_and_may_then_restart() {
+fn a_node_without_kafka_joins_but_leads_nothing() {
     let dev = Dev::start(1);
     let cli = dev.cli();
     let join = format!("127.0.0.1:{}", dev.peer_port());
-    let plain = NodeFlags::new(2, dev.dir.path().join("two"), &["--join", &join]);
-    let strict = plain.with(&["--kafka-listener-optional", "false"]);
-    strict.refused(6, &["no Kafka listener", "--listen-kafka", "kafka.listener.optional"]);
-    assert_eq!(cli.json(&["cluster", "status"])["brokers"].as_array().unwrap().len(), 1);
+    let two = Node::start(&NodeFlags::new(2, dev.dir.path().join("two"), &["--join", &join]));
+    wait_for("the doctor to miss the listener", || {
+        diagnose(&cli, &[]).1.iter().any(|kind| kind == "listener-missing")
+    });
+    assert_says(&two.log(), &["listening for GRPC on 127.0.0.1:", "listen.kafka is not set"]);
 
-    for flags in [plain, strict] {
-        let two = Node::start(&flags);
-        wait_for("the doctor to miss the listener", || {
-            diagnose(&cli, &[]).1.iter().any(|kind| kind == "listener-missing")
-        });
-        assert_says(&two.log(), &["listening for GRPC on 127.0.0.1:", "listen.kafka is not set"]);
-        assert_eq!(two.stop(), Some(0));
-    }
+    cli.ok(&["topic", "create", "single", "--partitions", "4", "--replication", "1"]);
+    cli.ok(&["topic", "create", "double", "--partitions", "4", "--replication", "2"]);
+    let status = cli.json(&["cluster", "status", "--wait"]);
+    assert_eq!(status["brokers"][1]["leads"], 0, "{status}");
+    cli.refuses(&["topic", "elect-leader", "double:0", "--to", "2"], "", 6, &["lacks a listener"]);
 }
 
 #[test]

@@ -105,8 +105,7 @@ fn a_new_node_gets_its_share_and_is_drained_and_replicas_and_leaders_move_on_com
     cli.ok(&["topic", "create", "t", "--partitions", "8", "--replication", "2"]);
     let writer = Writer::start(&cli, "t");
     let join = format!("127.0.0.1:{}", dev.peer_port());
-    let flags = ["--join", &join, "--kafka-listener-optional", "true"];
-    let four = Node::start(&NodeFlags::new(4, dev.dir.path().join("four"), &flags));
+    let four = Node::start(&NodeFlags::new(4, dev.dir.path().join("four"), &["--join", &join]));
     wait_for("node 4 to serve", || broker(&cli, 4)["fenced"] == false);
 
     // A dry run changes nothing, and the real one gives the new node its share.

@@ -252,7 +252,7 @@ groups:
         annotations:
           finding: listener-missing
           summary: "Listener missing: {{ $labels.instance }} serves no Kafka clients, unlike other nodes"
-          description: "Kafka clients cannot use the partitions and groups on this node. Set listen.kafka, and restart it."
+          description: "Kafka clients cannot reach this node, so other nodes do its work where they can. Set listen.kafka, and restart it."
 
       - alert: StrandlineVersionsDiffer
         expr: count by (namespace, strandline_cluster) (count by (namespace, strandline_cluster, version, commit) (strandline_build_info)) > 1

@@ -17,6 +17,14 @@ impl Image {
         coordinator_for(group, self.coordinators())
     }
 
+    /// The brokers that coordinate groups and transactions: the unfenced ones. A broker that is slow or lacks a listener
+    /// coordinates only if there is no better one.
+    pub fn coordinators(&self) -> impl Iterator<Item = BrokerId> + '_ {
+        let drawbacks = move |id: BrokerId| (self.lacking_listener.contains(&id), self.is_slow(id));
+        let least = self.unfenced_ids().map(drawbacks).min();
+        self.unfenced_ids().filter(move |id| Some(drawbacks(*id)) == least)
+    }
+
     /// Marks a command as the decision that `coordinator` has made for `group` with this image.
     pub fn coordinated(&self, coordinator: BrokerId, group: &Arc<str>, command: Command) -> Command {
         match command {

@@ -95,6 +95,10 @@ pub struct Image {
     /// Brokers that keep their replicas in sync, but lead nothing that another in-sync replica can lead.
     #[serde(skip)]
     pub standby: BTreeSet<BrokerId>,
+    /// Brokers that lack a gRPC or Kafka listener which at least half of the brokers have. They lead and coordinate only
+    /// if no other broker can. From metadata version 14 on.
+    #[serde(skip)]
+    pub lacking_listener: BTreeSet<BrokerId>,
     /// Replicas that have not been in sync since they were added: they copy the partition. Recorded from
     /// metadata version 3 on.
     #[serde(skip)]
@@ -505,6 +509,11 @@ impl Image {
 
     /// Whether leadership moves away from this broker where another replica can lead.
     pub fn gives_up_leadership(&self, id: BrokerId) -> bool {
+        self.refuses_leadership(id) || self.lacking_listener.contains(&id)
+    }
+
+    /// Whether this broker takes no partition over from a working leader, not even to finish a reassignment.
+    pub fn refuses_leadership(&self, id: BrokerId) -> bool {
         self.standby.contains(&id) || self.is_relieved(id) || self.broker(id).is_some_and(|b| b.draining)
     }
 

@@ -76,5 +76,5 @@ inventory! {
     "they guard this cluster's log against late commands"
         [fenced_at, deleted_topics, access_changed_at, access_changes],
     "derived from other fields"
-        [offset_bytes, group_bytes],
+        [offset_bytes, group_bytes, lacking_listener],
 }

@@ -125,13 +125,7 @@ impl Image {
         (slow + 1) * 2 < self.unfenced_ids().count()
     }
 
-    /// The brokers that coordinate groups and transactions: the unfenced ones, and slow ones only if there is no other.
-    pub fn coordinators(&self) -> impl Iterator<Item = BrokerId> + '_ {
-        let all_are_slow = self.unfenced_ids().all(|id| self.is_slow(id));
-        self.unfenced_ids().filter(move |id| all_are_slow || !self.is_slow(*id))
-    }
-
-    fn unfenced_ids(&self) -> impl Iterator<Item = BrokerId> + '_ {
+    pub(crate) fn unfenced_ids(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id)
     }
 }

@@ -166,6 +166,8 @@ pub const STORED_NEGATIVE_OFFSETS_SINCE: MetadataVersion = MetadataVersion::V13;
 pub const NAMED_COORDINATORS_SINCE: MetadataVersion = MetadataVersion::V14;
 /// A fenced member of the ISR joins the ELR in any case, and only the partition's leader empties the ELR.
 pub const KEPT_CANDIDATES_SINCE: MetadataVersion = MetadataVersion::V14;
+/// A broker that lacks a listener of the others leaves leadership and groups to them.
+pub const LACKING_LISTENERS_SINCE: MetadataVersion = MetadataVersion::V14;
 /// The controller balances the cluster, and the image records which partitions a person has placed.
 pub const BALANCING_SINCE: MetadataVersion = MetadataVersion::V14;
 

@@ -1,5 +1,6 @@
-//! A node joins or restarts without the Kafka listener that all others have. The cluster must refuse it, or else say that
-//! it is not healthy (I56, I59) and why (I58). Then the operator corrects the configuration.
+//! A node joins or restarts without the Kafka listener that all others have. The others must serve its clients, and the
+//! doctor must name the listener (I58). While a client is not served, the cluster must not call itself healthy (I56, I59).
+//! Then the operator corrects the configuration.
 
 use super::Condition;
 use super::audited::{self, DIAGNOSED_WITHIN, HEALTHY_WITHIN};
@@ -15,7 +16,7 @@ use strandline_node::config::HostPort;
 
 pub const MISSING_LISTENER: Condition = Condition {
     name: "missing-listener",
-    about: "a node joins or restarts without a Kafka listener, and the cluster refuses it or says so",
+    about: "a node joins or restarts without a Kafka listener, and the others serve its clients",
     setup: |plan, seed| {
         audited::use_light_load(plan, seed);
         plan.nodes = plan.nodes.min(4);
@@ -31,13 +32,11 @@ const UNNOTICED_FOR: Duration = Duration::from_secs(12);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mistake {
     Join,
-    /// The node joins with `kafka.listener.optional`.
-    ForcedJoin,
     Restart,
 }
 
 fn opening(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<(), Failure> {
-    let mistake = [Mistake::Join, Mistake::ForcedJoin, Mistake::Restart][rng.random_range(0..3)];
+    let mistake = [Mistake::Join, Mistake::Restart][rng.random_range(0..2)];
     make_and_correct(harness, mistake, rng)
 }
 
@@ -53,12 +52,15 @@ pub(crate) fn make_and_correct(
     } else {
         let mut config = harness.plan.joining(id);
         config.listen_kafka = None;
-        config.kafka_listener_optional = mistake == Mistake::ForcedJoin;
         harness.world.add_node(config);
     }
     let fault = harness.record_lasting(FaultKind::DeafNode, &format!("{}, no Kafka listener", host(id)));
     harness.run_for(UNNOTICED_FOR)?;
     harness.await_complete_findings(DIAGNOSED_WITHIN)?;
+    let has_only_replica = harness.agreed().partitions.values().any(|partition| partition.replicas == [id]);
+    if mistake == Mistake::Join || !has_only_replica {
+        harness.await_health(HEALTHY_WITHIN)?;
+    }
     restart(harness, id, Some(KAFKA_PORT))?;
     harness.repair(fault);
     harness.until(HEALTHY_WITHIN, "the corrected node did not register", |harness| {

@@ -31,7 +31,7 @@ impl fmt::Display for Defect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Defect::Down(node) => write!(f, "node {node} is down"),
-            Defect::NoKafkaListener(node) => write!(f, "node {node} has no Kafka listener"),
+            Defect::NoKafkaListener(node) => write!(f, "node {node} leads without a Kafka listener"),
             Defect::NoLeader(tp) => write!(f, "{tp} has no leader"),
             Defect::OutOfSync(tp) => write!(f, "{tp} has a replica out of sync"),
             Defect::Damaged(tp, node) => write!(f, "{tp} lacks records on node {node}"),
@@ -78,7 +78,7 @@ fn defects(seen: &Observation<'_>) -> Vec<Defect> {
     for id in image.brokers.keys().filter(|id| !image.draining.contains(id) && !image.standby.contains(id)) {
         if !seen.nodes.contains_key(id) {
             defects.push(Defect::Down(*id));
-        } else if lacks_kafka(seen.nodes, *id) {
+        } else if lacks_kafka(seen.nodes, *id) && image.partitions.values().any(|it| it.leader == Some(*id)) {
             defects.push(Defect::NoKafkaListener(*id));
         }
     }
@@ -120,7 +120,7 @@ mod tests {
         type Change = fn(&mut TestBench);
         let changes: [(Change, &str); 5] = [
             (|bench| drop(bench.nodes.remove(&3)), "node 3 is down"),
-            (|bench| bench.nodes.get_mut(&1).unwrap().setup.serves_kafka = true, "node 2 has no Kafka"),
+            (|bench| bench.nodes.get_mut(&2).unwrap().setup.serves_kafka = true, "node 1 leads without"),
             (|bench| bench.agree(|agreed| agreed.leader = None), "t-0 has no leader"),
             (|bench| bench.agree(|agreed| agreed.isr = [1, 2].into()), "t-0 has a replica out of sync"),
             (|bench| bench.replica(2).damaged_ranges.push(0..5), "t-0 lacks records on node 2"),

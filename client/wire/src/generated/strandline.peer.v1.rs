@@ -381,9 +381,6 @@ pub struct JoinRequest {
     /// with `moved`: the asking process
     #[prost(string, tag = "7")]
     pub run: ::prost::alloc::string::String,
-    /// the node has no Kafka listener, and `kafka.listener.optional` is not set
-    #[prost(bool, tag = "8")]
-    pub lacks_kafka: bool,
 }
 /// To the controller, from the node that carries out the removal of a member for which no broker is registered. The member
 /// never started, so nothing has to be moved off it. This has no effect on any other member.

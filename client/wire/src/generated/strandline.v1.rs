@@ -1606,6 +1606,9 @@ pub struct NodeAnswer {
     /// why the node is marked as slow, in words; empty if it is not
     #[prost(string, tag = "7")]
     pub slow: ::prost::alloc::string::String,
+    /// other nodes lead and coordinate in its place
+    #[prost(bool, tag = "8")]
+    pub lacks_listener: bool,
 }
 /// A change of the replicas of one partition. The first node of each list is the preferred leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

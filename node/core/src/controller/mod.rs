@@ -380,10 +380,14 @@ impl Controller {
         self.me
     }
 
-    /// Whether a broker may be given leadership: it is unfenced, neither draining nor on standby nor slow, not shutting
-    /// down, and has disk space.
+    /// Whether a broker may be given leadership: it is able to lead, and all clients can reach it.
     fn may_lead(&self, id: BrokerId, image: &Image) -> bool {
-        let willing = image.broker(id).is_some_and(|b| !b.fenced) && !image.gives_up_leadership(id);
+        self.is_able_to_lead(id, image) && !image.lacking_listener.contains(&id)
+    }
+
+    /// Whether a broker is unfenced, neither draining nor on standby nor slow, not shutting down, and has disk space.
+    fn is_able_to_lead(&self, id: BrokerId, image: &Image) -> bool {
+        let willing = image.broker(id).is_some_and(|b| !b.fenced) && !image.refuses_leadership(id);
         willing && !self.sessions.is_shutting_down(id) && self.sessions.disk(id).accepts_records()
     }
 }

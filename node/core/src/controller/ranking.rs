@@ -61,7 +61,9 @@ pub(super) struct NodeState {
     /// It is being drained or is lost, so its replicas go to others.
     pub is_leaving: bool,
     pub is_cordoned: bool,
-    /// It is neither leaving nor on standby. A passing trouble does not change this.
+    /// Some clients cannot reach it ([`Image::lacking_listener`]).
+    pub lacks_listener: bool,
+    /// It is neither leaving nor on standby, and lacks no listener. A passing trouble does not change this.
     pub may_lead: bool,
     /// It is up, is not marked as slow, and has a good disk.
     pub is_well: bool,
@@ -75,6 +77,7 @@ impl NodeState {
         let states = image.brokers.values().map(|broker| {
             let id = broker.id;
             let is_leaving = broker.draining || fitness.lost.contains(&id);
+            let lacks_listener = image.lacking_listener.contains(&id);
             NodeState {
                 id,
                 epoch: broker.epoch,
@@ -82,7 +85,8 @@ impl NodeState {
                 is_up: !broker.fenced,
                 is_leaving,
                 is_cordoned: image.cordoned.contains(&id),
-                may_lead: !is_leaving && !image.standby.contains(&id),
+                lacks_listener,
+                may_lead: !is_leaving && !image.standby.contains(&id) && !lacks_listener,
                 is_well: !broker.fenced && !fitness.unfit.contains(&id) && !image.is_relieved(id),
                 is_full: fitness.space.room(id) == Some(0),
             }
@@ -207,6 +211,7 @@ impl<'a> Ranking<'a> {
     ) -> Option<NodeIndex> {
         self.topic(replica.topic);
         let shares = &self.topics[&replica.topic];
+        let needs_listener = replica.others.iter().all(|index| self.nodes[*index].state.lacks_listener);
         candidates.filter(|index| !replica.others.contains(index)).min_by_key(|&index| {
             let node = &self.nodes[index];
             let level = self.level(index, replica.bytes, Direction::Arrives);
@@ -215,6 +220,7 @@ impl<'a> Ranking<'a> {
             let all_leads = if replica.leads { node.load.leads } else { 0 };
             (
                 !node.state.is_up,
+                needs_listener && node.state.lacks_listener,
                 self.in_rack(node.rack, replica.others),
                 step,
                 (topic_leads, shares[index].replicas),

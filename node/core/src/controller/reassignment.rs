@@ -170,10 +170,10 @@ impl Controller {
         let ready = is_in_sync(image, tp, partition, target);
         let (true, Some(leader)) = (ready, partition.leader) else { return Step::Wait };
         if !target.contains(&leader) {
-            return match target
+            let able = target
                 .iter()
-                .find(|&&id| self.may_lead(id, image) && !self.is_unready(id, tp, image))
-            {
+                .filter(|&&id| self.is_able_to_lead(id, image) && !self.is_unready(id, tp, image));
+            return match able.min_by_key(|&&id| !self.may_lead(id, image)) {
                 Some(&to) => Step::Propose(Command::ElectLeader { tp, kind: Election::To(to) }),
                 None => Step::Wait,
             };

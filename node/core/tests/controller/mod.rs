@@ -3,6 +3,7 @@
 mod comparison;
 mod continuous;
 mod leadership;
+mod listeners;
 mod placement;
 mod reassignment;
 mod rebalance;

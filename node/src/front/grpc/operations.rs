@@ -139,6 +139,7 @@ impl Operations for OperationsFront {
             let cordoned = image.cordoned.contains(&broker.id);
             let standby = broker.draining || image.standby.contains(&broker.id);
             let slow = image.slowness(broker.id).filter(|_| !broker.fenced).map(|why| why.to_string());
+            let lacks_listener = image.lacking_listener.contains(&broker.id);
             let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
             async move {
                 let report = match broker.id == context.id {
@@ -153,6 +154,7 @@ impl Operations for OperationsFront {
                     cordoned,
                     standby,
                     replacement_suspended,
+                    lacks_listener,
                     slow: slow.unwrap_or_default(),
                 }
             }

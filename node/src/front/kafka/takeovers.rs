@@ -51,6 +51,7 @@ impl Takeovers {
         // The image may be many entries past the fence. A new registration fences too, and its index is the epoch.
         let fenced_at = |id: &BrokerId| match image.broker(*id)? {
             broker if broker.fenced => Some(image.fenced_at.get(id).copied().unwrap_or(broker.epoch.0)),
+            _ if image.lacking_listener.contains(id) => Some(image.index),
             _ => image.slow.get(id).map(|slow| slow.changed_at),
         };
         let start = before.iter().filter(|id| !unfenced.contains(id)).filter_map(fenced_at).max();

@@ -53,7 +53,6 @@ async fn report(context: &Arc<Context>, mine: &str) {
         check_only: false,
         moved: true,
         run: process.run.to_string(),
-        ..JoinRequest::default()
     };
     let mut to_ask: Vec<String> = removal::known_addresses(context, &context.image()).into_iter().collect();
     let mut asked = BTreeSet::new();

@@ -1,7 +1,6 @@
 //! Joining an existing cluster.
 
 use super::{ASK_AGAIN, ASK_AGAIN_MAX, RaftGate};
-use crate::config::NodeConfig;
 use crate::context::Context;
 use crate::error::RunError;
 use crate::net::peers;
@@ -59,7 +58,6 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
         cluster_id: context.config.cluster_id.map(|id| id.to_string()).unwrap_or_default(),
         peer_endpoint: context.advertised_peer(),
         check_only: true,
-        lacks_kafka: lacks_kafka(&context.config),
         ..JoinRequest::default()
     };
     let mut last = String::new();
@@ -123,12 +121,6 @@ pub async fn join(context: &Arc<Context>, gate: &RaftGate, members: &[String]) -
         true => Ok(()),
         false => Err(RunError::JoinRefused(format!("{target} did not let this node in: {last}"))),
     }
-}
-
-/// Whether a cluster that serves Kafka clients on every node should refuse this node. A node of `form.cluster` joins only
-/// if it starts late, and the order of the starts must not decide whether it is admitted.
-fn lacks_kafka(config: &NodeConfig) -> bool {
-    config.advertised_kafka().is_none() && config.form_cluster.is_none() && !config.kafka_listener_optional
 }
 
 fn next_member(members: &[String], asked: usize) -> (usize, String) {

@@ -23,7 +23,7 @@ impl Image {
 /// and in the ISR; otherwise the first that is unfenced, in the ELR and needs no comparison, which then becomes the
 /// only member of the ISR; otherwise none.
 ///
-/// A broker that is draining, on standby or slow is elected only if there is no other candidate in the same set, all
+/// A broker that gives up leadership is elected only if there is no other candidate in the same set, all
 /// members of which are equally safe.
 pub(super) fn elect(image: &Image, tp: TopicPartition, partition: &mut Partition) {
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
@@ -89,7 +89,7 @@ fn transfer_leadership(image: &Image, partition: &mut Partition, to: BrokerId) -
     if !partition.replicas.contains(&to) {
         return Err(Rejection::NotReplica(to));
     }
-    let willing = image.brokers.get(&to).is_some_and(|b| !b.fenced) && !image.gives_up_leadership(to);
+    let willing = image.brokers.get(&to).is_some_and(|b| !b.fenced) && !image.refuses_leadership(to);
     if !willing || !partition.isr.contains(&to) {
         return Err(Rejection::NoEligibleReplica);
     }

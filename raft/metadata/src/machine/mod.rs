@@ -43,6 +43,7 @@ mod election;
 mod expiry;
 mod groups;
 mod links;
+mod listeners;
 mod node_configs;
 mod offsets;
 mod order;
@@ -102,6 +103,7 @@ fn apply_one(image: &mut Image, index: u64, command: &Command, delta: &mut Delta
             .and_then(|()| decide(image, index, command, None, delta)),
         command => decide(image, index, command, None, delta),
     };
+    listeners::update(image, command, delta);
     decided.unwrap_or_else(Response::Rejected)
 }
 
