@@ -274,11 +274,7 @@ pub(crate) fn originals(harness: &mut Harness<'_>, shell: &Shell) -> Result<Vec<
             promises.entry(tp.clone()).or_default().allow_deletion(log.bounds.start);
         }
         let settings = topics.iter().find(|topic| *topic.name == *tp.topic)?.settings;
-        // Runs with applications have no ledger of acknowledgements, so their doubt has no bounds.
-        let doubtful = match harness.world.doubtful(&tp) {
-            Some(_) if harness.plan.has_applications => 0..i64::MAX,
-            doubtful => doubtful.unwrap_or_default(),
-        };
+        let doubtful = harness.world.doubtful(&tp).unwrap_or_default();
         Some(Original { settings, promises: promises.remove(&tp).unwrap_or_default(), log, doubtful, tp })
     };
     Ok(logs.into_iter().filter_map(original).collect())
@@ -403,7 +399,7 @@ pub(crate) fn compare(
         let original = originals.iter().find(|original| original.tp == *tp);
         let Some(original) = original else { continue };
         let Some(bounds) = bounds.filter(|_| partition.unclean_epoch == 0) else {
-            compare_part(backup, original, log, partition.unclean_epoch == 0)?;
+            compare_part(backup, original, log)?;
             continue;
         };
         let log = &mut log.clone();
@@ -441,14 +437,13 @@ pub(crate) fn compare(
 }
 
 /// Compares the records of a partition that the backup names as missing, or that the new cluster may have cut since.
-fn compare_part(backup: &Backup, original: &Original, restored: &Log, is_clean: bool) -> Result<(), Failure> {
+fn compare_part(backup: &Backup, original: &Original, restored: &Log) -> Result<(), Failure> {
     let Some(saved) = backup.saved(&original.tp) else { return Ok(()) };
     let mut log = restored.clone();
     log.records.retain(|offset, _| *offset < saved.end);
     log.bounds.end = log.bounds.end.min(saved.end);
-    // Compaction may have removed a record in favour of one that the backup lacks.
-    let has_all = is_clean && !original.settings.compacted;
-    let start = if has_all { saved.start } else { saved.end };
-    let gaps: Vec<Range<i64>> = saved.gaps.iter().map(|gap| gap.offsets.clone()).collect();
-    original.check_records_except(start, &log, &gaps).map_err(Failure::Safety)
+    let mut gaps: Vec<Range<i64>> = saved.gaps.iter().map(|gap| gap.offsets.clone()).collect();
+    // Compaction may have removed a record in favour of one beyond the end.
+    gaps.push(log.bounds.end..i64::MAX);
+    original.check_records_except(saved.start, &log, &gaps).map_err(Failure::Safety)
 }

@@ -13,6 +13,7 @@ pub enum Probe {
     ByTime { read: Stamp, found: Option<Stamp> },
     /// A lookup of the largest timestamp, after the client has read a record.
     Largest { read: Stamp, found: Option<Stamp> },
-    /// A request about an offset in the log ended with an error that is not retriable.
-    Refused { why: String },
+    /// A request about an offset in the log ended with an error that is not retriable. `position`: the offset, if the
+    /// error says that the log lacks it.
+    Refused { position: Option<i64>, why: String },
 }

@@ -12,7 +12,8 @@
 //! Exceptions that correct clusters need:
 //! * Only acks=all with an offset counts, in any flush mode. A replica that loses its tail with the power
 //!   leaves ISR and ELR, so the partition waits and forgets nothing.
-//! * An unclean election voids acknowledged records above what its new leader kept ([`super::ledger`]).
+//! * An unclean election voids acknowledged records above what its new leader kept ([`super::ledger`]). Only a
+//!   consumer at a doubtful offset may be told that its records are gone.
 //! * A record may be lost if a fault has destroyed its last good [copy](crate::copies).
 //! * A deletion counts from its request on, whatever its outcome.
 //! * A topic with retention may raise its log start while the configured amount of data remains.
@@ -88,7 +89,8 @@ impl Durability {
 
     fn out_of_range(&self, session: Session, tp: &Tp, position: i64, log_start: i64) -> Check {
         let ledger = self.ledger.borrow();
-        let Some(partition) = ledger.partition(tp).filter(|partition| partition.unclean.epoch == 0) else {
+        let Some(partition) = ledger.partition(tp).filter(|partition| !partition.is_doubtful(position))
+        else {
             return Ok(());
         };
         if position < log_start {
@@ -113,7 +115,7 @@ impl Durability {
             (!whole.read.is_empty() || start >= end).then_some((*session, asked, start, end, &whole.read))
         });
         let Some((session, asked, start, end, read)) = complete.next_back() else { return Ok(()) };
-        if partition.unclean.epoch == 0 {
+        if !partition.is_doubtful(start) {
             raised(tp, partition, start, &format!("{session:?}, the last reader, was told"))?;
         }
         let ledger = self.ledger.borrow();
@@ -226,13 +228,13 @@ impl Invariant for Durability {
             }
             EventKind::Truncated { session, tp, position, end } => {
                 let ledger = self.ledger.borrow();
-                match ledger.partition(tp).is_some_and(|partition| partition.unclean.epoch == 0) {
-                    true => violated(format!(
-                        "{session:?} at {tp} offset {position} was told that the log was truncated to \
-                         {end}, and there was no unclean election"
-                    )),
-                    false => Ok(()),
+                if ledger.partition(tp).is_none_or(|partition| partition.is_doubtful(*position)) {
+                    return Ok(());
                 }
+                violated(format!(
+                    "{session:?} at {tp} offset {position} was told that the log was truncated to {end}, and \
+                     no unclean election has cut it there"
+                ))
             }
             _ => Ok(()),
         }
@@ -483,7 +485,7 @@ mod tests {
 
     #[test]
     fn truncation_needs_an_unclean_election_which_voids_acknowledgements() {
-        let truncated = EventKind::Truncated { session: READER, tp: tp(), position: 5, end: 3 };
+        let truncated = EventKind::Truncated { session: READER, tp: tp(), position: 1, end: 0 };
         let mut bench = bench();
         assert_violation(bench.record(truncated.clone()), "no unclean election");
         acknowledge(&mut bench, 7, 0);
@@ -566,6 +568,38 @@ mod tests {
                 (0..end).for_each(|offset| bench.read(offset, 7 + offset as u64).unwrap());
                 let check = bench.finish();
                 assert_eq!(check.is_ok(), end == kept, "{elected:?}, {end}: {check:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_a_consumer_at_a_doubtful_offset_may_lose_its_place() {
+        for (position, is_excused) in [(1, false), (5, true), (6, false)] {
+            let mut bench = bench();
+            bench.elect_uncleanly(2, 5);
+            bench.read(position - 1, 7).unwrap();
+            let truncated = EventKind::Truncated { session: READER, tp: tp(), position, end: 0 };
+            assert_eq!(bench.record(truncated).is_ok(), is_excused);
+            let refused = EventKind::OutOfRange { session: READER, tp: tp(), position, log_start: 0 };
+            assert_eq!(bench.record(refused).is_ok(), is_excused);
+        }
+    }
+
+    #[test]
+    fn an_unclean_election_excuses_only_the_keys_whose_last_record_it_may_have_cut() {
+        for is_acknowledged in [true, false] {
+            for (left, is_excused) in [((1, 8), true), ((0, 7), false)] {
+                let topic = TopicSettings { compacted: true, ..settings() };
+                let mut bench = TestBench::of(topic, |ledger| Box::new(Durability::new(ledger)));
+                for (attempt, key, offset) in [(7, 1, 0), (8, 2, 1), (9, 1, 2)] {
+                    bench.send_of(attempt, key).unwrap();
+                    bench.commit_to(offset + 1);
+                    if offset < 2 || is_acknowledged {
+                        bench.acked(attempt, offset).unwrap();
+                    }
+                }
+                bench.elect_uncleanly(2, 3);
+                assert_eq!(read_back(&mut bench, 2, &[left]).is_ok(), is_excused);
             }
         }
     }

@@ -10,7 +10,7 @@
 //! deleted does not know the batch, and accepts it again ("Idempotent producers" in replication.md).
 
 use super::batch::Batch;
-use super::ledger::Shared;
+use super::ledger::{Ledger, Shared};
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Tp};
 use std::collections::BTreeMap;
@@ -54,7 +54,8 @@ impl ExactlyOnce {
 
 /// Checks that no sequence number is repeated, and that none is missing except where compaction or damage removed
 /// batches.
-fn check_log(tp: &Tp, node: u64, batches: &[Batch], may_lack: impl Fn(i64) -> bool) -> Check {
+fn check_log(ledger: &Ledger, tp: &Tp, node: u64, batches: &[Batch]) -> Check {
+    let may_lack = |offset| ledger.is_compacted(tp) || ledger.is_lost(tp, offset);
     let mut last: BTreeMap<(i64, i16), (i64, i64)> = BTreeMap::new();
     for batch in batches.iter().filter(|batch| batch.producer_id >= 0 && batch.base_sequence >= 0) {
         let producer = (batch.producer_id, batch.producer_epoch);
@@ -63,6 +64,7 @@ fn check_log(tp: &Tp, node: u64, batches: &[Batch], may_lack: impl Fn(i64) -> bo
         let end = first + batch.last - batch.base + 1;
         if let Some((expected, at)) = last.insert(producer, (end % (1 << 31), batch.last))
             && expected != first
+            && !may_be_forgotten(ledger, tp, at)
             && (first < expected
                 || ((at + 1..batch.base).filter(|at| may_lack(*at)).count() as i64) < first - expected)
         {
@@ -75,6 +77,13 @@ fn check_log(tp: &Tp, node: u64, batches: &[Batch], may_lack: impl Fn(i64) -> bo
         }
     }
     Ok(())
+}
+
+/// Whether the winner of an unclean election may have begun again at the remote end, and so not know the batch at
+/// this offset.
+fn may_be_forgotten(ledger: &Ledger, tp: &Tp, offset: i64) -> bool {
+    ledger.tiers.partitions.contains_key(tp)
+        && ledger.partition(tp).is_some_and(|partition| partition.may_precede_election(offset))
 }
 
 impl Invariant for ExactlyOnce {
@@ -99,15 +108,9 @@ impl Invariant for ExactlyOnce {
     fn finish(&mut self, _: &Observation<'_>) -> Check {
         let ledger = self.ledger.borrow();
         for (tp, final_logs) in &ledger.final_logs {
-            // A leader that begins again at the remote end knows no producer.
-            if ledger.tiers.partitions.contains_key(tp) && !ledger.is_clean(tp) {
-                continue;
-            }
             for (node, log) in final_logs {
                 if let Ok((_, batches)) = log {
-                    check_log(tp, *node, batches, |offset| {
-                        ledger.is_compacted(tp) || ledger.is_lost(tp, offset)
-                    })?;
+                    check_log(&ledger, tp, *node, batches)?;
                 }
             }
         }

@@ -13,21 +13,44 @@
 //! election has settled.
 //!
 //! A member of the ELR whose disk was damaged, or replaced by an older copy, may be short. It must not be elected then,
-//! which shows as soon as it is in the ISR.
+//! which shows as soon as it is in the ISR. An older copy excuses a replica only until it first leaves the ELR, and never a
+//! node that was removed from the cluster.
 
 use super::ledger::{PartitionLedger, ReplicaState, Shared};
 use super::{Check, Invariant, Observation, named};
+use crate::history::Tp;
 use crate::observe::Role;
+use std::collections::{BTreeMap, BTreeSet};
 
 named!("I8-candidate-completeness");
 
 pub struct Candidates {
     ledger: Shared,
+    /// Number of times that each node's disk was replaced.
+    wipes: BTreeMap<u64, u64>,
+    /// The replicas that may be candidates because of records on a disk that was replaced since.
+    replaced: BTreeSet<(Tp, u64)>,
 }
 
 impl Candidates {
     pub fn new(ledger: Shared) -> Self {
-        Candidates { ledger }
+        Candidates { ledger, wipes: BTreeMap::new(), replaced: BTreeSet::new() }
+    }
+
+    fn see_replaced_disks(&mut self, observed: &Observation<'_>) {
+        let ledger = self.ledger.borrow();
+        let agreed = &ledger.newest;
+        for (node, view) in observed.nodes {
+            if self.wipes.insert(*node, view.wipes).unwrap_or(0) != view.wipes {
+                self.replaced.extend(agreed.partitions.keys().map(|tp| (tp.clone(), *node)));
+            }
+        }
+        self.replaced.retain(|(tp, node)| {
+            let Some(broker) = agreed.brokers.get(node) else { return false };
+            let is_registered =
+                observed.nodes.get(node).is_some_and(|view| view.broker_epoch == Some(broker.epoch));
+            !is_registered || agreed.partitions.get(tp).is_some_and(|partition| partition.elr.contains(node))
+        });
     }
 }
 
@@ -46,6 +69,7 @@ impl Invariant for Candidates {
     }
 
     fn observe(&mut self, observed: &Observation<'_>) -> Check {
+        self.see_replaced_disks(observed);
         let ledger = self.ledger.borrow();
         let current = |node: u64, seen: &ReplicaState| {
             let registered = ledger.newest.brokers.get(&node).map(|broker| broker.epoch);
@@ -58,7 +82,7 @@ impl Invariant for Candidates {
             };
             let shown = leaders_high_watermark(partition);
             let elr = agreed.elr.difference(&partition.bad_disks);
-            let elr = elr.filter(|node| observed.nodes.get(*node).is_none_or(|view| view.wipes == 0));
+            let elr = elr.filter(|node| !self.replaced.contains(&(tp.clone(), **node)));
             for node in agreed.isr.iter().chain(elr) {
                 let Some(seen) = partition.replicas.get(node).filter(|seen| current(*node, seen)) else {
                     continue;
@@ -185,5 +209,18 @@ mod tests {
         bench.replica(2).high_watermark = 0;
         bench.step().unwrap();
         assert_eq!(bench.ledger.borrow().partition(&tp()).unwrap().proven, 0);
+    }
+
+    #[test]
+    fn an_older_copy_excuses_a_candidate_only_until_it_leaves_the_elr() {
+        let mut bench = bench();
+        bench.start(2, 2);
+        bench.nodes.get_mut(&2).unwrap().wipes = 1;
+        bench.agree(|agreed| (agreed.isr, agreed.elr) = ([1].into(), [2].into()));
+        bench.step().unwrap();
+        bench.agree(|agreed| agreed.elr.clear());
+        bench.step().unwrap();
+        bench.agree(|agreed| agreed.elr = [2].into());
+        assert_violation(bench.step(), "node 2 could be elected");
     }
 }

@@ -6,8 +6,8 @@
 //! [`super::ledger`] at its death. It may come back with other records, which it then truncates.
 //!
 //! A member of the ISR has on its disk everything below the true high watermark, and nobody truncates that.
-//! Not checked: flush modes other than `ack`, disks that were wiped or have flipped bits or bad sectors, partitions
-//! after an unclean election, and replicas that were removed in the meantime.
+//! Not checked: flush modes other than `ack`, disks that were wiped or have flipped bits or bad sectors, ends that an
+//! unclean election has made doubtful, and replicas that were removed or missed such an election in the meantime.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, Observation, named};
@@ -26,6 +26,8 @@ pub struct Survivors {
 
 struct ExpectedLog {
     life: u64,
+    /// Epoch of the last unclean election before its death.
+    history: i32,
     end: i64,
     proof: String,
 }
@@ -51,17 +53,23 @@ impl Invariant for Survivors {
         for tp in &ledger.touched {
             let partition = &ledger.partitions[tp];
             let Some(agreed) = &partition.agreed else { continue };
-            if partition.unclean.epoch > 0 || !partition.settings.is_some_and(|settings| settings.flush_ack) {
+            if !partition.settings.is_some_and(|settings| settings.flush_ack) {
                 continue;
             }
             for (node, seen) in &partition.replicas {
                 let key = (tp.clone(), *node);
+                // A follower of an unclean leader may have to begin its log again.
+                if self.expected.get(&key).is_some_and(|expected| expected.history != partition.unclean.epoch)
+                {
+                    self.expected.remove(&key);
+                }
                 if !agreed.replicas.contains(node) {
                     self.expected.remove(&key);
                 } else if !seen.live {
                     if agreed.isr.contains(node) && !seen.view.damaged {
                         let expected = || ExpectedLog {
                             life: seen.life,
+                            history: partition.unclean.epoch,
                             end: partition.proven,
                             proof: partition.proof.clone(),
                         };
@@ -70,7 +78,10 @@ impl Invariant for Survivors {
                 } else if let Some(expected) =
                     self.expected.get(&key).filter(|expected| expected.life != seen.life)
                 {
-                    if seen.view.log_end < expected.end && !seen.view.damaged {
+                    if seen.view.log_end < expected.end
+                        && !seen.view.damaged
+                        && !partition.is_doubtful(expected.end)
+                    {
                         return violated(format!(
                             "{tp}: node {node} was in the ISR when it died, and came back with offsets up \
                              to {} only, though {}",
@@ -150,5 +161,19 @@ mod tests {
         bench.agree(|agreed| agreed.replicas = vec![1, 3, 2]);
         bench.start(2, 2);
         bench.step().unwrap();
+    }
+
+    #[test]
+    fn records_that_were_acknowledged_after_an_unclean_election_must_survive() {
+        let mut bench = TestBench::new(|ledger| Box::new(Survivors::new(ledger)));
+        bench.elect_uncleanly(2, 5);
+        bench.send(1).unwrap();
+        bench.commit_to(8);
+        bench.acked(1, 7).unwrap();
+        bench.nodes.remove(&2);
+        bench.step().unwrap();
+        bench.start(2, 2);
+        bench.replica(2).log_end = 7;
+        assert_violation(bench.step(), "came back with offsets up to 7 only");
     }
 }

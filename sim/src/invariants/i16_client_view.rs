@@ -6,8 +6,8 @@
 //!
 //! A client never returns to an older leader epoch, and a new leader answers only once its high watermark has
 //! passed the start of its epoch. Sessions are not compared with each other, because a leader that does not
-//! know of its successor may tell a new client an older end. An unclean election starts anew, and for epochs
-//! a seek does too. The earliest offset may go back, since followers learn of a deletion later.
+//! know of its successor may tell a new client an older end. An unclean election may take back a doubtful end.
+//! For epochs, a seek starts anew. The earliest offset may go back, since followers learn of a deletion later.
 
 use super::ledger::Shared;
 use super::{Check, Invariant, named};
@@ -38,13 +38,11 @@ impl Invariant for ClientView {
     fn event(&mut self, event: &Event) -> Check {
         match &event.kind {
             EventKind::EndRead { session, tp, latest: true, offset, asked_us } => {
-                if self.ledger.borrow().partition(tp).is_some_and(|partition| partition.unclean.epoch > 0) {
-                    return Ok(());
-                }
                 let told = self.ends.entry((*session, tp.clone())).or_default();
                 let before = told.partition_point(|(at_us, _)| at_us < asked_us);
                 if let Some((at_us, largest)) = before.checked_sub(1).map(|last| told[last])
                     && *offset < largest
+                    && !self.ledger.borrow().is_doubtful(tp, largest)
                 {
                     return violated(format!(
                         "{session:?} was told at {at_us} µs that {tp} ends at {largest}; it asked again at \
@@ -113,5 +111,16 @@ mod tests {
         bench.read_as(READER, 0, 1, Some(1), 1).unwrap();
         bench.read_as(READER, 1, 3, Some(2), 1).unwrap();
         assert_violation(bench.read_as(READER, 2, 2, Some(3), 1), "offset 1 of leader epoch 3, then 2 of 2");
+    }
+
+    #[test]
+    fn an_unclean_election_takes_back_only_a_doubtful_end() {
+        for (end, is_excused) in [(1, false), (5, true), (7, false)] {
+            let mut bench = bench();
+            bench.elect_uncleanly(2, 5);
+            bench.end_read(READER, true, end).unwrap();
+            bench.step().unwrap();
+            assert_eq!(bench.end_read(READER, true, end - 1).is_ok(), is_excused);
+        }
     }
 }

@@ -47,7 +47,7 @@ pub fn converged_except(
     }
     let leader = views.values().find(|view| view.raft.leader && view.raft.term >= newest.raft.term);
     if let Some(raft) = leader.map(|view| view.raft)
-        && (raft.changing || raft.voters.count_ones() != voters_of(views))
+        && (raft.changing || !are_voters_right(views, raft.voters))
     {
         return Err(format!("the voters of Raft are not settled: {raft:?}"));
     }
@@ -139,16 +139,21 @@ impl LeaderWaits {
     }
 }
 
-/// An odd number of voters: three from three nodes on, and five from five nodes on, unless only three can bear the loss of
-/// any rack.
-fn voters_of(views: &BTreeMap<u64, NodeView>) -> u32 {
+/// Whether the bit set has three voters from three nodes on, and five from five nodes on. If only three can bear the
+/// loss of any rack, it must have three that do. A node without a rack shares none.
+fn are_voters_right(views: &BTreeMap<u64, NodeView>, voters: u64) -> bool {
     let racks = super::i57_safe_stop::racks(views);
-    let spread_max: usize = racks.values().map(|nodes| nodes.len().min(2)).sum();
+    let rackless = views.values().filter(|view| view.setup.rack.is_none()).count();
+    let spread_max = rackless + racks.values().map(|nodes| nodes.len().min(2)).sum::<usize>();
+    let count = voters.count_ones() as usize;
     match views.len() {
-        0..=2 => views.len() as u32,
-        3 | 4 => 3,
-        _ if racks.len() >= 3 && spread_max < 5 => 3,
-        _ => 5,
+        0..=2 => count == views.len(),
+        3 | 4 => count == 3,
+        _ if racks.len() + rackless >= 3 && spread_max < 5 => {
+            let is_voter = |node: &&u64| voters & (1u64 << **node) != 0;
+            count == 3 && racks.values().all(|nodes| nodes.iter().filter(is_voter).count() <= 1)
+        }
+        _ => count == 5,
     }
 }
 
@@ -345,6 +350,28 @@ mod tests {
             change(&mut bench);
             let missing = identical(&bench.nodes).unwrap_err();
             assert!(missing.contains(says), "{missing} does not say {says:?}");
+        }
+    }
+
+    #[test]
+    fn five_nodes_may_have_three_voters_only_to_bear_the_loss_of_a_rack() {
+        let template = bench().nodes[&1].clone();
+        // One letter for the rack of each node, or a dash for none.
+        for (racks, voters, is_right) in [
+            ("aaabc", 0b11_0010, true),
+            ("aaabc", 0b01_0110, false),
+            ("aaabc", 0b11_1110, false),
+            ("aabbc", 0b10_1010, false),
+            ("abc--", 0b00_1110, false),
+            ("abc--", 0b11_1110, true),
+        ] {
+            let mut views = BTreeMap::new();
+            for (node, rack) in (1..).zip(racks.chars()) {
+                let mut view = NodeView { node, ..template.clone() };
+                view.setup.rack = (rack != '-').then(|| Arc::from(rack.to_string()));
+                views.insert(node, view);
+            }
+            assert_eq!(are_voters_right(&views, voters), is_right, "{racks}, {voters:b}");
         }
     }
 }

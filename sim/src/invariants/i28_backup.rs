@@ -17,11 +17,11 @@
 //! * The bucket may know a later start and a later end of a tiered partition. If that start is beyond the end of the
 //!   backup, the records between the two may be missing, provided that the first cluster has deleted them.
 //! * An unclean election in the first cluster voids the promises about its doubtful offsets. After one in the new cluster,
-//!   records may be missing.
+//!   the end of the log may be missing.
 //! * Retention may raise a log start in the first cluster, and a new leader may have a lower one.
 //! * The new cluster appends the letters of open jobs that are dead, or whose records were aborted or deleted.
 //! * A restore may raise `retention.bytes`, so that it deletes nothing.
-//! * In a compacted topic, a later record of the same key replaces a record.
+//! * In a compacted topic, a later record of the same key replaces a record, even one that is doubtful or in a gap.
 //! * Nodes report the intended replicas without asking a majority, so the number at a node that lags counts too.
 
 use super::{Check, named};
@@ -176,12 +176,18 @@ impl Original {
             }
             last_of_key.extend(key_of(record.attempt).map(|key| (key, *offset)));
         }
+        let excused = [gaps, std::slice::from_ref(doubtful)].concat();
+        let excused_end = excused.iter().map(|range| range.end).fold(0, i64::max);
+        for key in self.keys_within(&excused) {
+            let last = last_of_key.entry(key).or_insert(excused_end);
+            *last = excused_end.max(*last);
+        }
         let range = start.max(restored.bounds.start)..restored.bounds.end;
         let acknowledged =
             promises.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
         let kept = log.records.iter().map(|(offset, record)| (offset, record.attempt));
         for (offset, attempt) in acknowledged.chain(kept).filter(|(offset, _)| range.contains(offset)) {
-            if doubtful.contains(offset) || gaps.iter().any(|gap| gap.contains(offset)) {
+            if excused.iter().any(|range| range.contains(offset)) {
                 continue;
             }
             let is_replaced = || key_of(attempt).and_then(|key| last_of_key.get(key)) > Some(offset);
@@ -193,6 +199,25 @@ impl Original {
             }
         }
         Ok(())
+    }
+
+    /// The keys that have a record in one of these ranges, or may have one at an unknown offset.
+    fn keys_within(&self, ranges: &[Range<i64>]) -> BTreeSet<&u32> {
+        let mut elsewhere = self.promises.failed.clone();
+        let acknowledged =
+            self.promises.acknowledged.iter().map(|(offset, (attempt, _))| (offset, Some(*attempt)));
+        let kept = self.log.records.iter().map(|(offset, record)| (offset, record.attempt));
+        for (offset, attempt) in acknowledged.chain(kept) {
+            if !ranges.iter().any(|range| range.contains(offset)) {
+                elsewhere.extend(attempt);
+            }
+        }
+        self.promises
+            .keys
+            .iter()
+            .filter(|(attempt, _)| !elsewhere.contains(*attempt))
+            .map(|(_, key)| key)
+            .collect()
     }
 }
 
@@ -323,6 +348,18 @@ mod tests {
         states.check(&facts("ack", "4"), &["offset".to_owned()]).unwrap();
         for wrong in [facts("ack", "4"), facts("ack", "10"), facts("os", "5"), Facts::new()] {
             states.check(&wrong, &[]).unwrap_err();
+        }
+    }
+
+    #[test]
+    fn a_doubtful_or_missing_record_of_a_compacted_topic_excuses_only_its_key() {
+        for (doubtful, gap) in [(2..4, 0..0), (0..0, 2..4)] {
+            let mut original = Original { doubtful, ..original() };
+            original.settings.compacted = true;
+            original.promises.keys = [(Attempt(0), 7), (Attempt(1), 8), (Attempt(2), 7)].into();
+            let gaps = [gap];
+            original.check_records_except(0, &log(0..3, &[1]), &gaps).unwrap();
+            original.check_records_except(0, &log(0..3, &[0]), &gaps).unwrap_err();
         }
     }
 }

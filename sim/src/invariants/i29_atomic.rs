@@ -9,7 +9,7 @@
 //! * Offsets that an unclean election has left undecided.
 //! * Records that retention may have deleted.
 //! * Records without a good [copy](crate::copies) of themselves or of their marker.
-//! * In a compacted topic, a record with a later *committed* record of its key.
+//! * In a compacted topic, a record with a later record of its key that is *committed* or undecided.
 
 use super::ledger::{Ledger, Shared};
 use super::transaction_ledger::WriteState;
@@ -41,6 +41,12 @@ fn lasting(ledger: &Ledger) -> impl Iterator<Item = (Attempt, &WriteState)> {
     for (_, write) in ledger.transactions.committed() {
         let last = last_of_key.entry((&write.tp, write.key)).or_default();
         *last = write.offset.max(*last);
+    }
+    for write in ledger.transactions.writes.values().filter(|it| ledger.is_undecided(&it.tp, it.offset)) {
+        // A retry may have left a copy at any undecided offset.
+        let undecided = ledger.partition(&write.tp).and_then(|partition| partition.undecided());
+        let last = last_of_key.entry((&write.tp, write.key)).or_default();
+        *last = undecided.map(|range| range.end).max(*last);
     }
     ledger.transactions.committed().filter(move |(_, write)| {
         let tp = &write.tp;
@@ -168,6 +174,18 @@ mod tests {
             bench.end(2, commit, Outcome::Acknowledged(())).unwrap();
             bench.read_committed(0..5, if commit { &[(3, 12)] } else { &[] }).unwrap();
             assert_eq!(bench.finish().is_ok(), commit);
+        }
+    }
+
+    #[test]
+    fn an_unclean_election_excuses_a_compacted_record_only_if_its_key_has_an_undecided_one() {
+        for is_followed in [true, false] {
+            let mut bench = bench(TopicSettings { compacted: true, ..settings() }, Outcome::Acknowledged(()));
+            if is_followed {
+                bench.write_in(2, 12, 3).unwrap();
+            }
+            bench.elect_uncleanly(3, 5);
+            assert_eq!(bench.finish().is_ok(), is_followed);
         }
     }
 }

@@ -3,7 +3,7 @@
 //!
 //! Exceptions that correct clusters need:
 //! * A replaced leader may still deliver the record, and an earlier response may arrive late.
-//! * An unclean election moves progress back.
+//! * An unclean election moves progress back over its doubtful offsets.
 
 use super::queue_ledger::{DeliveryState, QueueLedger};
 use super::{Check, named};
@@ -12,9 +12,12 @@ use std::ops::Range;
 named!("I43-accepted-jobs");
 
 pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
-    let mut all = ledger.of_job(one.group.name, one.job.attempt);
+    if ledger.logs.is_doubtful(&one.job.tp, one.delivery.offset) {
+        return Ok(());
+    }
+    let mut all = ledger.of_record(one);
     let accepted = all.clone().filter_map(|other| other.accepted).min();
-    let Some((at_us, epoch)) = accepted.filter(|_| ledger.is_clean(&one.job.tp)) else { return Ok(()) };
+    let Some((at_us, epoch)) = accepted else { return Ok(()) };
     if let Some(again) = all.find(|other| (*other.epochs.start(), other.during_us.start) > (epoch, at_us)) {
         return violated(format!("{again} was delivered after its accept in leader epoch {epoch}"));
     }

@@ -8,8 +8,8 @@
 //! Exceptions that correct clusters need:
 //! * A decision with an unknown outcome may count.
 //! * An earlier leader may have removed a record that the last one still has.
-//! * An unclean election may lose letters, or change the outcome of a transaction. If its winner lacks the
-//!   epoch that a group had reached, the group may skip records that only this replica had.
+//! * An unclean election may lose one letter for each doubtful offset, or change the outcome of an undecided record. If
+//!   its winner lacks the epoch that a group had reached, the group may skip doubtful records that only this replica had.
 
 use super::i28_backup::Log;
 use super::queue_ledger::QueueLedger;
@@ -20,15 +20,23 @@ use std::collections::{BTreeMap, BTreeSet};
 
 named!("I45-no-lost-job");
 
+const NO_LETTER: &str = "is finished without an accept or a letter";
+
 pub fn check(ledger: &QueueLedger, logs: &BTreeMap<Tp, Log>) -> Check {
     for group in &ledger.groups {
-        let letters = group.letters().filter(|tp| ledger.is_clean(tp));
-        let letters: Option<BTreeSet<_>> =
-            letters.map(|tp| logs[&tp].records.values().filter_map(|letter| letter.attempt).collect());
+        let of_letters = group.letters().and_then(|tp| ledger.logs.partition(&tp));
+        let mut excused_letters = of_letters.map_or(0, |partition| partition.lost_records_max());
+        let letters: Option<BTreeSet<_>> = group
+            .letters()
+            .map(|tp| logs[&tp].records.values().filter_map(|letter| letter.attempt).collect());
         for (offset, record) in ledger.partitions.keys().flat_map(|tp| &logs[tp].records) {
             let Some(job) = record.attempt.and_then(|attempt| ledger.jobs.get(&attempt)) else { continue };
             let has_letter = letters.as_ref().map(|letters| letters.contains(&job.attempt));
             if let Some(fault) = fault(ledger, group, job, *offset, has_letter) {
+                if fault == NO_LETTER && excused_letters > 0 {
+                    excused_letters -= 1;
+                    continue;
+                }
                 let group = group.name;
                 let attempt = job.attempt.0;
                 let tp = &job.tp;
@@ -51,17 +59,21 @@ fn fault(
     let may_have = |decision| ledger.of_job(group.name, job.attempt).any(|one| one.may_have(decision));
     let counted = ledger.opened(group.name, &job.tp, offset).map_or(0, |open| open.deliveries);
     let may_be_dead = may_have(Decision::Reject) || counted + 1 >= group.delivery_limit;
-    let is_clean = ledger.is_clean(&job.tp);
+    let is_doubtful = ledger.logs.is_doubtful(&job.tp, offset);
     if has_letter == Some(true) {
-        (is_clean && !may_be_dead).then_some("has a letter, but was not dead")
+        // The job may have died at a lost offset, before its producer stored it again.
+        let was_doubtful = ledger
+            .of_job(group.name, job.attempt)
+            .any(|one| ledger.logs.is_doubtful(&job.tp, one.delivery.offset));
+        (!is_doubtful && !was_doubtful && !may_be_dead).then_some("has a letter, but was not dead")
     } else if may_have(Decision::Accept)
         || ledger.may_be_removed(job, offset)
-        || job.transaction.is_some() && !is_clean
-        || ledger.partitions[&job.tp].strays.contains(&job.attempt)
+        || job.transaction.is_some() && ledger.is_undecided(job, offset)
+        || is_doubtful && ledger.partitions[&job.tp].strays.contains(&job.attempt)
     {
         None
     } else if may_be_dead {
-        has_letter.map(|_| "is finished without an accept or a letter")
+        has_letter.map(|_| NO_LETTER)
     } else {
         Some("is finished, but was neither accepted nor dead")
     }

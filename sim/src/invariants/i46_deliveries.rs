@@ -2,7 +2,8 @@
 //! A group gets only records that were sent, and with `read_committed` none of an open or aborted
 //! transaction. Source: hazard 63 in hazards.md, KIP-932.
 //!
-//! Exception that correct clusters need: an unclean election moves progress back, and may lose markers.
+//! Exception that correct clusters need: an unclean election moves progress back over its doubtful offsets, and may
+//! lose the markers of undecided ones.
 
 use super::queue_ledger::{DeliveryState, QueueLedger};
 use super::{Check, named};
@@ -17,7 +18,7 @@ pub fn check_alone(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     if !(1..=limit).contains(&count) {
         return violated(format!("{one} has the delivery count {count}, and the limit is {limit}"));
     }
-    if !ledger.is_clean(&one.job.tp) {
+    if ledger.is_undecided(&one.job, one.delivery.offset) {
         return Ok(());
     }
     if one.group.read_committed && one.job.transaction.is_some_and(|it| !ledger.commits.contains(&it)) {
@@ -28,10 +29,10 @@ pub fn check_alone(ledger: &QueueLedger, one: &DeliveryState) -> Check {
 
 pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     check_alone(ledger, one)?;
-    if !ledger.is_clean(&one.job.tp) {
+    if ledger.logs.is_doubtful(&one.job.tp, one.delivery.offset) {
         return Ok(());
     }
-    let all = ledger.of_job(one.group.name, one.job.attempt);
+    let all = ledger.of_record(one);
     let limit = one.group.delivery_limit;
     let first = all.clone().map(|other| *other.epochs.start()).fold(i32::MAX, i32::min);
     let last = all.clone().map(|other| *other.epochs.end()).fold(first, i32::max);

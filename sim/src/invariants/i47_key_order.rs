@@ -6,7 +6,7 @@
 //!   A delayed record counts only if the metadata has listed it as open before the request, and the newest
 //!   leader has responded. With `read_committed`, one of a transaction counts only once it was delivered.
 //! * A new leader cannot read the key of a record that retention or compaction has removed.
-//! * An unclean election gives offsets to other records.
+//! * An unclean election gives its doubtful offsets to other records, and may abort undecided ones.
 
 use super::queue_ledger::{DeliveryState, QueueLedger};
 use super::{Check, named};
@@ -16,10 +16,14 @@ named!("I47-key-order");
 pub fn check(ledger: &QueueLedger, one: &DeliveryState) -> Check {
     let group = one.group;
     let tp = &one.job.tp;
-    let has_order = group.is_ordered && one.job.key.is_some() && ledger.is_clean(tp);
+    let has_order =
+        group.is_ordered && one.job.key.is_some() && !ledger.logs.is_doubtful(tp, one.delivery.offset);
     let Some(progress) = ledger.progress(group.name, tp).filter(|_| has_order) else { return Ok(()) };
     let earlier = ledger.partitions[tp].jobs.range(..one.delivery.offset);
     for (&offset, job) in earlier.filter(|(at, job)| job.key == one.job.key && !progress.has_passed(**at)) {
+        if ledger.is_undecided(job, offset) {
+            continue;
+        }
         let may_be_aborted = job.transaction.is_some()
             && group.read_committed
             && ledger.of_job(group.name, job.attempt).next().is_none();

@@ -47,7 +47,9 @@ impl Invariant for TwoTiers {
                     partition.ceiling
                 ));
             }
-            let lacking = ledger.tiers.first_lacking(tiered).filter(|_| partition.is_clean());
+            // The winner of an unclean election may have begun again at the remote end.
+            let lacking =
+                ledger.tiers.first_lacking(tiered).filter(|offset| !partition.may_precede_election(*offset));
             let leading = partition.agreed.as_ref().map(|agreed| Role::Leader { epoch: agreed.leader_epoch });
             for (node, seen) in partition.live().filter(|(_, seen)| !seen.view.damaged) {
                 let local = seen.view.log_start..seen.view.log_end;
@@ -79,7 +81,7 @@ impl Invariant for TwoTiers {
             let owner = ledger.tiers.partitions.iter().find(|(_, it)| Some(it.view.dir.as_str()) == dir);
             // After an unclean election, the ceiling does not bind an older leader.
             if let Some(partition) = owner.and_then(|(tp, _)| ledger.partition(tp))
-                && partition.is_clean()
+                && !partition.is_doubtful(object.offsets.end)
                 && object.offsets.end > partition.ceiling
             {
                 return violated(format!(

@@ -7,8 +7,8 @@
 //! * a lookup by time passes no record that suffices, and one for the largest timestamp no larger one;
 //! * the agreed leader epochs are those of the remote batches.
 //!
-//! An unclean election excuses the lookups of the records that it may have lost, and final errors, which name no offset. A
-//! record that may be deleted may be passed.
+//! An unclean election excuses the lookups of the records that it may have lost, and final errors that name such an
+//! offset. A record that may be deleted may be passed.
 
 use super::ledger::{Ledger, Shared};
 use super::{Check, Invariant, Observation, named};
@@ -32,7 +32,7 @@ fn check_start(ledger: &Ledger, tp: &Tp, told: i64) -> Check {
 fn is_excused(ledger: &Ledger, tp: &Tp, probe: &Probe) -> bool {
     match probe {
         Probe::ByTime { read, .. } | Probe::Largest { read, .. } => ledger.is_doubtful(tp, read.offset),
-        Probe::Refused { .. } => !ledger.is_clean(tp),
+        Probe::Refused { position, .. } => position.is_some_and(|offset| ledger.is_doubtful(tp, offset)),
     }
 }
 

@@ -121,14 +121,9 @@ impl Ledger {
         self.topic(tp).compacted
     }
 
-    /// Whether the partition has had no unclean election.
-    pub fn is_clean(&self, tp: &Tp) -> bool {
-        self.partition(tp).is_none_or(PartitionLedger::is_clean)
-    }
-
     /// Whether an unclean election may have lost the record at this offset, or given the offset to another.
     pub fn is_doubtful(&self, tp: &Tp, offset: i64) -> bool {
-        self.partition(tp).and_then(PartitionLedger::doubtful).is_some_and(|range| range.contains(&offset))
+        self.partition(tp).is_some_and(|partition| partition.is_doubtful(offset))
     }
 
     /// Whether an unclean election may have changed the record at this offset, or the outcome of its transaction. An
@@ -155,7 +150,7 @@ impl Ledger {
     }
 
     /// Updates everything from the state after a step. Unchanged parts cost only a comparison.
-    fn observe(&mut self, seen: &Observation<'_>) {
+    pub(super) fn observe(&mut self, seen: &Observation<'_>) {
         self.now.us = seen.now_us;
         self.touched.clear();
         self.see_agreed(seen);

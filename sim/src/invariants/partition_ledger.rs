@@ -19,7 +19,8 @@
 //!
 //! Either way, only some offsets are *doubtful*: from the first that the new leader may lack, up to the last that a replica
 //! had before all leaders of older epochs had stopped. All histories agree below them, and only the new one exists above.
-//! For transactions, the doubt begins at a stable end whose markers the new leader has.
+//! For transactions, the doubt begins at a stable end whose markers the new leader has. In a compacted topic, a doubtful
+//! record may have replaced the earlier records of its key, so these are void too.
 //!
 //! Retention may raise the log start of a replica only if it still has as many bytes as the topic must keep.
 //! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
@@ -82,6 +83,8 @@ pub struct UncleanElection {
     pub settled: Option<Moment>,
     /// Acknowledged records below this offset stay binding.
     pub kept: i64,
+    /// Number of unclean elections so far.
+    pub count: i64,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -133,7 +136,7 @@ pub struct PartitionLedger {
 
 impl PartitionLedger {
     /// Whether the partition has had no unclean election.
-    pub fn is_clean(&self) -> bool {
+    fn is_clean(&self) -> bool {
         self.unclean.epoch == 0
     }
 
@@ -147,6 +150,21 @@ impl PartitionLedger {
         Some(self.decided_end..self.doubtful.as_ref()?.end)
     }
 
+    /// Whether an unclean election may have lost the record at this offset, or given the offset to another.
+    pub fn is_doubtful(&self, offset: i64) -> bool {
+        self.doubtful.as_ref().is_some_and(|range| range.contains(&offset))
+    }
+
+    /// Whether the record at this offset may have been written before an unclean election had settled.
+    pub fn may_precede_election(&self, offset: i64) -> bool {
+        self.doubtful.as_ref().is_some_and(|range| offset < range.end)
+    }
+
+    /// The most records that unclean elections can have lost. Each may have used the same offsets again.
+    pub fn lost_records_max(&self) -> i64 {
+        self.doubtful.as_ref().map_or(0, |range| (range.end - 1 - range.start) * self.unclean.count)
+    }
+
     pub(super) fn see_stable_end(&mut self, end: i64) {
         if self.is_clean() {
             let highest = self.stable_ends.entry(self.ceiling).or_default();
@@ -156,12 +174,10 @@ impl PartitionLedger {
 
     /// Starts a new history, which is equal to the old one below `intact_end`.
     fn begin_history(&mut self, epoch: i32, kept: i64, intact_end: i64) {
-        self.unclean = UncleanElection { epoch, unsettled: true, settled: None, kept };
-        // Compaction may have removed any record in favour of a doubtful one.
-        let is_compacted = self.settings.is_none_or(|settings| settings.compacted);
-        let start = if is_compacted { 0 } else { intact_end };
-        let doubtful = self.doubtful.get_or_insert(start..start);
-        doubtful.start = doubtful.start.min(start);
+        let count = self.unclean.count + 1;
+        self.unclean = UncleanElection { epoch, unsettled: true, settled: None, kept, count };
+        let doubtful = self.doubtful.get_or_insert(intact_end..intact_end);
+        doubtful.start = doubtful.start.min(intact_end);
         self.decided_end = self.stable_ends.range(..=doubtful.start).map(|(_, end)| *end).max().unwrap_or(0);
     }
 
@@ -234,9 +250,13 @@ impl PartitionLedger {
         } else if is_unclean {
             let kept = self.kept_by(&agreed);
             self.begin_history(agreed.unclean_epoch, kept, kept);
-            self.known_records.retain(|offset, _| *offset < kept);
-            self.promised.retain(|offset, _| *offset < kept);
-            self.latest.clear();
+            // A topic outside the plan may be compacted by keys that the history does not have.
+            let binding_end = if self.settings.is_some() { kept } else { 0 };
+            self.known_records.retain(|offset, _| *offset < binding_end);
+            let cut = self.latest.iter().filter(|(_, last)| **last >= kept);
+            let mut keys: BTreeSet<u32> = cut.map(|(key, _)| *key).collect();
+            keys.extend(self.unplaced_keys());
+            self.void_keys(&keys);
             (self.proven, self.proof) = (0, String::new());
         }
         self.see_lost_end(&agreed, now.us, serving);
@@ -297,37 +317,49 @@ impl PartitionLedger {
 
     /// Starts a new history in which every record below `reached_end` that has a good copy stays binding.
     fn void_lost_records(&mut self, epoch: i32, reached_end: i64) {
-        let intact_end =
+        let mut intact_end =
             self.lost.first().map_or(self.ceiling, |first| self.ceiling.min(*first)).min(reached_end);
+        if self.settings.is_none_or(|settings| settings.compacted) {
+            // The leader may also use the offsets again that compaction has left empty below a lost record.
+            let leader = self.agreed.as_ref().and_then(|agreed| self.replicas.get(&agreed.leader?));
+            intact_end = intact_end.min(leader.map_or(0, |seen| seen.end_before_leading));
+        }
         self.begin_history(epoch, self.proven.min(intact_end), intact_end);
         self.known_records.retain(|offset, _| *offset < reached_end && !self.lost.contains(offset));
-        // Compaction may have removed the earlier records of a key whose last one is lost.
-        let is_gone = |last: &i64| *last >= self.deletable_below && !self.known_records.contains_key(last);
-        let mut lost_keys: BTreeSet<u32> =
-            self.latest.iter().filter(|(_, last)| is_gone(last)).map(|(key, _)| *key).collect();
+        let mut lost_keys = self.keys_without_last_record();
         if !lost_keys.is_empty() {
             // A record that no client has seen may have been lost with them.
-            lost_keys.extend(self.unplaced.iter().filter(|(_, open)| !open.is_empty()).map(|(key, _)| *key));
+            lost_keys.extend(self.unplaced_keys());
         }
-        self.latest.retain(|key, _| !lost_keys.contains(key));
-        self.known_records
-            .retain(|offset, _| self.keys.get(offset).is_none_or(|key| !lost_keys.contains(key)));
-        self.promised.retain(|offset, _| self.known_records.contains_key(offset));
+        self.void_keys(&lost_keys);
         let last = self.known_records.range(self.deletable_below..).next_back();
         self.proven = last.map_or(0, |(offset, _)| offset + 1);
         self.proof =
             format!("a client was told of offset {}, of which the faults left a good copy", self.proven - 1);
     }
 
+    fn keys_without_last_record(&self) -> BTreeSet<u32> {
+        let is_gone = |last: &i64| *last >= self.deletable_below && !self.known_records.contains_key(last);
+        self.latest.iter().filter(|(_, last)| is_gone(last)).map(|(key, _)| *key).collect()
+    }
+
+    /// The keys that may have a record at an unknown offset.
+    fn unplaced_keys(&self) -> impl Iterator<Item = u32> {
+        self.unplaced.iter().filter(|(_, open)| !open.is_empty()).map(|(key, _)| *key)
+    }
+
+    /// Forgets the records of these keys, which compaction may have removed in favour of a lost one. Only the records that
+    /// are still known stay promised.
+    fn void_keys(&mut self, keys: &BTreeSet<u32>) {
+        self.latest.retain(|key, _| !keys.contains(key));
+        self.known_records.retain(|offset, _| self.keys.get(offset).is_none_or(|key| !keys.contains(key)));
+        self.promised.retain(|offset, _| self.known_records.contains_key(offset));
+    }
+
     /// End of the acknowledged records that the leader of an unclean election keeps: those that it knew to be
     /// visible. After a second such election its knowledge may come from an abandoned history, but below what
     /// the first one kept all histories are equal.
     fn kept_by(&self, agreed: &PartitionView) -> i64 {
-        // The last record of a key may have been above that end, while compaction has removed the earlier
-        // ones below.
-        if self.settings.is_none_or(|settings| settings.compacted) {
-            return 0;
-        }
         let leader = agreed.leader.and_then(|leader| self.replicas.get(&leader));
         let visible_end =
             leader.filter(|seen| seen.live && seen.damaged_end.is_none()).map_or(0, |seen| seen.visible_end);

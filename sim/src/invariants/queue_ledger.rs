@@ -4,6 +4,7 @@
 //! its response, and in which leader epoch: from the receipt, or else from the leaders that ran meanwhile.
 
 use super::Observation;
+use super::ledger::Ledger;
 use crate::history::queues::{Decision, Delivery, GroupSettings, Job, QueueStep};
 use crate::history::{Attempt, Outcome, Tp};
 use crate::observe::{ImageView, ProgressView, Role};
@@ -122,6 +123,8 @@ pub struct QueueLedger {
     pub partitions: BTreeMap<Tp, PartitionState>,
     /// By call number.
     pub deliveries: BTreeMap<u64, DeliveryState>,
+    /// The replicas of the partitions, which bound the offsets that an unclean election may have changed.
+    pub logs: Ledger,
     calls: BTreeMap<(&'static str, Attempt), Vec<u64>>,
     opened: BTreeMap<(Arc<str>, Tp), BTreeMap<i64, OpenRecord>>,
 }
@@ -133,6 +136,7 @@ impl QueueLedger {
 
     /// Returns whether the metadata has changed.
     pub fn observe(&mut self, seen: &Observation<'_>) -> bool {
+        self.logs.observe(seen);
         for (tp, state) in &mut self.partitions {
             for replica in seen.nodes.values().filter_map(|view| view.replicas.get(tp)) {
                 state.log_start = state.log_start.max(replica.first_offset);
@@ -207,6 +211,11 @@ impl QueueLedger {
         let Some(job) = job.filter(|job| job.tp == delivery.tp).cloned() else { return };
         let group = *self.groups.iter().find(|known| known.name == group).expect("the plan has the group");
         self.place(job.attempt, delivery.offset);
+        if group.read_committed
+            && let Some(partition) = self.logs.partitions.get_mut(&job.tp)
+        {
+            partition.see_stable_end(delivery.offset + 1);
+        }
         self.calls.entry((group.name, job.attempt)).or_default().push(call);
         let mut leaders = self.partitions[&job.tp].led_until_us.iter();
         let oldest = leaders.find(|(_, until_us)| **until_us + SLACK_US >= during_us.start);
@@ -236,6 +245,29 @@ impl QueueLedger {
         self.calls.get(&(group, job)).into_iter().flatten().map(|call| &self.deliveries[call])
     }
 
+    /// All deliveries of the record of `one` to its group. After an unclean election, a retry of its producer may have
+    /// stored the same job at another offset too.
+    pub fn of_record<'a>(
+        &'a self,
+        one: &'a DeliveryState,
+    ) -> impl Iterator<Item = &'a DeliveryState> + Clone {
+        let partition = self.logs.partition(&one.job.tp);
+        self.of_job(one.group.name, one.job.attempt).filter(move |other| {
+            let first = other.delivery.offset.min(one.delivery.offset);
+            other.delivery.offset == one.delivery.offset
+                || partition.is_none_or(|partition| !partition.may_precede_election(first))
+        })
+    }
+
+    /// Whether an unclean election may have lost the job at this offset, or changed the outcome of its transaction.
+    pub fn is_undecided(&self, job: &Job, offset: i64) -> bool {
+        if job.transaction.is_some() {
+            self.logs.is_undecided(&job.tp, Some(offset))
+        } else {
+            self.logs.is_doubtful(&job.tp, offset)
+        }
+    }
+
     /// The other deliveries that are known to have the group, the partition and the leader epoch of `one`.
     pub fn beside<'a>(&'a self, one: &'a DeliveryState) -> impl Iterator<Item = &'a DeliveryState> {
         let epoch = one.epoch();
@@ -249,11 +281,6 @@ impl QueueLedger {
     /// The newest leader epoch.
     pub fn epoch(&self, tp: &Tp) -> i32 {
         self.newest.partitions.get(tp).map_or(0, |agreed| agreed.leader_epoch)
-    }
-
-    /// Whether the partition has had no unclean election.
-    pub fn is_clean(&self, tp: &Tp) -> bool {
-        self.newest.partitions.get(tp).is_none_or(|agreed| agreed.unclean_epoch == 0)
     }
 
     pub fn progress(&self, group: &str, tp: &Tp) -> Option<&ProgressView> {

@@ -89,3 +89,128 @@ impl Invariant for QueueOracle {
         i48_timely_jobs::check_times(ledger, one, &self.clocks.borrow())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::super::link_ledger::made::log;
+    use super::super::testkit::{READER, TestBench, assert_violation, tp};
+    use super::*;
+    use crate::history::Outcome;
+    use crate::history::queues::{Decision, Delivery, Job, Protocol};
+    use crate::observe::ProgressView;
+
+    const GROUP: GroupSettings = GroupSettings {
+        name: "senders",
+        lock_ms: 1_000,
+        locks_max: 2,
+        delivery_limit: 2,
+        backoff_ms: 0,
+        is_ordered: true,
+        read_committed: true,
+        has_letters: false,
+    };
+    /// Offsets below, among and above those that [`elect`] makes doubtful, and whether they are excused.
+    const OFFSETS: [(i64, bool); 3] = [(0, false), (4, true), (7, false)];
+
+    fn bench() -> (TestBench, QueueOracle) {
+        let oracle = QueueOracle::new(vec![GROUP], Vec::new());
+        let mut bench = TestBench::new(|_| Box::new(oracle.clone()));
+        bench.image.queues.insert((GROUP.name.into(), tp()), ProgressView::default());
+        (bench, oracle)
+    }
+
+    /// Lets an unclean election keep three of five records. The last of the three was delivered, so all are stable.
+    fn elect(bench: &mut TestBench) {
+        bench.commit_to(3);
+        send(bench, job(2));
+        deliver(bench, 2).unwrap();
+        bench.elect_uncleanly(3, 5);
+    }
+
+    fn job(offset: i64) -> Job {
+        Job { attempt: Attempt(offset as u64), tp: tp(), key: None, deliver_at_ms: None, transaction: None }
+    }
+
+    fn take(bench: &mut TestBench, step: QueueStep) -> Check {
+        bench.record(EventKind::Queue { session: READER, step })
+    }
+
+    fn send(bench: &mut TestBench, job: Job) {
+        take(bench, QueueStep::Send(job)).unwrap();
+    }
+
+    /// Delivers a job after all locks have ended. The time is the number of the call.
+    fn deliver(bench: &mut TestBench, offset: i64) -> Check {
+        bench.now_us += 2_000_000;
+        let call = bench.now_us;
+        let attempt = Some(job(offset).attempt);
+        let delivery = Delivery { tp: tp(), offset, attempt, count: 1, leader_epoch: Some(2) };
+        let protocol = Protocol::Http;
+        take(bench, QueueStep::Received { call, group: GROUP.name, protocol, asked_us: call, delivery })
+    }
+
+    #[track_caller]
+    fn assert_excused_only_where_doubtful(says: &str, history: fn(&mut TestBench, i64) -> Check) {
+        for (offset, is_excused) in OFFSETS {
+            let (mut bench, _) = bench();
+            elect(&mut bench);
+            let check = history(&mut bench, offset);
+            if is_excused {
+                check.unwrap();
+            } else {
+                assert_violation(check, says);
+            }
+        }
+    }
+
+    #[test]
+    fn only_the_accept_of_a_doubtful_job_may_be_forgotten() {
+        assert_excused_only_where_doubtful("was answered", |bench, offset| {
+            send(bench, job(offset));
+            deliver(bench, offset)?;
+            let call = bench.now_us;
+            let decision = Decision::Accept;
+            take(bench, QueueStep::Acknowledge { call, decision })?;
+            take(bench, QueueStep::Acknowledged { call, decision, outcome: Outcome::Acknowledged(()) })
+        });
+    }
+
+    #[test]
+    fn only_a_doubtful_job_may_exceed_the_delivery_limit() {
+        assert_excused_only_where_doubtful("was delivered 3 times", |bench, offset| {
+            send(bench, job(offset));
+            (0..3).try_for_each(|_| deliver(bench, offset))
+        });
+    }
+
+    #[test]
+    fn only_an_undecided_job_may_be_delivered_without_a_commit() {
+        assert_excused_only_where_doubtful("has not asked for a commit", |bench, offset| {
+            send(bench, Job { transaction: Some(1), ..job(offset) });
+            deliver(bench, offset)
+        });
+    }
+
+    #[test]
+    fn only_a_doubtful_job_may_be_overtaken_by_one_of_its_key() {
+        assert_excused_only_where_doubtful("has its key", |bench, offset| {
+            send(bench, Job { key: Some(7), ..job(offset) });
+            take(bench, QueueStep::Written { attempt: job(offset).attempt, offset })?;
+            send(bench, Job { key: Some(7), ..job(9) });
+            deliver(bench, 9)
+        });
+    }
+
+    #[test]
+    fn only_a_doubtful_job_may_be_skipped() {
+        for (offset, is_excused) in OFFSETS {
+            for transaction in [None, Some(1)] {
+                let (mut bench, oracle) = bench();
+                send(&mut bench, Job { transaction, ..job(offset) });
+                elect(&mut bench);
+                let logs = BTreeMap::from([(tp(), log(0..9, &[(offset, offset as u64)]))]);
+                assert_eq!(oracle.check_logs(&logs).is_ok(), is_excused);
+            }
+        }
+    }
+}

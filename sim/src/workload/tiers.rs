@@ -113,7 +113,13 @@ pub async fn probe(world: ClientWorld, bootstrap: &str, topic: &str, stop: &Sign
                 }
                 _ => !error.is_retriable(),
             };
-            is_final.then(|| Probe::Refused { why: error.to_string() })
+            let position = match error.kind() {
+                ErrorKind::OffsetOutOfRange { position, .. } | ErrorKind::Truncated { position, .. } => {
+                    Some(*position)
+                }
+                _ => None,
+            };
+            is_final.then(|| Probe::Refused { position, why: error.to_string() })
         });
         if let Some(probe) = probe {
             world.recorder.record(&world.name, EventKind::Probed { session, tp: tp_of(&tp), probe });

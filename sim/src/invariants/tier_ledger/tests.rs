@@ -4,6 +4,7 @@
 use crate::history::EventKind;
 use crate::history::tiers::{Probe, Stamp};
 use crate::invariants::batch::made;
+use crate::invariants::i06_exactly_once::ExactlyOnce;
 use crate::invariants::i08_candidates::Candidates;
 use crate::invariants::i49_two_tiers::TwoTiers;
 use crate::invariants::i50_objects::Objects;
@@ -150,7 +151,7 @@ fn answers_cover_both_tiers() {
     assert_violation(probed(Probe::ByTime { read: at(5, 9), found: None }), "has passed");
     assert_violation(probed(Probe::ByTime { read: at(5, 9), found: Some(at(0, 0)) }), "earlier time");
     assert_violation(probed(Probe::Largest { read: at(5, 9), found: Some(at(0, 0)) }), "has passed");
-    assert_violation(probed(Probe::Refused { why: String::new() }), "final error");
+    assert_violation(probed(Probe::Refused { position: None, why: String::new() }), "final error");
     put(&bucket, RUN, 4..6, 2);
     assert_violation(agree(&mut bench, 0..6), "is of leader epoch 2");
 }
@@ -198,4 +199,35 @@ fn the_backlog_and_expired_objects_must_go() {
     assert!(drained(&bench.nodes, &bucket).unwrap_err().contains("has expired"));
     bucket.remove(&bucket.record_paths()[0]);
     drained(&bench.nodes, &bucket).unwrap();
+}
+
+#[test]
+fn an_unclean_election_excuses_only_the_final_errors_about_doubtful_offsets() {
+    let (mut bench, _) = tiered(RemoteAnswers);
+    bench.elect_uncleanly(6, 8);
+    for (position, is_excused) in [(None, false), (Some(5), false), (Some(7), true), (Some(9), false)] {
+        let probe = Probe::Refused { position, why: String::new() };
+        assert_eq!(bench.record(EventKind::Probed { session: READER, tp: tp(), probe }).is_ok(), is_excused);
+    }
+}
+
+#[test]
+fn an_unclean_election_excuses_only_the_uploads_of_the_old_history() {
+    let (mut bench, bucket) = tiered(TwoTiers);
+    bench.elect_uncleanly(6, 8);
+    put(&bucket, RUN, 4..8, 1);
+    bench.step().unwrap();
+    put(&bucket, RUN, 8..9, 1);
+    assert_violation(bench.step(), "was uploaded");
+}
+
+#[test]
+fn an_unclean_leader_may_forget_only_the_sequence_numbers_of_the_old_history() {
+    for (first, is_excused) in [(5, true), (9, false)] {
+        let (mut bench, _) = tiered(ExactlyOnce::new);
+        bench.elect_uncleanly(6, 8);
+        let batches = [first, 10].map(|offset| made::batch(offset, 2, (7, 0, 0), &[b"value"]));
+        bench.log(1, batches.concat());
+        assert_eq!(bench.finish().is_ok(), is_excused);
+    }
 }
