@@ -13,7 +13,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_metadata::Partition;
 use strandline_raft::io::Connect;
 use strandline_raft::recover::{self, MetadataCopy};
 use strandline_record::BrokerId;
@@ -147,11 +146,9 @@ impl StoppedNode {
     /// Partitions for which this node was in sync, or was not, according to its copy.
     pub fn partitions(&self) -> Partitions {
         let image = &self.copy.image;
-        let in_sync =
-            |partition: &Partition| partition.isr.contains(&self.id) || partition.elr.contains(&self.id);
         let mut found = Partitions { total: image.partitions.size(), ..Partitions::default() };
         for (tp, partition) in image.partitions.iter() {
-            if in_sync(partition) {
+            if image.last_in_sync(*tp, partition).contains(&self.id) {
                 found.served += 1;
             } else if let Some(topic) = image.topics.get(&tp.topic) {
                 found.missing.entry(topic.name.to_string()).or_default().push(tp.partition.0);

@@ -349,7 +349,8 @@ fn take_over(mut image: Image, from: Position, index: u64) -> Result<Image, Reje
     for (tp, before) in partitions {
         let mut partition = (*before).clone();
         partition.leader = None;
-        partition.elr.append(&mut partition.isr);
+        partition.elr = image.last_in_sync(tp, &before);
+        partition.isr.clear();
         partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0.saturating_add(EPOCH_GAP));
         partition.unclean_epoch = partition.leader_epoch;
         partition.partition_epoch = PartitionEpoch(partition.partition_epoch.0.saturating_add(EPOCH_GAP));

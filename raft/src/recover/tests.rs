@@ -194,3 +194,30 @@ fn a_recovered_cluster_gives_transactional_ids_producer_ids_that_no_lost_copy_ha
     assert_eq!(recovered.transactions.get("t").unwrap().identity.id.0, PRODUCER_ID_GAP + 1);
     assert_eq!(recovered.check(), Ok(()));
 }
+
+#[test]
+fn a_candidate_that_left_a_sufficient_isr_does_not_lead_the_recovered_cluster() {
+    let metadata_version = MetadataVersion::V14;
+    let mut commands =
+        vec![Command::FormCluster { cluster_id: Uuid::from_u128(9), now_ms: 1, metadata_version }];
+    commands.extend((1..=3).map(register));
+    commands
+        .extend((1..=3).map(|id| Command::UnfenceBroker { id: BrokerId(id), epoch: BrokerEpoch(id + 1) }));
+    commands.push(Command::CreateTopic {
+        id: TOPIC,
+        name: "orders".into(),
+        assignments: vec![vec![BrokerId(1), BrokerId(2), BrokerId(ME)]],
+        configs: Default::default(),
+        now_ms: 2,
+    });
+    commands.push(Command::FenceBroker { id: BrokerId(ME), epoch: BrokerEpoch(ME + 1) });
+    let mut image = Image::default();
+    for (index, command) in (1..).zip(&commands) {
+        machine::apply(&mut image, index, command, &mut Default::default());
+    }
+    let tp = TopicPartition { topic: TOPIC, partition: PartitionId(0) };
+    assert_eq!(image.partition(tp).unwrap().elr, [BrokerId(ME)].into());
+
+    let recovered = take_over(image, Position { term: 1, index: 9 }, 100).unwrap();
+    assert_eq!(recovered.partition(tp).unwrap().elr, [BrokerId(1), BrokerId(2)].into());
+}

@@ -17,6 +17,15 @@ impl Image {
         self.former_members.get(&tp).is_some_and(|former| former.contains(&id))
             && self.partition(tp).is_some_and(|partition| partition.elr.contains(&id))
     }
+
+    /// The replicas that a recovery from this image may trust. The ELR counts only beside an ISR that is too small: any
+    /// other may have gone on without it.
+    pub fn last_in_sync(&self, tp: TopicPartition, partition: &Partition) -> BTreeSet<BrokerId> {
+        if partition.isr.len() >= settings(self, tp, partition).min_insync_replicas {
+            return partition.isr.clone();
+        }
+        partition.isr.union(&partition.elr).copied().collect()
+    }
 }
 
 /// Raises the leader epoch by one and elects a leader: the first replica in assignment order that is unfenced
