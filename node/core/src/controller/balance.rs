@@ -2,9 +2,11 @@
 //! while, and away from draining brokers. The number of moves at a time is bounded, so that clients are not
 //! all redirected at once.
 
-use super::{Controller, Effect, Subject, index::better_leader, propose_all};
-use strandline_metadata::{Command, Election, Image, Partition};
-use strandline_record::BrokerId;
+use super::index::{better_leader, successors};
+use super::{Controller, Effect, Subject, propose_all};
+use crate::disk::DiskHealth;
+use strandline_metadata::{Command, Election, Image};
+use strandline_record::{BrokerId, TopicPartition};
 
 impl Controller {
     pub(super) fn balance(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
@@ -24,7 +26,7 @@ impl Controller {
             let leader_drains = image.gives_up_leadership(leader);
             let to = match leader_drains {
                 // Any other replica in sync will do, so one that may not lead does not hold the drain up.
-                true => self.best_successor(leader, image, partition),
+                true => self.best_successor(leader, tp, image),
                 false => better_leader(image, partition).filter(|&to| self.may_lead(to, image)),
             };
             let Some(to) = to.filter(|&to| !self.is_better_slow(leader, to, tp, image)) else { continue };
@@ -39,12 +41,20 @@ impl Controller {
         propose_all(commands, effects);
     }
 
-    /// The replica that takes the leadership over from `leader`: of those that are in sync and may lead the one with the
-    /// best disk, of equal ones preferably one that has all idempotency keys, otherwise the first in assignment order.
-    fn best_successor(&self, leader: BrokerId, image: &Image, partition: &Partition) -> Option<BrokerId> {
-        let can_lead =
-            |to: &BrokerId| *to != leader && partition.isr.contains(to) && self.may_lead(*to, image);
-        let able = partition.replicas.iter().copied().filter(can_lead);
-        able.min_by_key(|to| (self.sessions.disk(*to), self.sessions.lacks_keys(*to)))
+    /// The replica that takes over from a `leader` that gives up leadership; of equal ones, the first in assignment order.
+    fn best_successor(&self, leader: BrokerId, tp: TopicPartition, image: &Image) -> Option<BrokerId> {
+        let successors = successors(image, image.partition(tp)?, leader);
+        let able = successors.filter(|to| *to != leader && self.is_able_to_lead(*to, image));
+        able.min_by_key(|to| self.rank_as_successor(*to, tp, image))
+    }
+
+    /// Orders the replicas that could take a partition over. The least is the best.
+    pub(super) fn rank_as_successor(
+        &self,
+        id: BrokerId,
+        tp: TopicPartition,
+        image: &Image,
+    ) -> (bool, bool, DiskHealth) {
+        (self.is_unready(id, tp, image), image.lacking_listener.contains(&id), self.sessions.disk(id))
     }
 }

@@ -208,16 +208,25 @@ fn may_need_others(image: &Image, tp: TopicPartition, partition: &Partition) -> 
 /// up its leadership.
 pub(super) fn better_leader(image: &Image, partition: &Partition) -> Option<BrokerId> {
     let leader = partition.leader?;
-    let can = |&&id: &&BrokerId| {
-        partition.isr.contains(&id)
-            && image.broker(id).is_some_and(|b| !b.fenced)
-            && !image.gives_up_leadership(id)
-    };
-    let best = *partition.replicas.iter().find(can)?;
+    let best = successors(image, partition, leader).next()?;
     let leader_drains = image.gives_up_leadership(leader);
     // While replicas move, the preferred one may be about to leave.
     let preferred = partition.replicas.first() == Some(&best) && partition.reassignment.is_none();
     (best != leader && (preferred || leader_drains)).then_some(best)
+}
+
+/// The replicas that may lead in place of `leader`, in assignment order. A broker that lacks a listener is among them
+/// only if `leader` is on standby, because that drain would never end otherwise.
+pub(super) fn successors(
+    image: &Image,
+    partition: &Partition,
+    leader: BrokerId,
+) -> impl Iterator<Item = BrokerId> {
+    let must_leave = image.standby.contains(&leader);
+    partition.replicas.iter().copied().filter(move |&id| {
+        let declines = if must_leave { image.refuses_leadership(id) } else { image.gives_up_leadership(id) };
+        !declines && partition.isr.contains(&id) && image.broker(id).is_some_and(|broker| !broker.fenced)
+    })
 }
 
 fn set(class: &mut BTreeSet<TopicPartition>, tp: TopicPartition, member: bool) {

@@ -54,8 +54,11 @@ impl Controller {
         if poor.is_empty() {
             return;
         }
-        let disks =
-            image.brokers.keys().filter(|id| self.may_lead(**id, image)).map(|id| self.sessions.disk(*id));
+        let disks = image
+            .brokers
+            .keys()
+            .filter(|id| self.is_able_to_lead(**id, image))
+            .map(|id| self.sessions.disk(*id));
         let Some(best) = disks.min() else { return };
         for id in poor {
             let disk = self.sessions.disk(id);
@@ -107,6 +110,8 @@ impl Controller {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> bool {
+        // A successor that only some clients reach is better than a leader that serves none.
+        let serves_nobody = !self.sessions.disk(id).accepts_records();
         let mut can_move = false;
         let mut commands = vec![];
         for tp in self.index.led_by(id) {
@@ -118,10 +123,15 @@ impl Controller {
                     self.sessions.disk(**to) < health && !refuses
                 });
                 let better = better && !self.is_better_slow(id, **to, tp, image);
-                **to != id && better && partition.isr.contains(to) && self.may_lead(**to, image)
+                let is_fit = if serves_nobody {
+                    self.is_able_to_lead(**to, image)
+                } else {
+                    self.may_lead(**to, image)
+                };
+                **to != id && better && partition.isr.contains(to) && is_fit
             };
             // Of equal brokers the first in assignment order.
-            let rank = |to: &&BrokerId| (self.is_unready(**to, tp, image), self.sessions.disk(**to));
+            let rank = |to: &&BrokerId| self.rank_as_successor(**to, tp, image);
             let best = partition.replicas.iter().filter(can_lead).min_by_key(rank);
             let Some(&to) = best else { continue };
             can_move = true;

@@ -111,3 +111,15 @@ fn a_person_can_move_a_partition_to_a_broker_without_the_listener() {
     led.carry_on(30_000);
     assert_eq!(led.cluster.partition(0).replicas, ids(&[3]));
 }
+
+#[test]
+fn a_drain_of_leaders_uses_a_broker_without_the_listener_as_the_last_resort() {
+    let mut cluster = listening(MetadataVersion::V14, &[KAFKA, KAFKA, NONE, NONE]);
+    cluster.topic(&[&[1, 3, 2], &[1, 3, 4]], &[]);
+    let mut led = led(cluster);
+    led.agree(Command::SetStandby { id: id(1), standby: true });
+    led.carry_on(30_000);
+    assert_eq!(led.cluster.partition(0).leader, Some(id(2)));
+    assert_eq!(led.cluster.partition(1).leader, Some(id(3)));
+    assert_eq!(coordinators(&led.cluster), [1, 2]);
+}

@@ -21,7 +21,6 @@ pub(super) fn update(image: &mut Image, command: &Command, delta: &mut Delta) {
             | Command::UnregisterBroker { .. }
             | Command::SetListeners { .. }
             | Command::SetDraining { .. }
-            | Command::SetStandby { .. }
             | Command::SetMetadataVersion { .. }
     );
     if !may_change || image.metadata_version < LACKING_LISTENERS_SINCE {
@@ -29,7 +28,7 @@ pub(super) fn update(image: &mut Image, command: &Command, delta: &mut Delta) {
     }
     // A broker that is down counts, so that a restart changes nothing.
     let mut working: Vec<&Broker> = image.brokers.values().map(|broker| &**broker).collect();
-    working.retain(|broker| !broker.draining && !image.standby.contains(&broker.id));
+    working.retain(|broker| !broker.draining);
     // HTTP is missing here because any gateway serves any request.
     let mut lacking = find_lacking(image, &working, ListenerProtocol::Grpc);
     lacking.extend(find_lacking(image, &working, ListenerProtocol::Kafka));
