@@ -475,6 +475,10 @@ fn encode(
     partitions: &[(TopicKey, PartitionAnswer)],
     throttled: Duration,
 ) -> Answer {
+    // A session leaves out the partitions that are served and have no news.
+    if code == NONE && session != 0 && partitions.is_empty() {
+        call.connection.referrals.note_codes([NONE]);
+    }
     call.connection.referrals.note_codes(partitions.iter().map(|(_, partition)| partition.code));
     let leaders = partitions.iter().filter_map(|(_, partition)| partition.leader);
     let endpoints: BTreeMap<i32, Node> = leaders
