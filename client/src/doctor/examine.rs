@@ -210,7 +210,7 @@ fn node(facts: &Facts, broker: &Broker, status: Option<&NodeStatus>, findings: &
             findings,
             &NO_REPORT,
             vec![id],
-            format!("node {id} serves, but gives no report{reason}"),
+            format!("node {id} is in service, but gives no report{reason}"),
             "Upgrade the node if it runs an older release. Otherwise check the network to its peer address",
         ),
         _ => {}

@@ -54,7 +54,7 @@ pub struct Verdict {
     pub lost_records: Vec<TopicPartition>,
     /// The replicas that are copying damaged offsets again, whether they are in sync or not.
     pub incomplete: BTreeMap<TopicPartition, Vec<u64>>,
-    /// The effects of losing each node now; empty if the nodes could not be asked.
+    /// The effects of losing each node now; empty if the nodes could not be asked, or some partitions not described.
     pub node_losses: BTreeMap<u64, StopCheck>,
     /// The same for each rack.
     pub rack_losses: BTreeMap<String, StopCheck>,
@@ -110,6 +110,12 @@ impl Verdict {
     /// Whether every node works, every client is served, and every partition has all its replicas whole.
     pub fn is_healthy(&self) -> bool {
         self.reasons().is_empty()
+    }
+
+    /// Whether a question failed for another reason than the user's permissions or the nodes' release, so that a fault
+    /// may be missing. [`Verdict::skipped`] names it.
+    pub fn is_uncertain(&self) -> bool {
+        self.is_uncertain
     }
 
     /// Says in words why the cluster is not healthy; empty if it is.
@@ -209,7 +215,7 @@ impl Verdict {
                 self.unserved.push(Unserved { node: broker.id, cause, partitions: Vec::new(), groups });
             }
         }
-        if self.nodes.is_empty() {
+        if self.nodes.is_empty() || self.hidden_partitions > 0 {
             return;
         }
         for broker in &self.status.brokers {

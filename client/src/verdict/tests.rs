@@ -176,6 +176,7 @@ fn partitions_that_the_user_may_not_describe_count_by_the_metadata() {
         survey.status.under_replicated = 2;
     });
     assert_eq!(verdict.reasons(), ["2 partitions under-replicated"]);
+    assert!(verdict.node_losses.is_empty(), "a hidden partition may need any node");
     assert!(judged(|survey| survey.status.partitions = 4).is_healthy());
 }
 

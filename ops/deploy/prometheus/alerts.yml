@@ -28,10 +28,10 @@ groups:
         annotations:
           finding: no-majority
           summary: "No majority: the cluster has no metadata leader"
-          description: "Start nodes until a majority of the voters runs, or repair the network between them. Until then, partitions that have a leader continue, but no failed leader is replaced and nothing can be changed."
+          description: "Start nodes until a majority of the voters runs, or repair the network between them. Until then, replicated partitions refuse writes, no failed leader is replaced and nothing can be changed."
 
       - alert: StrandlineOfflinePartitions
-        expr: max by (namespace, strandline_cluster) (strandline_offline_partitions) > 0
+        expr: max by (namespace, strandline_cluster) (strandline_offline_partitions unless strandline_node_cut_off == 1) > 0
         for: 30s
         labels: {severity: critical}
         annotations:
@@ -41,10 +41,14 @@ groups:
 
       - alert: StrandlinePartitionsNotServed
         # A node that is cut off does not learn that others have taken over. Its partitions count only if they have not fenced it.
+        # A fenced node that is dead is not the one that is cut off.
         expr: >-
           sum by (namespace, strandline_cluster) (strandline_unserved_partitions unless strandline_node_cut_off == 1) > 0
           or (sum by (namespace, strandline_cluster) (strandline_unserved_partitions) > 0
-          and sum by (namespace, strandline_cluster) (strandline_node_cut_off) > max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"}))
+          and sum by (namespace, strandline_cluster) (strandline_node_cut_off)
+          > (clamp_min(max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})
+          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}), 0)
+          or max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})))
         for: 2m
         labels: {severity: critical}
         annotations:

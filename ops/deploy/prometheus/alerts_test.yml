@@ -737,3 +737,18 @@ tests:
       - expr: ALERTS{severity="critical",alertstate="firing"}
         eval_time: 59m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlinePartitionsNotServed",alertstate="firing",severity="critical"}', value: 1}]
+
+  - name: a dead node does not hide one that is cut off, whose own counts are stale
+    interval: 15s
+    input_series:
+      - {series: 'strandline_unserved_partitions{instance="a"}', values: "2x240"}
+      - {series: 'strandline_offline_partitions{instance="a"}', values: "4x240"}
+      - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
+      - {series: 'strandline_node_cut_off{instance="b"}', values: "0x240"}
+      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "1x240"}
+      - {series: 'up{instance="b",job="strandline"}', values: "1x240"}
+      - {series: 'up{instance="c",job="strandline"}', values: "0x240"}
+    promql_expr_test:
+      - expr: ALERTS{alertname=~"StrandlinePartitionsNotServed|StrandlineOfflinePartitions",alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlinePartitionsNotServed",alertstate="firing",severity="critical"}', value: 1}]

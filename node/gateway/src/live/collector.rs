@@ -20,7 +20,7 @@ const TICK: Duration = Duration::from_secs(1);
 const DETAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two diagnoses of a cluster that does not change, and the timeout of one.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
-const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(12);
+const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Maximum number of groups, the first ones by name. If there are more than [`GROUPS_PER_SECOND`], each is
 /// queried only every few seconds.
 const MAX_GROUPS: usize = 20_000;

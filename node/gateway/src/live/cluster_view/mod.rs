@@ -417,11 +417,21 @@ impl ClusterView {
             under_replicated: self.under_replicated,
             leaderless: self.leaderless,
             reachable: self.reachable,
-            reasons: self.diagnosis.as_ref().map(|diagnosis| diagnosis.verdict.reasons()),
+            reasons: self.reasons(),
             findings,
             more_findings: more.unwrap_or(0),
             moves: self.diagnosis.as_ref().map(health::moves),
         }
+    }
+
+    /// The reasons of the last verdict. A diagnosis is slow while nodes hang, so "healthy" is withheld once a node is silent.
+    fn reasons(&self) -> Option<Vec<String>> {
+        let reasons = self.diagnosis.as_ref()?.verdict.reasons();
+        let mut contacts = self.brokers.keys().filter_map(|id| self.contacts.get(id));
+        if reasons.is_empty() && contacts.any(|contact| contact.silent.is_some()) {
+            return None;
+        }
+        Some(reasons)
     }
 
     /// Whether a partition is under-replicated. The metadata is newer than the verdict, which adds the replicas that are

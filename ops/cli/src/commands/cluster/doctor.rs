@@ -52,6 +52,9 @@ pub async fn run(args: &DoctorArgs, admin: &Admin, out: Output) -> Result<(), Fa
     let exit = match diagnosis.urgency() {
         Some(Urgency::Critical) => Exit::Critical,
         Some(Urgency::Warning) => Exit::Warning,
+        _ if diagnosis.verdict.is_uncertain() => {
+            return Err(Failure::new(Exit::Warning, "parts of the cluster could not be examined"));
+        }
         _ => return Ok(()),
     };
     Err(Failure::new(exit, format_args!("the cluster needs attention: {}", summary(&diagnosis))))

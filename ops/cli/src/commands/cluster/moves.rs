@@ -6,7 +6,7 @@ use crate::output::{Output, human_bytes};
 use crate::table::{list as ids, table};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use strandline_client::{Admin, Balancing, DiskHealth, MoveProgress};
+use strandline_client::{Admin, Balancing, Broker, DiskHealth, MoveProgress, ReplicaMove};
 
 /// Show which replicas are being copied to which nodes, and why
 ///
@@ -57,9 +57,14 @@ pub struct RebalanceArgs {
 pub async fn list(admin: &Admin, out: Output) -> Result<(), Failure> {
     let (moves, status, balancing) =
         futures::try_join!(admin.moves(), admin.cluster_status(), admin.balancing())?;
-    let down = status.brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
+    let down: BTreeSet<u64> =
+        status.brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
     out.show(&moves.iter().map(document).collect::<Vec<_>>(), || match balancing {
-        Balancing::On => page(&moves, &down),
+        Balancing::On if down.is_empty() => page(&moves, &down),
+        Balancing::On => format!(
+            "{}\nautomatic balancing waits while a node is down and not replaced",
+            page(&moves, &down)
+        ),
         _ => format!("{}\n{}", page(&moves, &down), describe(balancing)),
     })
 }
@@ -146,8 +151,10 @@ pub async fn rebalance(
     if args.dry_run {
         watch.changes_nothing();
     }
-    let moves = admin.rebalance(args.dry_run).await?;
-    let mut balanced = "the load is balanced; no reassignment is worth the copying".to_owned();
+    let mut moves = admin.rebalance(args.dry_run).await?;
+    add_running_moves(&mut moves, admin.moves().await?);
+    let result = result_of_balancing(&admin.cluster_status().await?.brokers);
+    let mut balanced = format!("{result}; no reassignment is worth the copying");
     if moves.is_empty() && !out.json {
         balanced += &full_disks(admin).await;
     }
@@ -164,9 +171,30 @@ pub async fn rebalance(
     );
     let done = match moves.len() {
         0 => balanced,
-        some => format!("the load is balanced after {}", count(some, "move")),
+        some => format!("{result} after {}", count(some, "move")),
     };
     finish(out, admin, &moves, Goal::These, args.no_wait, &done).await
+}
+
+/// Adds the moves that automatic balancing has begun. A plan counts on them, but does not list them.
+fn add_running_moves(planned: &mut Vec<ReplicaMove>, running: Vec<MoveProgress>) {
+    let listed: BTreeSet<_> = planned.iter().map(|change| change.partition.clone()).collect();
+    for progress in running {
+        let is_balancing = matches!(&*progress.rule, "racks" | "disk" | "leaders" | "load");
+        if is_balancing && !listed.contains(&progress.change.partition) {
+            planned.push(progress.change);
+        }
+    }
+}
+
+/// Says what a plan achieves. It leaves the partitions of a node that is down where they are.
+fn result_of_balancing(brokers: &[Broker]) -> String {
+    let down: Vec<u64> =
+        brokers.iter().filter(|broker| broker.fenced && !broker.draining).map(|broker| broker.id).collect();
+    if down.is_empty() {
+        return "the load is balanced".to_owned();
+    }
+    format!("node {} is down, so only the partitions without a replica there are balanced", ids(&down))
 }
 
 /// Says which disks need space although no move can relieve them.

@@ -122,24 +122,25 @@ pub async fn run(args: &StatusArgs, admin: &Admin, out: Output) -> Result<(), Fa
 async fn wait(limit: Duration, admin: &Admin, out: Output) -> Result<Verdict, Failure> {
     let deadline = Instant::now() + limit;
     let mut steps = Steps::new(out);
+    let mut last = None;
     loop {
         // While nodes restart, the one that is asked may be the one that is down.
         let left = deadline.saturating_duration_since(Instant::now()).max(VERDICT_TIME);
         let response = tokio::time::timeout(left, admin.verdict()).await;
         let is_late = Instant::now() >= deadline;
         let wrong = match response {
-            Ok(Ok(verdict)) if is_late || verdict.is_healthy() => {
+            Ok(Ok(verdict)) if verdict.is_healthy() => {
                 steps.end();
                 return Ok(verdict);
             }
-            Ok(Ok(verdict)) => verdict.reasons().join(", "),
+            Ok(Ok(verdict)) => last.insert(verdict).reasons().join(", "),
             Ok(Err(error)) if error.is_retriable() => error.to_string(),
             Ok(Err(error)) => return Err(error.into()),
             Err(_) => "no node responds".to_owned(),
         };
         if is_late {
             steps.end();
-            return Err(not_healthy(limit, &wrong));
+            return last.ok_or_else(|| not_healthy(limit, &wrong));
         }
         steps.show(&format!("waiting: {wrong}"), "");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -309,6 +310,9 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
 
 /// Names the nodes and racks whose loss would stop something. A cluster always needs its only rack.
 fn needed(details: &Details) -> String {
+    if details.node_losses.is_empty() {
+        return "unknown".to_owned();
+    }
     let mut names = Vec::new();
     for (id, check) in &details.node_losses {
         if !check.is_harmless() {
