@@ -43,6 +43,8 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
         document["findings"][1]["effect_of"],
         serde_json::json!({ "kind": "node-down", "nodes": [3] })
     );
+    assert_says(&cli.ok(&["cluster", "rebalance", "--dry-run"]), &["node 3 is down, so only"]);
+    assert_says(&cli.ok(&["cluster", "moves"]), &["balancing waits"]);
 }
 
 #[test]
