@@ -54,7 +54,7 @@ pub struct Verdict {
     pub lost_records: Vec<TopicPartition>,
     /// The replicas that are copying damaged offsets again, whether they are in sync or not.
     pub incomplete: BTreeMap<TopicPartition, Vec<u64>>,
-    /// The effects of losing each node now; empty if the nodes could not be asked.
+    /// The effects of losing each node now; empty if the nodes could not be asked, or some partitions not described.
     pub node_losses: BTreeMap<u64, StopCheck>,
     /// The same for each rack.
     pub rack_losses: BTreeMap<String, StopCheck>,
@@ -112,10 +112,17 @@ impl Verdict {
         self.reasons().is_empty()
     }
 
+    /// Whether a question failed for another reason than the user's permissions or the nodes' release, so that a fault
+    /// may be missing. [`Verdict::skipped`] names it.
+    pub fn is_uncertain(&self) -> bool {
+        self.is_uncertain
+    }
+
     /// Says in words why the cluster is not healthy; empty if it is.
     ///
-    /// A node without a Kafka listener is a reason only if some node has had a Kafka request since its start. Until then
-    /// no client is affected, and a rolling restart that adds the listener can wait for health after each node.
+    /// A node without a Kafka listener is a reason only if it leads or coordinates, and some node has had a Kafka request
+    /// since its start. Otherwise no client is affected, and a rolling restart that adds the listener can wait for health
+    /// after each node.
     pub fn reasons(&self) -> Vec<String> {
         let mut reasons = Vec::new();
         if !self.status.confirmed {
@@ -124,7 +131,8 @@ impl Verdict {
         let has_kafka_clients =
             self.nodes.iter().flat_map(|node| &node.report).any(|report| report.has_served_kafka);
         for unserved in &self.unserved {
-            if unserved.cause != NodeFault::NoKafkaListener || has_kafka_clients {
+            let has_work = unserved.groups || !unserved.partitions.is_empty();
+            if unserved.cause != NodeFault::NoKafkaListener || (has_work && has_kafka_clients) {
                 reasons.push(unserved.to_string());
             }
         }
@@ -201,12 +209,13 @@ impl Verdict {
         let cluster = &evidence.cluster;
         for broker in &self.status.brokers {
             if let Some(cause) = cluster.fault(broker.id) {
-                let is_slow = self.nodes.iter().any(|node| node.id == broker.id && node.slow.is_some());
-                let groups = !broker.fenced && !is_slow;
+                let node = self.nodes.iter().find(|node| node.id == broker.id);
+                let is_replaced = node.is_some_and(|node| node.slow.is_some() || node.lacks_listener);
+                let groups = !broker.fenced && !is_replaced;
                 self.unserved.push(Unserved { node: broker.id, cause, partitions: Vec::new(), groups });
             }
         }
-        if self.nodes.is_empty() {
+        if self.nodes.is_empty() || self.hidden_partitions > 0 {
             return;
         }
         for broker in &self.status.brokers {

@@ -22,6 +22,7 @@ pub(crate) fn cluster(racks: &[&str]) -> Survey {
         cordoned: false,
         standby: false,
         replacement_suspended: false,
+        lacks_listener: false,
         slow: None,
         report: Some(NodeReport::parse(v1::NodeReport::default())),
         unreachable: String::new(),
@@ -109,6 +110,20 @@ fn a_node_without_kafka_is_unhealthy_once_kafka_clients_have_come() {
 }
 
 #[test]
+fn a_node_without_kafka_is_healthy_while_others_do_its_work() {
+    for (lacking, reasons) in [(0, vec!["node 1 has no Kafka listener (1 partition affected)"]), (2, vec![])]
+    {
+        let verdict = judged(|survey| {
+            survey.status.brokers.iter_mut().for_each(|broker| broker.kafka = "h:9092".to_owned());
+            survey.status.brokers[lacking].kafka.clear();
+            survey.nodes[lacking].lacks_listener = true;
+            report(survey, 2).has_served_kafka = true;
+        });
+        assert_eq!(verdict.reasons(), reasons);
+    }
+}
+
+#[test]
 fn a_replica_that_lacks_records_is_not_whole_whatever_the_isr_says() {
     let verdict = judged(|survey| damage(survey, 3, false));
     assert_eq!(verdict.reasons(), ["1 partition under-replicated"]);
@@ -161,6 +176,7 @@ fn partitions_that_the_user_may_not_describe_count_by_the_metadata() {
         survey.status.under_replicated = 2;
     });
     assert_eq!(verdict.reasons(), ["2 partitions under-replicated"]);
+    assert!(verdict.node_losses.is_empty(), "a hidden partition may need any node");
     assert!(judged(|survey| survey.status.partitions = 4).is_healthy());
 }
 
