@@ -7,11 +7,12 @@
 //!
 //! A plan looks at every partition, so it is made only after a change, and kept. It is dropped when a node changes, and
 //! when restoration or a person moves replicas. No plan is made while a node is away and not yet replaced: the node
-//! probably only restarts, and the cluster is as even as before when it is back.
+//! probably only restarts, and the cluster is as even as before when it is back. So no plan follows its return either,
+//! unless something else has changed.
 //!
 //! The plan exists only in this controller's memory. The next controller makes its own from what the image shows.
 
-use super::ranking::usual_bytes;
+use super::ranking::{NodeState, usual_bytes};
 use super::reassignment::{self, has_begun};
 use super::rebalance::{self, PlannedMove, Scope};
 use super::restoration::Fitness;
@@ -20,7 +21,7 @@ use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::{Command, Image};
-use strandline_record::{BrokerId, TopicPartition};
+use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 
 /// Time that leaders have to report their sizes. Without all of them, the plan is postponed.
 const SURVEY_PATIENCE_MS: u64 = 5_000;
@@ -39,11 +40,13 @@ pub(super) struct Balancer {
     /// [`Index::changes`](super::index::Index::changes) as last seen.
     seen_changes: u64,
     survey: Option<Survey>,
-    /// Time of the last complete survey, and the room on each disk then.
+    /// Time of the last survey, and the room on each disk then.
     surveyed: Option<(u64, BTreeMap<BrokerId, u64>)>,
     /// Moves that the image does not show yet.
     moves: VecDeque<PlannedMove>,
     awaits_node: bool,
+    /// The nodes of the last plan, if it was empty and neither partitions nor disks have changed since.
+    balanced_nodes: Option<Vec<NodeState>>,
 }
 
 /// A question to all leaders about the sizes of their partitions.
@@ -69,7 +72,7 @@ impl Balancer {
 
     /// Whether it has nothing to do until something changes.
     pub fn is_settled(&self) -> bool {
-        let waits = self.due_ms.is_none() || self.awaits_node && self.surveyed.is_some();
+        let waits = self.due_ms.is_none() || self.awaits_node;
         waits && self.moves.is_empty()
     }
 }
@@ -95,6 +98,7 @@ impl Controller {
         }
         let later_ms = now_ms.saturating_add(self.config.balance_delay_ms);
         if self.balancer.seen_changes != self.index.changes || self.has_room_drifted(now_ms) {
+            self.balancer.balanced_nodes = None;
             self.balancer.seen_changes = self.index.changes;
             self.balancer.due_ms.get_or_insert(later_ms);
         }
@@ -105,6 +109,11 @@ impl Controller {
             .any(|node| !node.is_leaving && (!node.is_up || self.sessions.is_shutting_down(node.id)));
         let is_ordered = self.index.reassigning.iter().any(|tp| image.is_ordered(*tp));
         if is_ordered || !self.index.awaiting_restoration.is_empty() {
+            if self.balancer.surveyed.is_none() {
+                // Restoration ranks nodes by their bytes too, which a new controller does not know.
+                self.begin_survey(image, now_ms, effects);
+                self.balancer.surveyed = Some((now_ms, self.room.clone()));
+            }
             return self.balancer.start_over(later_ms);
         }
         let has_proposed = !self.balancer.awaits_node && self.propose_moves(image, copying, now_ms, commands);
@@ -114,9 +123,11 @@ impl Controller {
             self.balancer.due_ms = Some(later_ms);
             return;
         }
-        // The first survey does not wait for a node, because restoration uses the sizes too.
-        let may_survey = !self.balancer.awaits_node || self.balancer.surveyed.is_none();
-        if !may_survey || self.balancer.due_ms.is_none_or(|due_ms| now_ms < due_ms) {
+        if self.balancer.awaits_node || self.balancer.due_ms.is_none_or(|due_ms| now_ms < due_ms) {
+            return;
+        }
+        if self.balancer.balanced_nodes == Some(lasting_states(&self.conditions.nodes)) {
+            self.balancer.due_ms = None;
             return;
         }
         match &self.balancer.survey {
@@ -147,20 +158,22 @@ impl Controller {
             }
         }
         self.balancer.survey = Some(Survey { awaited, until_ms: now_ms + SURVEY_PATIENCE_MS });
+        self.balancer.balanced_nodes = None;
     }
 
     fn end_survey(&mut self, image: &Image, fitness: &Fitness, now_ms: u64) {
         self.balancer.survey = None;
         self.balancer.surveyed = Some((now_ms, self.room.clone()));
-        if self.balancer.awaits_node {
-            return;
-        }
         let space = Space::with_sizes(self.room.clone(), self.index.sizes().collect());
         let scope = Scope { moves_pinned: false, evens_leaders: self.config.balance_after_ms != u64::MAX };
         let fitness = Fitness { space, ..fitness.clone() };
         self.balancer.moves = rebalance::plan_after(image, &fitness, scope, &self.index.moved_from).into();
         if self.balancer.moves.is_empty() {
             self.index.moved_from.clear();
+            // A plan leaves out partitions that have no leader or are moving.
+            if self.index.leaderless.is_empty() && image.new_replicas.is_empty() {
+                self.balancer.balanced_nodes = Some(lasting_states(&self.conditions.nodes));
+            }
         }
         self.balancer.due_ms = None;
     }
@@ -227,4 +240,10 @@ impl Controller {
             }
         }
     }
+}
+
+/// The states of nodes, as far as a restart or the removal of a replaced node leaves them the same.
+fn lasting_states(nodes: &[NodeState]) -> Vec<NodeState> {
+    let lasting = nodes.iter().filter(|node| !node.is_leaving);
+    lasting.map(|node| NodeState { epoch: BrokerEpoch(0), ..node.clone() }).collect()
 }

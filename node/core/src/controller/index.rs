@@ -2,6 +2,7 @@
 //! partitions.
 
 use super::ranking::{Load, target_replicas};
+use super::table::PartitionTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::version::INTENDED_REPLICAS_SINCE;
@@ -10,7 +11,7 @@ use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    known: BTreeMap<TopicPartition, KnownPartition>,
+    known: PartitionTable<KnownPartition>,
     led_by: BTreeMap<BrokerId, BTreeSet<TopicPartition>>,
     /// Replicas and bytes of each broker that has any. Leaders are not counted.
     pub loads: BTreeMap<BrokerId, Load>,
@@ -43,7 +44,7 @@ struct KnownPartition {
 impl Index {
     pub fn rebuild(&mut self, image: &Image, now_ms: u64) {
         let gone: Vec<TopicPartition> =
-            self.known.keys().copied().filter(|tp| image.partition(*tp).is_none()).collect();
+            self.known.iter().map(|(tp, _)| tp).filter(|tp| image.partition(*tp).is_none()).collect();
         for tp in gone {
             self.forget(tp);
         }
@@ -59,10 +60,10 @@ impl Index {
         // The class of a partition depends on the brokers of its replicas too.
         let mut of_brokers = Vec::new();
         if !delta.brokers.is_empty() {
-            for (tp, KnownPartition { partition, .. }) in &self.known {
+            for (tp, KnownPartition { partition, .. }) in self.known.iter() {
                 let mut brokers = partition.replicas.iter().chain(partition.reassignment.iter().flatten());
-                if brokers.any(|id| delta.brokers.contains(id)) && !delta.partitions.contains(tp) {
-                    of_brokers.push(*tp);
+                if brokers.any(|id| delta.brokers.contains(id)) && !delta.partitions.contains(&tp) {
+                    of_brokers.push(tp);
                 }
             }
         }
@@ -91,20 +92,20 @@ impl Index {
 
     /// Bytes of one replica; 0 if unknown.
     pub fn size(&self, tp: TopicPartition) -> u64 {
-        self.known.get(&tp).map_or(0, |known| known.bytes)
+        self.known.get(tp).map_or(0, |known| known.bytes)
     }
 
     /// [`Index::size`] of all partitions.
     pub fn sizes(&self) -> impl Iterator<Item = (TopicPartition, u64)> + '_ {
-        self.known.iter().map(|(tp, known)| (*tp, known.bytes))
+        self.known.iter().map(|(tp, known)| (tp, known.bytes))
     }
 
     /// Records the size of a broker's log, if the broker leads the partition.
     pub fn size_reported(&mut self, id: BrokerId, tp: TopicPartition, bytes: u64) {
-        let Some(known) = self.known.get_mut(&tp).filter(|known| known.partition.leader == Some(id)) else {
+        let Some(known) = self.known.get_mut(tp) else {
             return;
         };
-        if known.bytes != bytes {
+        if known.bytes != bytes && known.partition.leader == Some(id) {
             remove_load(&mut self.loads, known);
             known.bytes = bytes;
             add_load(&mut self.loads, known);
@@ -112,7 +113,7 @@ impl Index {
     }
 
     fn forget(&mut self, tp: TopicPartition) {
-        let Some(known) = self.known.remove(&tp) else { return };
+        let Some(known) = self.known.remove(tp) else { return };
         self.set_leader(tp, known.partition.leader, None);
         remove_load(&mut self.loads, &known);
         self.changes += 1;
@@ -135,7 +136,7 @@ impl Index {
     }
 
     fn remember(&mut self, tp: TopicPartition, partition: &Arc<Partition>) {
-        let Some(known) = self.known.get_mut(&tp) else {
+        let Some(known) = self.known.get_mut(tp) else {
             let known = KnownPartition { partition: partition.clone(), bytes: 0 };
             add_load(&mut self.loads, &known);
             self.known.insert(tp, known);
@@ -205,19 +206,19 @@ fn may_need_others(image: &Image, tp: TopicPartition, partition: &Partition) -> 
 
 /// The broker that should replace the present leader, if any: the first replica in assignment order that is
 /// in the ISR, unfenced and may lead, provided that it is the preferred replica or the present leader is to give
-/// up its leadership.
+/// up its leadership. Replicas on brokers that are down or give up their leadership are never the preferred one.
 pub(super) fn better_leader(image: &Image, partition: &Partition) -> Option<BrokerId> {
     let leader = partition.leader?;
-    let can = |&&id: &&BrokerId| {
-        partition.isr.contains(&id)
-            && image.broker(id).is_some_and(|b| !b.fenced)
-            && !image.gives_up_leadership(id)
-    };
-    let best = *partition.replicas.iter().find(can)?;
-    let leader_drains = image.gives_up_leadership(leader);
+    let mut willing = partition.replicas.iter().copied().filter(|id| {
+        image.broker(*id).is_some_and(|broker| !broker.fenced) && !image.gives_up_leadership(*id)
+    });
+    if image.gives_up_leadership(leader) {
+        return willing.find(|id| partition.isr.contains(id));
+    }
+    let preferred = willing.next()?;
     // While replicas move, the preferred one may be about to leave.
-    let preferred = partition.replicas.first() == Some(&best) && partition.reassignment.is_none();
-    (best != leader && (preferred || leader_drains)).then_some(best)
+    let is_ready = partition.isr.contains(&preferred) && partition.reassignment.is_none();
+    (preferred != leader && is_ready).then_some(preferred)
 }
 
 fn set(class: &mut BTreeSet<TopicPartition>, tp: TopicPartition, member: bool) {

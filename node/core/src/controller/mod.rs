@@ -35,11 +35,13 @@ mod shutdown;
 mod slowness;
 pub mod space;
 mod succession;
+mod table;
 mod unclean;
 mod voters;
 
 pub use sessions::{Heartbeat, HeartbeatReply, HeartbeatVerdict, ProbeOutcome, ReportedDisk, StreamId};
 pub use succession::Unfit;
+pub use table::PartitionTable;
 pub use unclean::{LogEnd, LogEndReport, most_complete_replica, unclean_election_command};
 pub use voters::Membership;
 
@@ -327,9 +329,13 @@ impl Controller {
 
     /// Handles a new image that differs from the last one by `delta`.
     pub fn image(&mut self, image: &Image, delta: &Delta, now_ms: u64) -> Vec<Effect> {
-        self.sessions.image(image, now_ms);
+        // Most changes are commits of offsets, whose cost must not grow with the number of brokers.
+        if delta.full || !delta.brokers.is_empty() {
+            self.sessions.image(image, now_ms);
+            self.absences.update(image, now_ms);
+            self.room.retain(|id, _| image.broker(*id).is_some());
+        }
         self.index.update(image, delta, now_ms);
-        self.absences.update(image, now_ms);
         if concerns_replicas(delta) {
             self.next_plan_ms = self.next_plan_ms.min(self.planned_ms + self.config.plan_pause_ms);
         }

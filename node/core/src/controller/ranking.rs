@@ -22,6 +22,13 @@ use strandline_record::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicPartit
 
 /// Difference between two levels that is worth copying data for.
 pub(super) const MARGIN: f64 = 0.1;
+/// Importance of a node's number of replicas, relative to its bytes. If both counted alike, a node with a few large
+/// replicas would keep far more bytes than a node with many small ones.
+const COUNT_IMPORTANCE: f64 = 0.25;
+/// Percent of its capacity that a disk keeps free when it takes a replica for the racks or from a full disk.
+pub(super) const REPAIR_RESERVE: u64 = 10;
+/// The same for leaders and load. It is larger, so that a disk that was just relieved does not fill again.
+pub(super) const SPREAD_RESERVE: u64 = 20;
 /// Loads are relative to at least this many replicas, so that a difference of two never causes a copy.
 const USUAL_REPLICAS_MIN: f64 = 12.0;
 /// Loads are relative to at least this many bytes, so that nearly empty nodes are compared by their replicas.
@@ -123,11 +130,22 @@ pub(super) struct NewReplica<'a> {
     pub seed: u64,
 }
 
+/// A partition as the ranking has counted it.
+pub(super) struct CountedPartition<'a> {
+    pub tp: TopicPartition,
+    pub partition: &'a Partition,
+    /// The nodes of its [`target_replicas`].
+    pub replicas: &'a [NodeIndex],
+    pub bytes: u64,
+}
+
 /// The nodes and their loads, including the changes that a plan has made so far.
 #[derive(Debug)]
 pub(super) struct Ranking<'a> {
     image: &'a Image,
     nodes: Vec<Node>,
+    /// The ids of `nodes`, close together for a fast search.
+    ids: Vec<BrokerId>,
     /// Shares by [`NodeIndex`]. A topic is counted when it is first needed, which is before its first change.
     topics: BTreeMap<TopicId, Vec<TopicLoad>>,
     usual_replicas: f64,
@@ -137,12 +155,27 @@ pub(super) struct Ranking<'a> {
 impl<'a> Ranking<'a> {
     /// Counts the replicas of all partitions.
     pub fn new(image: &'a Image, states: Vec<NodeState>, space: &Space) -> Self {
+        Ranking::visiting(image, states, space, &mut |_, _| {})
+    }
+
+    /// Like [`Ranking::new`], and shows each partition to `visit`. In a large cluster, a second pass over the image would
+    /// take as long as the rest of a plan.
+    pub fn visiting(
+        image: &'a Image,
+        states: Vec<NodeState>,
+        space: &Space,
+        visit: &mut dyn FnMut(&[Node], CountedPartition<'_>),
+    ) -> Self {
         let mut ranking = Ranking::without_loads(image, states);
         let mut replicas = Vec::new();
+        let mut sizes = space.sizes().peekable();
         for (&tp, partition) in image.partitions.iter() {
+            while sizes.next_if(|(sized, _)| *sized < tp).is_some() {}
+            let bytes = sizes.next_if(|(sized, _)| *sized == tp).map_or(0, |(_, bytes)| bytes);
             replicas.clear();
             replicas.extend(target_replicas(partition).iter().filter_map(|id| ranking.index(*id)));
-            ranking.add_to_nodes(space.size(tp), &replicas);
+            ranking.add_to_nodes(bytes, &replicas);
+            visit(&ranking.nodes, CountedPartition { tp, partition, replicas: &replicas, bytes });
         }
         ranking.measure(space);
         ranking
@@ -171,7 +204,8 @@ impl<'a> Ranking<'a> {
             let rack = state.rack.clone().map(|name| *racks.entry(name).or_insert(next));
             nodes.push(Node { state, rack, load: Load::default(), capacity: u64::MAX, weight: 1.0 });
         }
-        Ranking { image, nodes, topics: BTreeMap::new(), usual_replicas: 1.0, usual_bytes: 1.0 }
+        let ids = nodes.iter().map(|node| node.state.id).collect();
+        Ranking { image, nodes, ids, topics: BTreeMap::new(), usual_replicas: 1.0, usual_bytes: 1.0 }
     }
 
     /// Computes the averages and the sizes of the disks. Moves change neither.
@@ -195,11 +229,12 @@ impl<'a> Ranking<'a> {
         }
     }
 
-    /// Returns the best of `candidates` for a replica: one that is up, in the rack that the partition uses least, with a
-    /// clearly lower level, with the smallest share of the topic, and with the lowest level.
+    /// Returns the best of `candidates` for a replica: one that is up, in the rack that the partition uses least, with
+    /// ample room, with the fewest leaders of the topic if the replica will lead, with a clearly lower level, with the smallest
+    /// share of the topic, and with the lowest level.
     ///
-    /// An empty replica skips the third step. It will grow with its topic, so a topic that is spread evenly is the best
-    /// guess, also when one node is new and empty.
+    /// An empty replica skips the clearly lower level. It will grow with its topic, so a topic that is spread evenly
+    /// is the best guess, also when one node is new and empty.
     pub fn best(
         &mut self,
         replica: NewReplica<'_>,
@@ -216,8 +251,11 @@ impl<'a> Ranking<'a> {
             (
                 !node.state.is_up,
                 self.in_rack(node.rack, replica.others),
+                !self.keeps_reserve(index, replica.bytes, REPAIR_RESERVE),
+                !self.keeps_reserve(index, replica.bytes, SPREAD_RESERVE),
+                topic_leads,
                 step,
-                (topic_leads, shares[index].replicas),
+                shares[index].replicas,
                 // The bits of a positive number have its order.
                 (all_leads, level.to_bits()),
                 mix(replica.seed ^ mix(node.state.id.get())),
@@ -248,18 +286,19 @@ impl<'a> Ranking<'a> {
         };
         let of_replicas = self.replica_load(index) + half * one;
         let of_bytes = self.byte_load(index) + half * size / self.nodes[index].weight;
-        ((one * of_replicas + size * of_bytes) / (one + size)).max(0.0)
+        let count = COUNT_IMPORTANCE * one;
+        ((count * of_replicas + size * of_bytes) / (count + size)).max(0.0)
     }
 
-    /// By how much a replica of this size lowers its level when it moves.
-    pub fn gain(&self, bytes: u64, from: NodeIndex, to: NodeIndex) -> f64 {
-        self.level(from, bytes, Direction::Leaves) - self.level(to, bytes, Direction::Arrives)
-    }
-
-    /// A limit of [`Ranking::gain`] for replicas of any size.
-    pub fn most_gain(&self, from: NodeIndex, to: NodeIndex) -> f64 {
-        let of_replicas = self.replica_load(from) - self.replica_load(to) - 1.0 / self.usual_replicas;
-        of_replicas.max(self.byte_load(from) - self.byte_load(to))
+    /// The difference between the levels of two nodes, for replicas of any size.
+    pub fn slope(&self, from: NodeIndex, to: NodeIndex) -> Slope {
+        let one = 1.0 / self.usual_replicas;
+        Slope {
+            of_replicas: self.replica_load(from) - self.replica_load(to) - one,
+            of_bytes: self.byte_load(from) - self.byte_load(to),
+            loss_per_byte: (0.5 / self.nodes[from].weight + 0.5 / self.nodes[to].weight) / self.usual_bytes,
+            count_bytes: COUNT_IMPORTANCE * one * self.usual_bytes,
+        }
     }
 
     /// The sum of both parts of a node's load.
@@ -307,7 +346,7 @@ impl<'a> Ranking<'a> {
     }
 
     pub fn index(&self, id: BrokerId) -> Option<NodeIndex> {
-        self.nodes.binary_search_by_key(&id, |node| node.state.id).ok()
+        self.ids.binary_search(&id).ok()
     }
 
     pub fn indexes(&self, ids: &[BrokerId]) -> Vec<NodeIndex> {
@@ -321,19 +360,28 @@ impl<'a> Ranking<'a> {
     /// Each node's share of a topic, by [`NodeIndex`].
     pub fn topic(&mut self, topic: TopicId) -> &[TopicLoad] {
         if !self.topics.contains_key(&topic) {
-            let mut shares = vec![TopicLoad::default(); self.nodes.len()];
             let first = TopicPartition { topic, partition: PartitionId(0) };
-            for (_, partition) in self.image.partitions.range(first..).take_while(|(tp, _)| tp.topic == topic)
-            {
-                let replicas = target_replicas(partition).iter().filter_map(|id| self.index(*id));
-                if let Some(leader) = self.leader(replicas.clone()) {
-                    shares[leader].leads += 1;
-                }
-                replicas.for_each(|index| shares[index].replicas += 1);
-            }
-            self.topics.insert(topic, shares);
+            let partitions = self.image.partitions.range(first..).take_while(|(tp, _)| tp.topic == topic);
+            let lists = partitions.map(|(_, it)| target_replicas(it).iter().filter_map(|id| self.index(*id)));
+            self.topics.insert(topic, self.shares(lists));
         }
         &self.topics[&topic]
+    }
+
+    /// Counts a topic from the replicas of all its partitions, which is faster than reading them from the image.
+    pub fn count_topic<'b>(&mut self, topic: TopicId, lists: impl Iterator<Item = &'b [NodeIndex]>) {
+        self.topics.insert(topic, self.shares(lists.map(|replicas| replicas.iter().copied())));
+    }
+
+    fn shares(&self, lists: impl Iterator<Item = impl Iterator<Item = NodeIndex> + Clone>) -> Vec<TopicLoad> {
+        let mut shares = vec![TopicLoad::default(); self.nodes.len()];
+        for replicas in lists {
+            if let Some(leader) = self.leader(replicas.clone()) {
+                shares[leader].leads += 1;
+            }
+            replicas.for_each(|index| shares[index].replicas += 1);
+        }
+        shares
     }
 
     /// Counts a planned change of one partition's replicas.
@@ -368,6 +416,32 @@ impl<'a> Ranking<'a> {
             load.replicas += 1;
             load.bytes = load.bytes.saturating_add(bytes);
         }
+    }
+}
+
+/// The [`Ranking::level`] of a node that gives a replica, less that of the node that takes it. A plan computes it once for
+/// two nodes, and tries thousands of sizes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Slope {
+    of_replicas: f64,
+    of_bytes: f64,
+    /// The part of `of_bytes` that each byte has evened out halfway through its move.
+    loss_per_byte: f64,
+    /// The size of a replica that feels both parts alike.
+    count_bytes: f64,
+}
+
+impl Slope {
+    /// By how much a replica of this size lowers its level when it moves.
+    pub fn gain(&self, bytes: u64) -> f64 {
+        let bytes = bytes as f64;
+        let of_bytes = self.of_bytes - bytes * self.loss_per_byte;
+        (self.count_bytes * self.of_replicas + bytes * of_bytes) / (self.count_bytes + bytes)
+    }
+
+    /// A limit of [`Slope::gain`] for replicas of any size.
+    pub fn most_gain(&self) -> f64 {
+        self.of_replicas.max(self.of_bytes)
     }
 }
 

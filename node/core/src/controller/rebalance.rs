@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   racks     a replica that shares its rack goes to a rack that the partition uses less
-//!   disk      a disk without room gives away a tenth of its bytes
+//!   disk      a disk that is more than nine tenths full gives away a tenth of its bytes
 //!   leaders   the order of replicas changes until the leaders of each topic differ by at most one; a replica is
 //!             copied only if no order achieves that
 //!   load      replicas go from the fullest node to one whose level is lower by the margin
@@ -13,7 +13,10 @@
 //! No step undoes an earlier one, and each lowers its own cost, so a plan ends and a plan for its result is empty. Only
 //! the difference between the first and the last state is carried out: a partition moves at most once.
 
-use super::ranking::{MARGIN, NewReplica, NodeIndex, NodeState, Ranking, mix};
+use super::ranking::{
+    CountedPartition, MARGIN, NewReplica, NodeIndex, NodeState, REPAIR_RESERVE, Ranking, SPREAD_RESERVE,
+    Slope, mix,
+};
 use super::reassignment;
 use super::restoration::Fitness;
 use std::cmp::Reverse;
@@ -24,11 +27,7 @@ use strandline_metadata::version::BALANCING_SINCE;
 use strandline_metadata::{Command, Image};
 use strandline_record::{BrokerId, TopicPartition};
 
-/// Percent of its capacity that a disk keeps free when it takes a replica for the racks or from a full disk.
-const REPAIR_RESERVE: u64 = 10;
-/// The same for leaders and load. It is larger, so that a disk that was just relieved does not fill again.
-const SPREAD_RESERVE: u64 = 20;
-/// Percent of its bytes that a disk without room gives away in one plan.
+/// Percent of its bytes that a nearly full disk gives away in one plan.
 const RELIEF: u64 = 10;
 /// The sums of leaders may differ by one in this many, because each change interrupts clients.
 const LEADERS_TOLERANCE: usize = 50;
@@ -84,13 +83,13 @@ impl PlannedMove {
 }
 
 /// Returns the moves in the order in which they should be made: those that copy nothing, then by their rules. Partitions
-/// that are moving already, have no leader, or have a replica on a node that is away or being drained stay as they are.
-/// One with a lost replica only changes its order.
+/// that are moving already, have no leader, or have a replica on a node that is away stay as they are. One with a replica
+/// that is lost or being drained only changes its order.
 pub fn plan(image: &Image, fitness: &Fitness, scope: Scope) -> Vec<PlannedMove> {
     plan_after(image, fitness, scope, &BTreeMap::new())
 }
 
-/// Like [`plan`], after moves for the same cause; `moved_from` has the replicas before them. Only the racks and the disks
+/// Like [`plan`], after moves for the same cause; `moved_from` has the replicas before them. Only the racks and full disks
 /// may undo such a move, or move its replica on.
 pub(super) fn plan_after(
     image: &Image,
@@ -99,8 +98,9 @@ pub(super) fn plan_after(
     moved_from: &BTreeMap<TopicPartition, Vec<BrokerId>>,
 ) -> Vec<PlannedMove> {
     let mut plan = Plan::new(image, fitness, scope);
-    for entry in &mut plan.entries {
-        let Some(earlier) = moved_from.get(&entry.tp) else { continue };
+    for (tp, earlier) in moved_from {
+        let Ok(position) = plan.entries.binary_search_by_key(tp, |entry| entry.tp) else { continue };
+        let entry = &mut plan.entries[position];
         let earlier = plan.ranking.indexes(earlier);
         entry.moved.extend(entry.before.iter().filter(|index| !earlier.contains(index)));
         entry.moved.extend(earlier.iter().filter(|index| !entry.before.contains(index)));
@@ -144,6 +144,20 @@ type EntryIndex = usize;
 /// Nodes by their racks. Those without a rack form one group.
 type RackGroups = BTreeMap<Option<usize>, Vec<NodeIndex>>;
 
+/// The facts that rule out most moves for the load. They are apart from [`Entry`] so that they fit into the processor's cache.
+#[derive(Clone, Copy, Debug)]
+struct Offer {
+    bytes: u64,
+    /// Otherwise each replica must stay in its rack.
+    may_change_racks: bool,
+}
+
+/// The nodes of one rack that are emptier than a giver.
+struct EmptierNodes {
+    rack: Option<usize>,
+    slopes: Vec<(NodeIndex, Slope)>,
+}
+
 struct Plan<'a> {
     ranking: Ranking<'a>,
     /// In the order of the partitions.
@@ -161,33 +175,36 @@ struct Plan<'a> {
 
 impl<'a> Plan<'a> {
     fn new(image: &'a Image, fitness: &Fitness, scope: Scope) -> Self {
-        let ranking = Ranking::new(image, NodeState::of_all(image, fitness), &fitness.space);
-        let nodes = ranking.nodes();
-        let mut entries = Vec::new();
-        for (&tp, partition) in image.partitions.iter() {
-            let is_moving = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
-            if is_moving || partition.leader.is_none() || !scope.moves_pinned && image.is_pinned(tp) {
-                continue;
-            }
-            let replicas = ranking.indexes(&partition.replicas);
-            let states = replicas.iter().map(|index| &nodes[*index].state);
+        let mut entries = Vec::with_capacity(image.partitions.size());
+        let states = NodeState::of_all(image, fitness);
+        let mut ranking = Ranking::visiting(image, states, &fitness.space, &mut |nodes, counted| {
+            let CountedPartition { tp, partition, replicas, bytes } = counted;
+            let mut states = replicas.iter().map(|index| &nodes[*index].state);
             let is_away = states.clone().any(|state| !state.is_up && !state.is_leaving);
-            let is_draining = states.clone().any(|state| state.is_up && state.is_leaving);
-            if is_away || is_draining {
-                continue;
+            let is_moving = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
+            let is_pinned = !scope.moves_pinned && image.is_pinned(tp);
+            if is_away || is_moving || is_pinned || partition.leader.is_none() {
+                return;
             }
-            let may_copy = states.clone().all(|state| state.is_up);
-            let bytes = fitness.space.size(tp);
-            let before = replicas.clone();
+            let may_copy = states.all(|state| !state.is_leaving);
+            let before = replicas.to_vec();
+            let replicas = replicas.to_vec();
             entries.push(Entry { tp, bytes, before, replicas, moved: Vec::new(), may_copy, rule: None });
+        });
+        for of_topic in entries.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
+            let id = of_topic[0].tp.topic;
+            if image.topics.get(&id).is_some_and(|topic| topic.partitions as usize == of_topic.len()) {
+                ranking.count_topic(id, of_topic.iter().map(|entry| entry.replicas.as_slice()));
+            }
         }
-        let mut shuffled: Vec<(u64, EntryIndex)> =
-            (0..entries.len()).map(|it| (mix(it as u64), it)).collect();
-        shuffled.sort_unstable();
+        let nodes = ranking.nodes();
         let mut held = vec![Vec::new(); nodes.len()];
-        for (_, entry) in shuffled.into_iter().filter(|(_, entry)| entries[*entry].may_copy) {
-            for &index in entries[entry].replicas.iter().filter(|index| !nodes[**index].state.is_cordoned) {
-                held[index].push(entry);
+        for (number, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.may_copy) {
+            for &index in entry.replicas.iter().filter(|index| !nodes[**index].state.is_cordoned) {
+                // A step of the Fisher-Yates shuffle.
+                let last = held[index].len();
+                held[index].push(number);
+                held[index].swap(last, (mix(number as u64) % (last as u64 + 1)) as usize);
             }
         }
         let mut takers = RackGroups::new();
@@ -236,7 +253,7 @@ impl<'a> Plan<'a> {
     fn relieve_full_disks(&mut self) {
         for from in 0..self.held.len() {
             let node = &self.ranking.nodes()[from];
-            if !node.state.is_full {
+            if !node.state.is_full && self.ranking.keeps_reserve(from, 0, REPAIR_RESERVE) {
                 continue;
             }
             let goal = (node.load.bytes / 100 * RELIEF).max(1);
@@ -269,7 +286,13 @@ impl<'a> Plan<'a> {
     fn move_off_disk(&mut self, entry: EntryIndex, from: NodeIndex) -> bool {
         let replicas = &self.entries[entry].replicas;
         let allowed = self.takers.iter().filter(|(rack, _)| self.ranking.keeps_racks(replicas, from, **rack));
-        let candidates = allowed.flat_map(|(_, nodes)| nodes).copied().collect();
+        let mut candidates: Vec<NodeIndex> = allowed.flat_map(|(_, nodes)| nodes).copied().collect();
+        if !self.ranking.nodes()[from].state.is_full {
+            // Otherwise disks that all grow towards the limit would pass their replicas around.
+            candidates.retain(|to| {
+                self.has_room(entry, *to, SPREAD_RESERVE) && self.is_first_move(entry, from, *to)
+            });
+        }
         self.repair(entry, from, candidates, PlacementRule::Disk)
     }
 
@@ -287,8 +310,9 @@ impl<'a> Plan<'a> {
         }
         let Entry { tp, bytes, replicas, .. } = &self.entries[entry];
         let others: Vec<NodeIndex> = replicas.iter().copied().filter(|index| *index != from).collect();
+        let leads = self.leader(entry) == Some(from);
         let replica =
-            NewReplica { topic: tp.topic, bytes: *bytes, others: &others, leads: false, seed: entry as u64 };
+            NewReplica { topic: tp.topic, bytes: *bytes, others: &others, leads, seed: entry as u64 };
         let Some(to) = self.ranking.best(replica, candidates.into_iter()) else { return false };
         self.replace(entry, from, to, rule);
         true
@@ -375,7 +399,7 @@ impl<'a> Plan<'a> {
                         && self.ranking.keeps_racks(replicas, *from, nodes[to].rack)
                 });
                 let from = self.ranking.worst(replicas, *bytes, replaceable)?;
-                Some((self.ranking.gain(*bytes, from, to), entry, from))
+                Some((self.ranking.slope(from, to).gain(*bytes), entry, from))
             });
         let best = possible.take(LEADER_CHOICES).max_by(|a, b| a.0.total_cmp(&b.0));
         best.map(|(_, entry, from)| (entry, from))
@@ -416,32 +440,38 @@ impl<'a> Plan<'a> {
     // ---- load ----
 
     fn spread_load(&mut self) {
+        let offers: Vec<Offer> = self.entries.iter().map(|entry| self.offer(entry)).collect();
         // Large gains come first. Otherwise old nodes would exchange replicas while they fill a new one.
         for factor in [8.0, 4.0, 2.0, 1.0] {
-            while self.offer_each_replica(factor * MARGIN) {}
+            while self.offer_each_replica(&offers, factor * MARGIN) {}
         }
+    }
+
+    fn offer(&self, entry: &Entry) -> Offer {
+        let replicas = &entry.replicas;
+        let most_mates =
+            replicas.iter().map(|index| self.ranking.rack_mates(*index, replicas)).max().unwrap_or(0);
+        let may_change_racks =
+            self.takers.keys().any(|rack| self.ranking.in_rack(*rack, replicas) <= most_mates);
+        Offer { bytes: entry.bytes, may_change_racks }
     }
 
     /// Looks at each replica once, always at one of the fullest node, and moves it if that gains more than `margin`.
     /// Returns whether any has moved.
-    fn offer_each_replica(&mut self, margin: f64) -> bool {
+    fn offer_each_replica(&mut self, offers: &[Offer], margin: f64) -> bool {
         let before = self.steps;
         let mut unseen: Vec<Range<usize>> = self.held.iter().map(|held| 0..held.len()).collect();
         loop {
             let givers = (0..unseen.len()).filter(|index| !unseen[*index].is_empty());
             let fullest = givers.max_by_key(|index| self.ranking.total_load(*index).to_bits());
             let Some(from) = fullest else { return self.steps > before };
-            let mut emptier = self.takers.clone();
-            emptier.retain(|_, nodes| {
-                nodes.retain(|to| self.ranking.most_gain(from, *to) > margin);
-                !nodes.is_empty()
-            });
+            let emptier = self.emptier_nodes(from, margin);
             if emptier.is_empty() {
                 unseen[from] = 0..0;
             }
             for position in unseen[from].by_ref() {
                 let entry = self.held[from][position];
-                if let Some(to) = self.emptiest_taker(entry, from, &emptier, margin) {
+                if let Some(to) = self.emptiest_taker(entry, offers[entry], from, &emptier, margin) {
                     self.replace(entry, from, to, PlacementRule::Load);
                     break;
                 }
@@ -449,25 +479,39 @@ impl<'a> Plan<'a> {
         }
     }
 
+    fn emptier_nodes(&self, from: NodeIndex, margin: f64) -> Vec<EmptierNodes> {
+        let mut emptier = Vec::new();
+        for (&rack, nodes) in &self.takers {
+            let slopes = nodes.iter().map(|to| (*to, self.ranking.slope(from, *to)));
+            let slopes: Vec<_> = slopes.filter(|(_, slope)| slope.most_gain() > margin).collect();
+            if !slopes.is_empty() {
+                emptier.push(EmptierNodes { rack, slopes });
+            }
+        }
+        emptier
+    }
+
     fn emptiest_taker(
         &mut self,
         entry: EntryIndex,
+        offer: Offer,
         from: NodeIndex,
-        candidates: &RackGroups,
+        candidates: &[EmptierNodes],
         margin: f64,
     ) -> Option<NodeIndex> {
-        if !self.entries[entry].replicas.contains(&from) {
-            return None;
-        }
         let mut best = None;
         let mut best_gain = margin;
-        for (rack, nodes) in candidates {
-            if !self.ranking.keeps_racks(&self.entries[entry].replicas, from, *rack) {
+        for EmptierNodes { rack, slopes } in candidates {
+            let is_allowed = *rack == self.ranking.nodes()[from].rack
+                || offer.may_change_racks
+                    && self.ranking.keeps_racks(&self.entries[entry].replicas, from, *rack);
+            if !is_allowed {
                 continue;
             }
-            for &to in nodes {
-                let gain = self.ranking.gain(self.entries[entry].bytes, from, to);
+            for &(to, slope) in slopes {
+                let gain = slope.gain(offer.bytes);
                 if gain > best_gain
+                    && self.entries[entry].replicas.contains(&from)
                     && self.has_room(entry, to, SPREAD_RESERVE)
                     && self.is_first_move(entry, from, to)
                     && self.keeps_leaders(entry, from, to)

@@ -18,7 +18,7 @@
 
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, target_replicas};
 use super::reassignment::has_begun;
-use super::space::{ASKED_AT_ONCE, Space};
+use super::space::Space;
 use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
@@ -31,6 +31,8 @@ use strandline_record::{BrokerId, TopicPartition};
 const ROOM_GROWTH_SHARE: u64 = 16;
 /// They are also tried again after this time, if any room has grown: the partitions may have shrunk.
 const ROOM_RETRY_MS: u64 = 60_000;
+/// Most partitions whose sizes are asked for before their turn. The sizes of more would be old by then.
+const SIZES_AHEAD: usize = 64;
 
 /// The state of brokers, as far as it decides about their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -202,7 +204,7 @@ impl Controller {
         if awaiting.is_empty() {
             return;
         }
-        let nodes = self.conditions.nodes.clone();
+        let nodes = all_leading(self.conditions.nodes.clone());
         let ranking = Ranking::with_loads(image, nodes, &fitness.space, &self.index.loads);
         let mut placer = Placer::with_ranking(image, fitness, ranking);
         let mut settled = Vec::new();
@@ -238,7 +240,7 @@ impl Controller {
             let copies = target.iter().any(|id| !partition.replicas.contains(id));
             if copies && !(self.sizes.is_known(tp, now_ms) && is_counted) {
                 unknown += 1;
-                if unknown == ASKED_AT_ONCE {
+                if unknown == SIZES_AHEAD {
                     break;
                 }
                 continue;
@@ -259,6 +261,12 @@ impl Controller {
     }
 }
 
+/// Lets each first replica count as the leader: the broker that replaces it will lead, and not the second replica.
+fn all_leading(mut nodes: Vec<NodeState>) -> Vec<NodeState> {
+    nodes.iter_mut().for_each(|node| node.may_lead = true);
+    nodes
+}
+
 /// Finds brokers that take over single replicas.
 pub struct Placer<'a> {
     image: &'a Image,
@@ -273,7 +281,7 @@ pub struct Placer<'a> {
 
 impl<'a> Placer<'a> {
     pub fn new(image: &'a Image, fitness: &'a Fitness) -> Self {
-        let ranking = Ranking::new(image, NodeState::of_all(image, fitness), &fitness.space);
+        let ranking = Ranking::new(image, all_leading(NodeState::of_all(image, fitness)), &fitness.space);
         Placer::with_ranking(image, fitness, ranking)
     }
 
@@ -284,8 +292,8 @@ impl<'a> Placer<'a> {
     }
 
     /// The broker that should get a replica of a partition whose other replicas are `staying`; `None` if no broker can
-    /// take one.
-    fn next(&mut self, tp: TopicPartition, staying: &[BrokerId]) -> Option<BrokerId> {
+    /// take one. The replica `leads` if it will be the first in the list.
+    fn next(&mut self, tp: TopicPartition, staying: &[BrokerId], leads: bool) -> Option<BrokerId> {
         let others = self.ranking.indexes(staying);
         let nodes = self.ranking.nodes();
         let mut free: Vec<NodeIndex> =
@@ -305,13 +313,8 @@ impl<'a> Placer<'a> {
         if let Some(node) = present {
             return Some(node.state.id);
         }
-        let replica = NewReplica {
-            topic: tp.topic,
-            bytes: self.space.size(tp),
-            others: &others,
-            leads: false,
-            seed: 0,
-        };
+        let replica =
+            NewReplica { topic: tp.topic, bytes: self.space.size(tp), others: &others, leads, seed: 0 };
         let best = self.ranking.best(replica, free.into_iter())?;
         Some(self.ranking.nodes()[best].state.id)
     }
@@ -321,7 +324,7 @@ impl<'a> Placer<'a> {
         let mut takers =
             self.image.brokers.keys().filter(|id| self.image.takes_replicas(**id) && !holders.contains(id));
         let is_any_full = takers.any(|id| self.fitness.full.contains(id) || !self.space.fits(tp, *id));
-        is_any_full && self.next(tp, holders).is_none()
+        is_any_full && self.next(tp, holders, false).is_none()
     }
 
     /// Counts a planned change from `held` to `target`.
@@ -369,7 +372,7 @@ impl<'a> Placer<'a> {
                 // replace, even on a draining broker.
                 let present =
                     |&&id: &&BrokerId| !is_new(&id) && !staying.contains(&id) && !held.contains(&id);
-                let new = self.next(tp, &staying).or_else(|| match has_no_room(id) {
+                let new = self.next(tp, &staying, target.is_empty()).or_else(|| match has_no_room(id) {
                     true => partition.replicas.iter().find(present).copied(),
                     // Giving up one copy must not cost the replica that has taken the place of another.
                     false => (!leaves(id) || !is_new(id) && held.iter().any(has_no_room)).then_some(*id),
@@ -381,7 +384,7 @@ impl<'a> Placer<'a> {
             }
         }
         while missing > 0 {
-            let Some(new) = self.next(tp, &staying) else { break };
+            let Some(new) = self.next(tp, &staying, false) else { break };
             staying.push(new);
             target.push(new);
             missing -= 1;

@@ -56,6 +56,11 @@ impl Space {
         self.sizes.get(&tp).copied().unwrap_or(0)
     }
 
+    /// The known sizes, in the order of the partitions.
+    pub(super) fn sizes(&self) -> impl Iterator<Item = (TopicPartition, u64)> + '_ {
+        self.sizes.iter().map(|(tp, bytes)| (*tp, *bytes))
+    }
+
     /// Bytes that more replicas may take up on this broker; `None` if unknown.
     pub fn room(&self, id: BrokerId) -> Option<u64> {
         self.room.get(&id).copied()
@@ -81,7 +86,7 @@ const FRESH_MS: u64 = 30_000;
 /// none.
 const PATIENCE_MS: u64 = 5_000;
 /// Most partitions about which one broker is asked at a time.
-pub(super) const ASKED_AT_ONCE: usize = 500;
+const ASKED_AT_ONCE: usize = 500;
 
 /// Sizes of logs, as brokers report them to the controller.
 #[derive(Debug, Default)]

@@ -35,6 +35,12 @@ pub struct Membership {
     pub addresses: BTreeMap<BrokerId, Arc<str>>,
 }
 
+impl Membership {
+    fn contains(&self, id: BrokerId) -> bool {
+        self.learners.contains(&id) || self.voters.contains(&id)
+    }
+}
+
 #[derive(Debug)]
 pub(super) struct Voters {
     me: BrokerId,
@@ -84,13 +90,15 @@ impl Voters {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) {
-        let members = || membership.voters.iter().chain(&membership.learners).copied();
-        self.unknown.retain(|&id, _| image.broker(id).is_none() && members().any(|member| member == id));
-        for id in members().filter(|&id| image.broker(id).is_none()) {
-            self.unknown.entry(id).or_insert(now_ms);
+        self.unknown.retain(|&id, _| image.broker(id).is_none() && membership.contains(id));
+        self.registered.retain(|&id| membership.contains(id));
+        for &id in membership.voters.iter().chain(&membership.learners) {
+            if image.broker(id).is_some() {
+                self.registered.insert(id);
+            } else {
+                self.unknown.entry(id).or_insert(now_ms);
+            }
         }
-        self.registered.retain(|&id| members().any(|member| member == id));
-        self.registered.extend(members().filter(|&id| image.broker(id).is_some()));
         self.removed_by_admin.retain(|id| self.unknown.contains_key(id));
         if membership.changing || now_ms < self.next_ms {
             return;
@@ -111,7 +119,7 @@ impl Voters {
     ) -> Option<Effect> {
         let Membership { voters, learners, caught_up, .. } = membership;
         // Every registered broker follows the metadata, so it must be a member.
-        let newcomer = image.brokers.values().find(|b| !voters.contains(&b.id) && !learners.contains(&b.id));
+        let newcomer = image.brokers.values().find(|broker| !membership.contains(broker.id));
         if let Some(broker) = newcomer {
             return Some(Effect::AddLearner { id: broker.id, endpoint: broker.endpoints.peer.clone() });
         }

@@ -83,6 +83,12 @@ impl Led {
             .collect()
     }
 
+    /// The number of partitions that each of these brokers leads at the moment.
+    fn leads<const N: usize>(&self, brokers: [u64; N]) -> [usize; N] {
+        let partitions = &self.cluster.image.partitions;
+        brokers.map(|broker| partitions.values().filter(|it| it.leader == Some(id(broker))).count())
+    }
+
     fn assert_even_and_at_rest(&mut self, topic: TopicId) {
         assert!(spread(&preferred_leaders(&self.cluster, topic)) <= 1, "{:?}", self.placement());
         let mut partitions = self.cluster.image.partitions.values();
@@ -237,4 +243,60 @@ fn a_disk_that_fills_up_is_relieved() {
     let proposed = led.live(40);
     let is_relief = |it: &Command| matches!(it, Command::Rebalance { rule: PlacementRule::Disk, .. });
     assert!(proposed.iter().any(is_relief), "{proposed:?}");
+}
+
+/// Three brokers, of which the second is next in line for all partitions that the first leads.
+fn with_one_successor() -> Led {
+    let mut cluster = formed(MetadataVersion::LATEST, "abc");
+    let lists: [&[u64]; 3] = [&[1, 2, 3], &[2, 3, 1], &[3, 1, 2]];
+    cluster.topic(&lists.repeat(4), &[("min.insync.replicas", "3")]);
+    led(cluster)
+}
+
+#[test]
+fn the_others_share_the_leaders_of_a_broker_on_standby() {
+    let mut led = with_one_successor();
+    led.agree(Command::SetStandby { id: id(1), standby: true });
+    led.live(90);
+    assert_eq!(led.leads([1, 2, 3]), [0, 6, 6]);
+}
+
+#[test]
+fn the_others_share_the_leaders_of_a_lost_broker_that_none_can_replace() {
+    let mut led = with_one_successor();
+    led.controller.set_replace_after([(id(1), 10_000)].into());
+    led.set_up(&[1], false);
+    led.live(90);
+    assert_eq!(led.leads([1, 2, 3]), [0, 6, 6]);
+}
+
+#[test]
+fn the_others_share_the_leaders_of_a_broker_whose_drain_cannot_finish() {
+    let mut cluster = formed(MetadataVersion::LATEST, "abc");
+    let list: &[u64] = &[1, 2, 3];
+    cluster.topic(&[list; 12], &[("min.insync.replicas", "3")]);
+    let mut led = led(cluster);
+    led.drain(1);
+    led.live(90);
+    assert!(led.placement().values().all(|replicas| replicas.contains(&id(1))));
+    assert_eq!(led.leads([1, 2, 3]), [0, 6, 6]);
+}
+
+#[test]
+fn a_restart_causes_no_copy_although_sizes_have_changed_a_little() {
+    let mut cluster = formed(MetadataVersion::LATEST, "abcd");
+    add_topic(&mut cluster, 200, 1, 1);
+    let mut led = led(cluster);
+    led.size = 1 << 30;
+    (1..=4).for_each(|broker| led.controller.report_room(id(broker), Some(50 << 30)));
+    led.controller.report_room(id(3), Some(6 << 30));
+    assert_eq!(led.live(60), []);
+    // A plan would now relieve this disk, but the change is too small to ask for one.
+    led.controller.report_room(id(3), Some(5 << 30));
+    led.set_up(&[1], false);
+    led.live(5);
+    led.set_up(&[1], true);
+    assert_eq!(copies(&led.live(300)), 0);
+    led.controller.report_room(id(3), Some(3 << 30));
+    assert!(copies(&led.live(40)) > 0);
 }

@@ -309,6 +309,21 @@ fn a_disk_without_room_is_relieved_even_if_the_others_are_not_much_emptier() {
     assert_eq!(replicas_moved(&plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL)), 0);
 }
 
+#[test]
+fn a_disk_is_relieved_before_it_is_full_unless_the_others_are_nearly_as_full() {
+    let mut cluster = Cluster::of(4);
+    let lists = place(&cluster.image, None, 200, 1, 7).unwrap();
+    create(&mut cluster, &lists);
+    let size = |_| 100 * MIB;
+    let held = used(&cluster, size)[&id(3)];
+    for (others_percent, expected) in [(50, 5), (85, 0)] {
+        let capacity = |broker: u64| held * 100 / if broker == 3 { 95 } else { others_percent };
+        let moves = plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
+        assert_eq!(replicas_moved(&moves), expected, "{moves:?}");
+        assert!(moves.iter().all(|change| change.rule == PlacementRule::Disk), "{moves:?}");
+    }
+}
+
 /// Processor time of this thread, which does not depend on what else the machine does.
 fn processor_time() -> Duration {
     let statistics = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux has it");
