@@ -255,7 +255,8 @@ impl Calendar {
     /// Lets an event happen, and returns the name of the topic, node or zone that it concerns.
     pub fn begin(&mut self, event: Event, cluster: &mut Cluster) -> String {
         self.interrupts_at_ms = None;
-        cluster.disks.excuse_moves();
+        // An interrupted episode leaves moves unfinished.
+        cluster.disks.traffic.excused = cluster.image().new_replicas.keys().copied().collect();
         if event != Event::ClusterForms && self.dice.one_in(4) {
             let at_ms = cluster.now_ms() + self.dice.magnitude(2 * HOUR_MS / SECOND_MS) * SECOND_MS;
             let timer = self.dice.pick(&[Timer::RestartNode, Timer::ChangeController, Timer::DeleteTopic]);
@@ -306,7 +307,6 @@ impl Calendar {
         {
             self.timers.pop_first();
             has_run = true;
-            cluster.disks.excuse_moves();
             match timer {
                 Timer::Start(id) => cluster.start(id),
                 Timer::RestartNode => drop(self.restart_node(cluster)),
@@ -539,6 +539,7 @@ impl Calendar {
         let name = self.topics[index].name.clone();
         if cluster.order(&Command::DeleteTopic { id: self.topics[index].id }) {
             self.topics.swap_remove(index);
+            cluster.disks.excuse_moves();
         }
         name
     }

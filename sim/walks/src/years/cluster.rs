@@ -47,6 +47,8 @@ pub(super) struct Node {
     pub is_leaving: bool,
     epoch: BrokerEpoch,
     clean_epoch: Option<BrokerEpoch>,
+    /// Index of the metadata when the process last ended; 0 if it never has.
+    stopped_at: u64,
     /// The session stream to the present controller.
     stream: Option<StreamId>,
     monitor: DiskMonitor,
@@ -158,6 +160,7 @@ impl Cluster {
             is_leaving: false,
             epoch: BrokerEpoch(0),
             clean_epoch: None,
+            stopped_at: 0,
             stream: None,
             monitor: DiskMonitor::new(DISK_LIMITS, disk_sample(disk_bytes, 0), self.now_ms),
         };
@@ -184,6 +187,7 @@ impl Cluster {
         if process == Process::Stopping {
             return;
         }
+        node.stopped_at = self.image.index;
         let stream = node.stream.take();
         if self.controller_id() == Some(id) {
             self.depose(None);
@@ -284,6 +288,7 @@ impl Cluster {
         }
         // The metadata does not tell the new controller which replicas have just moved.
         self.disks.excuse_moves();
+        self.disks.traffic.has_new_controller = true;
         self.has_changed = true;
     }
 
@@ -393,9 +398,8 @@ impl Cluster {
     fn carry_out(&mut self, effect: Effect) {
         match effect {
             Effect::Propose(command) => {
-                if matches!(command, Command::UnfenceBroker { .. }) {
-                    // A node's return becomes a cause only here, some steps after its start.
-                    self.disks.excuse_moves();
+                if let Command::UnfenceBroker { id, .. } = &command {
+                    self.disks.excuse_moves_since(self.nodes[id].stopped_at);
                 }
                 self.apply(&command);
                 self.last_proposal = Some(command);

@@ -6,6 +6,7 @@
 use super::SECOND_MS;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
+use strandline_core::controller::PartitionTable;
 use strandline_metadata::{Command, Delta, Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
 
@@ -42,6 +43,9 @@ pub(super) struct Traffic {
     pub excused: BTreeSet<TopicPartition>,
     /// Copies that began while a node was fenced and not being removed.
     pub copies_during_absence: u64,
+    pub has_new_controller: bool,
+    /// The partition of each copy, with the index of the metadata at its beginning.
+    pub begun: Vec<(u64, TopicPartition)>,
 }
 
 /// A copy whose source and target are both up.
@@ -54,7 +58,7 @@ struct RunningCopy {
 
 #[derive(Debug, Default)]
 pub(super) struct Disks {
-    pub logs: BTreeMap<TopicPartition, Logs>,
+    pub logs: PartitionTable<Logs>,
     pub traffic: Traffic,
     /// Bytes that have arrived, for each unfinished copy and its target.
     copies: BTreeMap<(TopicPartition, BrokerId), u64>,
@@ -76,13 +80,14 @@ impl Disks {
 
     /// Size of a node's log, complete or not; `None` if the node has none.
     pub fn log_bytes(&self, tp: TopicPartition, id: BrokerId) -> Option<u64> {
-        let logs = self.logs.get(&tp)?;
-        if logs.holders.contains(&id) { Some(logs.bytes) } else { self.copies.get(&(tp, id)).copied() }
+        let logs = self.logs.get(tp)?;
+        let is_complete = logs.leader == Some(id) || logs.holders.contains(&id);
+        if is_complete { Some(logs.bytes) } else { self.copies.get(&(tp, id)).copied() }
     }
 
     /// Sets the size of a partition's complete logs.
     pub fn resize(&mut self, tp: TopicPartition, bytes: u64) {
-        let Some(logs) = self.logs.get_mut(&tp) else { return };
+        let Some(logs) = self.logs.get_mut(tp) else { return };
         for id in &logs.holders {
             let used = self.used_bytes.entry(*id).or_default();
             *used = *used - logs.bytes + bytes;
@@ -96,22 +101,32 @@ impl Disks {
         self.traffic.excused.extend(self.copies.keys().map(|(tp, _)| *tp));
     }
 
+    /// Notes the return of a node, which could not get the copies that began after this index of the metadata.
+    pub fn excuse_moves_since(&mut self, index: u64) {
+        let begun = self.traffic.begun.iter().filter(|(began_at, _)| *began_at >= index);
+        self.traffic.excused.extend(begun.map(|(_, tp)| *tp));
+    }
+
     /// Creates and deletes logs, and begins and gives up copies, as a change of the metadata says.
     pub fn follow(&mut self, image: &Image, delta: &Delta) {
         let is_any_absent = image.brokers.values().any(|broker| broker.fenced && !broker.draining);
         for &tp in &delta.partitions {
             let Some(partition) = image.partition(tp) else {
                 self.keep_only(tp, &[]);
-                self.logs.remove(&tp);
+                self.logs.remove(tp);
                 continue;
             };
-            if self.logs.contains_key(&tp) {
+            if self.logs.get(tp).is_some() {
                 self.keep_only(tp, &partition.replicas);
             } else {
                 self.create(tp, partition);
             }
-            self.follow_replicas(tp, partition, is_any_absent);
+            self.follow_replicas(tp, partition, image.index, is_any_absent);
         }
+    }
+
+    fn logs_of(&self, tp: TopicPartition) -> &Logs {
+        self.logs.get(tp).expect("the partition has logs")
     }
 
     fn create(&mut self, tp: TopicPartition, partition: &Partition) {
@@ -131,7 +146,7 @@ impl Disks {
             let bytes = self.end_copy(tp, id);
             self.free(id, bytes);
         }
-        let Some(logs) = self.logs.get_mut(&tp) else { return };
+        let Some(logs) = self.logs.get_mut(tp) else { return };
         let dropped: Vec<BrokerId> = logs.holders.iter().copied().filter(|id| !kept.contains(id)).collect();
         if dropped.is_empty() {
             return;
@@ -147,8 +162,14 @@ impl Disks {
         }
     }
 
-    fn follow_replicas(&mut self, tp: TopicPartition, partition: &Partition, is_any_absent: bool) {
-        let logs = self.logs.get_mut(&tp).expect("the partition has logs");
+    fn follow_replicas(
+        &mut self,
+        tp: TopicPartition,
+        partition: &Partition,
+        index: u64,
+        is_any_absent: bool,
+    ) {
+        let logs = self.logs.get_mut(tp).expect("the partition has logs");
         if partition.leader.is_some() && partition.leader != logs.leader {
             logs.leader = partition.leader;
             self.traffic.leader_changes += 1;
@@ -163,6 +184,7 @@ impl Disks {
                 }
             } else if let Entry::Vacant(copy) = self.copies.entry((tp, id)) {
                 copy.insert(0);
+                self.traffic.begun.push((index, tp));
                 self.traffic.copies_during_absence += u64::from(is_any_absent);
                 *self.log_counts.entry(id).or_default() += 1;
             }
@@ -197,7 +219,7 @@ impl Disks {
         let running = routes.into_iter().map(|(tp, source, target, arrived_bytes)| RunningCopy {
             tp,
             target,
-            missing_bytes: self.logs[&tp].bytes.saturating_sub(arrived_bytes),
+            missing_bytes: self.logs_of(tp).bytes.saturating_sub(arrived_bytes),
             bytes_per_second: COPY_BYTES_PER_SECOND / sent[&source].max(received[&target]),
         });
         running.collect()
@@ -229,7 +251,7 @@ impl Disks {
 
     fn complete(&mut self, tp: TopicPartition, id: BrokerId) {
         let arrived_bytes = self.end_copy(tp, id);
-        let logs = self.logs.get_mut(&tp).expect("the partition has logs");
+        let logs = self.logs.get_mut(tp).expect("the partition has logs");
         // The partition may have shrunk during the copy.
         *self.used_bytes.entry(id).or_default() -= arrived_bytes - logs.bytes;
         let before = self.traffic.holders_before.entry(tp).or_insert_with(|| logs.holders.clone());
@@ -249,7 +271,7 @@ impl Disks {
         for tp in partitions {
             let Some(partition) = image.partition(tp) else { continue };
             let Some(requester) = partition.leader else { continue };
-            let holders = self.logs[&tp].holders.iter().filter_map(|id| image.broker(*id));
+            let holders = self.logs_of(tp).holders.iter().filter_map(|id| image.broker(*id));
             commands.push(Command::AlterPartition {
                 tp,
                 requester,

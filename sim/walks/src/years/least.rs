@@ -24,7 +24,7 @@ pub(super) fn least_bytes(census: &Census<'_>, traffic: &Traffic) -> u64 {
     let mut lost_bytes = 0;
     let mut dropped_bytes = 0;
     for (tp, old_holders) in &traffic.holders_before {
-        let Some(logs) = census.cluster.disks.logs.get(tp) else { continue };
+        let Some(logs) = census.cluster.disks.logs.get(*tp) else { continue };
         let old = fit_among(census, old_holders);
         let new = fit_among(census, &logs.holders);
         for node in &new {

@@ -93,9 +93,9 @@ struct Walk {
     cluster: Cluster,
     /// The findings of the present episode.
     findings: Vec<Finding>,
-    /// Whether the last episode had only a passing event, and copied nothing. After any other, the controller may have
-    /// left a small move for its next plan.
-    was_plain: bool,
+    /// Whether a new controller has looked at the cluster since its nodes or topics last changed. The first one may find a
+    /// move that its predecessor left out, because sizes had changed little or the replica had just moved.
+    is_reviewed: bool,
 }
 
 /// The way in which an episode has ended.
@@ -116,7 +116,7 @@ impl Walk {
             calendar: Calendar::new(shape),
             cluster: Cluster::new(),
             findings: Vec::new(),
-            was_plain: false,
+            is_reviewed: false,
         }
     }
 
@@ -147,9 +147,10 @@ impl Walk {
         self.findings.extend(rules::second_moves(&traffic, self.cluster.image()));
         let is_plain = entry.event.is_passing() && self.cluster.image().topics.size() == topics;
         if entry.event.is_passing() {
-            self.findings.extend(rules::needless_copies(&traffic, is_plain && self.was_plain));
+            let may_be_late = !is_plain || traffic.has_new_controller && !self.is_reviewed;
+            self.findings.extend(rules::needless_copies(&traffic, may_be_late));
         }
-        self.was_plain = is_plain && traffic.copies == 0;
+        self.is_reviewed = is_plain && (self.is_reviewed || traffic.has_new_controller);
         let least_bytes = least::least_bytes(&census, &traffic);
         assert!(
             least_bytes <= traffic.copied_bytes,
@@ -205,6 +206,7 @@ impl Walk {
                 idle_ms += now_ms - active_ms;
             }
             let has_timer_run = self.calendar.run_timers(&mut self.cluster);
+            let begun = self.cluster.disks.traffic.begun.len();
             let has_changed = self.cluster.step() || has_timer_run;
             let copying_ms = self.cluster.copying_ms();
             if has_changed || copying_ms.is_some() {
@@ -219,8 +221,10 @@ impl Walk {
             if quiet_steps >= QUIET_STEPS && timer_ms.is_none() {
                 return Ending::Rested { busy_ms: active_ms - began_ms - idle_ms };
             }
-            // After a change the controller gets another step, in which it may begin further copies.
-            let step_ms = copying_ms.filter(|_| !has_changed).unwrap_or(pause_ms).max(SECOND_MS);
+            // After a change the controller gets another step, unless it has just filled its places for copies again.
+            let has_begun_copies = self.cluster.disks.traffic.begun.len() > begun;
+            let only_copies = !has_changed || has_begun_copies && !has_timer_run;
+            let step_ms = copying_ms.filter(|_| only_copies).unwrap_or(pause_ms).max(SECOND_MS);
             self.cluster.advance(timer_ms.map_or(step_ms, |at_ms| step_ms.min(at_ms - now_ms)));
         }
     }

@@ -22,6 +22,9 @@ const LEADERS_TOLERANCE_PERCENT: u64 = 10;
 /// Smaller differences between two nodes are not worth a copy: in bytes as a share of the disk, and in replicas.
 const NOTABLE_DISK_PERCENT: u64 = 2;
 const NOTABLE_REPLICAS: u64 = 4;
+/// A copy is due if two nodes differ by its size and this share of an average node. The manual allows a margin of 10 %, and
+/// each of the two nodes may have changed by 5 % since the last plan.
+const WORTHWHILE_PERCENT: u64 = 20;
 
 /// One node, and what it holds.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +40,8 @@ pub(super) struct NodeLoad {
     pub bytes: u64,
     replicas: u64,
     pub leaders: u64,
+    /// Those of them that it does not lead in the place of a node with a full disk.
+    own_leaders: u64,
 }
 
 impl NodeLoad {
@@ -51,6 +56,8 @@ struct Row<'a> {
     partition: &'a Partition,
     bytes: u64,
     holders: &'a [BrokerId],
+    /// The leader; `None` if the preferred one has a full disk, and gets the partition back when it has room.
+    own_leader: Option<BrokerId>,
 }
 
 /// The state of all nodes and partitions at one moment.
@@ -90,17 +97,23 @@ impl<'a> Census<'a> {
                 bytes: 0,
                 replicas: 0,
                 leaders: 0,
+                own_leaders: 0,
             });
         }
-        let mut rows = Vec::with_capacity(cluster.disks.logs.len());
-        for ((&tp, partition), logs) in cluster.image().partitions.iter().zip(cluster.disks.logs.values()) {
+        let mut rows = Vec::with_capacity(cluster.image().partitions.size());
+        for ((&tp, partition), (_, logs)) in cluster.image().partitions.iter().zip(cluster.disks.logs.iter())
+        {
+            let mut replicas = partition.replicas.iter().map(|id| &nodes[positions[id.0 as usize]]);
+            let preferred = replicas.find(|node| node.is_fit);
+            let own_leader = partition.leader.filter(|_| preferred.is_some_and(|node| node.may_lead));
             for id in &logs.holders {
                 let node = &mut nodes[positions[id.0 as usize]];
                 node.bytes += logs.bytes;
                 node.replicas += 1;
                 node.leaders += u64::from(partition.leader == Some(*id));
+                node.own_leaders += u64::from(own_leader == Some(*id));
             }
-            rows.push(Row { tp, partition, bytes: logs.bytes, holders: &logs.holders });
+            rows.push(Row { tp, partition, bytes: logs.bytes, holders: &logs.holders, own_leader });
         }
         Census { cluster, nodes, positions, rows }
     }
@@ -138,16 +151,14 @@ impl<'a> Census<'a> {
         if self.nodes.iter().filter(|node| !node.is_up).count() * 2 < self.nodes.len() {
             self.check_voters(&mut findings);
             self.check_replicas(&mut findings);
+            for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
+                self.check_leaders(topic, &mut findings);
+            }
         }
-        // The partitions of a node with a full disk are led by their next replicas, however many those lead already.
-        let may_all_lead = self.nodes.iter().all(|node| node.may_lead || !node.is_fit);
         // Nothing is copied for the other rules while a node is away and has not been replaced.
         if self.nodes.iter().all(|node| node.is_up || node.replicas == 0) {
             for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
                 self.check_racks(topic, &mut findings);
-                if may_all_lead {
-                    self.check_leaders(topic, &mut findings);
-                }
             }
             self.check_disks(&mut findings);
             for peers in self.peers() {
@@ -262,7 +273,7 @@ impl<'a> Census<'a> {
 
     fn check_leaders(&self, topic: &[Row<'_>], findings: &mut Findings) {
         let mut leaders = vec![0_u64; self.positions.len()];
-        for id in topic.iter().filter_map(|row| row.partition.leader) {
+        for id in topic.iter().filter_map(|row| row.own_leader) {
             leaders[id.0 as usize] += 1;
         }
         // In each rack, the node that leads least of this topic among those that could get any of its partitions.
@@ -275,7 +286,7 @@ impl<'a> Census<'a> {
             }
         }
         for row in topic {
-            let Some(leader) = row.partition.leader.map(|id| self.node(id)) else { continue };
+            let Some(leader) = row.own_leader.map(|id| self.node(id)) else { continue };
             let led = leaders[leader.id.0 as usize];
             for other in row.holders.iter().chain(idlest.get(&leader.rack)).map(|id| self.node(*id)) {
                 let other_led = leaders[other.id.0 as usize];
@@ -292,15 +303,16 @@ impl<'a> Census<'a> {
                     });
                     break;
                 }
-                let tolerated = other.leaders + (other.leaders * LEADERS_TOLERANCE_PERCENT / 100).max(2);
-                if leader.leaders > tolerated && row.holders.contains(&other.id) {
+                let tolerated =
+                    other.own_leaders + (other.own_leaders * LEADERS_TOLERANCE_PERCENT / 100).max(2);
+                if leader.own_leaders > tolerated && row.holders.contains(&other.id) {
                     findings.add(Rule::Leaders, || {
                         format!(
                             "node {} leads {} partitions, and node {} with {} could lead {}",
                             leader.id,
-                            leader.leaders,
+                            leader.own_leaders,
                             other.id,
-                            other.leaders,
+                            other.own_leaders,
                             self.name(row)
                         )
                     });
@@ -313,13 +325,10 @@ impl<'a> Census<'a> {
     fn check_bytes(&self, peers: &[&NodeLoad], findings: &mut Findings) {
         let Some([lowest, highest]) = uneven_pair(peers, |node| node.bytes) else { return };
         let gap = highest.bytes - lowest.bytes;
-        let movable: u64 = self.movable(highest, lowest, gap / 2).map(|row| row.bytes).sum();
         let usual_bytes = self.nodes.iter().map(|node| node.bytes).sum::<u64>() / self.nodes.len() as u64;
-        let notable_bytes = (usual_bytes / 100 * 2 * TOLERANCE_PERCENT)
-            .max(lowest.disk_bytes / 100 * NOTABLE_DISK_PERCENT)
-            .max(NOTABLE_REPLICAS * highest.bytes / highest.replicas.max(1));
-        // Bytes and replicas have the same rank, so the move must not make the numbers of replicas less even.
-        if gap > notable_bytes && movable >= gap / 4 && highest.replicas > lowest.replicas {
+        let bytes_max = gap.saturating_sub(usual_bytes / 100 * WORTHWHILE_PERCENT).min(gap / 2);
+        let movable: u64 = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).sum();
+        if gap > lowest.disk_bytes / 100 * NOTABLE_DISK_PERCENT && movable >= gap / 4 {
             findings.add(Rule::Bytes, || {
                 format!(
                     "node {} holds {} in {} replicas, and node {} of its rack {} in {}",
@@ -405,8 +414,9 @@ pub(super) fn second_moves(traffic: &Traffic, image: &Image) -> Option<Finding> 
     findings.0.into_values().next()
 }
 
-/// Finds copies that a passing event has caused. Those after a node's return count only if the cluster `was_settled`.
-pub(super) fn needless_copies(traffic: &Traffic, was_settled: bool) -> Option<Finding> {
-    let copies = if was_settled { traffic.copies } else { traffic.copies_during_absence };
+/// Finds copies that a passing event has caused. Those after a node's return do not count if they `may_be_late`
+/// consequences of an earlier event.
+pub(super) fn needless_copies(traffic: &Traffic, may_be_late: bool) -> Option<Finding> {
+    let copies = if may_be_late { traffic.copies_during_absence } else { traffic.copies };
     (copies > 0).then(|| Finding::new(Rule::NoCopies, format!("{copies} copies have begun")))
 }
