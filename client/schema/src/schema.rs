@@ -210,7 +210,7 @@ impl Schema {
     }
 
     /// Like [`Schema::encode`], for the JSON that `serde_json` has written for a Rust type. This also accepts the forms
-    /// in which serde writes bytes, UUIDs, durations and enums. It refuses exact numbers that would be rounded.
+    /// in which serde writes bytes, UUIDs, durations and enums.
     ///
     /// # Errors
     ///

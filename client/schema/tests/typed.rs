@@ -33,7 +33,7 @@ struct Places<T> {
     map: BTreeMap<String, T>,
 }
 
-/// These two pass through serde's buffer, so their fields do not ask for a form.
+/// These three pass through serde's buffer, so their fields do not ask for a form.
 #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
 struct Flattened<T> {
     #[serde(flatten)]
@@ -44,6 +44,13 @@ struct Flattened<T> {
 #[serde(tag = "kind")]
 enum Tagged<T> {
     Only(T),
+}
+
+#[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+#[serde(untagged)]
+enum Either<A, B> {
+    First(A),
+    Second(B),
 }
 
 #[derive(Serialize, Deserialize, PartialEq, Debug, Clone, Copy)]
@@ -98,6 +105,7 @@ fn check<T: Data>(schema: &Schema, values: impl Strategy<Value = T>) {
             return Ok(());
         }
         assert_round_trip(schema, &Flattened { inner: places.clone() });
+        assert_round_trip(schema, &Either::<bool, _>::Second(places.clone()));
         assert_round_trip(schema, &Tagged::Only(places));
         Ok(())
     });
@@ -431,6 +439,9 @@ fn enums_mirror_the_unions_of_avro() {
     for value in [Kind::String, Kind::Number] {
         assert_round_trip(&avro_of(&json!(["null", "string"])), &One { value });
     }
+    for value in [Either::First("some text".to_owned()), Either::Second(vec![0_u8, 1])] {
+        assert_round_trip(&avro_of(&json!(["string", "bytes"])), &One { value });
+    }
     assert_round_trip(&avro_of(&json!(["int", "long", "double"])), &One { value: i64::MAX });
 }
 
@@ -495,13 +506,56 @@ fn numbers_of_other_writers_reach_decimal_types_exactly() {
 }
 
 #[test]
-fn values_that_would_come_back_altered_are_refused() {
-    let large = One { value: (1_i64 << 53) + 1 };
-    assert!(write(&avro_of(&json!("double")), &large).is_err());
-    assert!(write(&protobuf_message("double value = 1;"), &large).is_err());
-    let precise = One { value: "0.12345678901234567890123".parse::<Decimal>().unwrap() };
-    assert!(write(&protobuf_message("double value = 1;"), &precise).is_err());
+fn decimals_in_an_untagged_enum_select_their_variant_and_keep_their_digits() {
+    #[derive(Serialize, Deserialize, PartialEq, Debug, Clone)]
+    struct Prices {
+        rough: f64,
+        exact: BigDecimal,
+    }
+    let decimal = json!({"type": "bytes", "logicalType": "decimal", "precision": 10, "scale": 2});
+    let exact: BigDecimal = "19.99".parse().unwrap();
+    let schema = avro_of(&decimal);
+    assert_round_trip(&schema, &Either::<_, Value>::First(One { value: 19.99 }));
+    assert_round_trip(&schema, &Either::<_, Value>::First(One { value: exact.clone() }));
+    assert_round_trip(&schema, &Either::<Paid, _>::Second(json!({"value": 19.99})));
+    assert_round_trip(&schema, &One { value: Either::<_, String>::First(19.99) });
+    assert_round_trip(&schema, &One { value: Either::<i64, _>::Second(exact.clone()) });
+    assert_round_trip(&schema, &One { value: Either::<bool, _>::Second("19.99".to_owned()) });
+    let schema =
+        avro_record(&json!([{"name": "rough", "type": decimal}, {"name": "exact", "type": decimal}]));
+    assert_round_trip(&schema, &Either::<Paid, _>::Second(Prices { rough: 19.99, exact }));
+}
 
+#[test]
+fn a_floating_point_field_rounds_unless_that_is_refused_and_never_returns_another_integer() {
+    let mut exact = TypedOptions::default();
+    exact.exact_numbers = true;
+    for (kind, bits) in [("float", 24), ("double", 53)] {
+        for schema in [avro_of(&json!(kind)), protobuf_message(&format!("{kind} value = 1;"))] {
+            let largest = (1_i64 << bits) - 1;
+            assert_round_trip(&schema, &One { value: largest });
+            schema.encode_typed(&json!({"value": largest}).to_string(), None, exact).unwrap();
+            for value in [largest + 2, -largest - 2, 1 << 60] {
+                let json = json!({"value": value}).to_string();
+                let body = write(&schema, &One { value }).unwrap();
+                assert_eq!(body, schema.encode(&json, None).unwrap());
+                assert_eq!(schema.decode_typed(&body), Ok(One { value: value as f32 }));
+                let error = schema.decode_typed::<One<i64>>(&body).unwrap_err();
+                assert!(error.to_string().contains("rounded integer"), "{error}");
+                assert!(schema.decode_typed::<Flattened<One<i64>>>(&body).is_err());
+                let error = schema.encode_typed(&json, None, exact).unwrap_err();
+                assert!(error.to_string().contains("cannot alter"), "{error}");
+            }
+        }
+    }
+    let schema = protobuf_message("double value = 1;");
+    let third = One { value: Decimal::ONE / Decimal::from(3) };
+    assert_eq!(schema.decode_typed(&write(&schema, &third).unwrap()), Ok(One { value: 1.0 / 3.0 }));
+    assert!(schema.encode_typed(&serde_json::to_string(&third).unwrap(), None, exact).is_err());
+}
+
+#[test]
+fn a_time_that_is_too_precise_is_refused_or_truncated() {
     let schema = avro_of(&json!({"type": "int", "logicalType": "time-millis"}));
     let time = |nanos| One { value: NaiveTime::from_hms_nano_opt(8, 30, 0, nanos).unwrap() };
     let error = write(&schema, &time(123_999_999)).unwrap_err();

@@ -12,7 +12,7 @@ use super::model::{Kind, Model, Primitive, Record, Shape, Type, TypeId, Union};
 use super::{Budget, Failure, defaults, excerpt, list, number};
 use crate::DataError;
 use crate::json::{Json, MAX_DEPTH, Options};
-use crate::typed::{Spelling, is_same_number, names_branch};
+use crate::typed::{Spelling, names_branch};
 
 /// Encoding may take this many steps, and [`STEPS_PER_BYTE`] more for each byte of the JSON. A step is a value, a
 /// branch that is tried, or 16 bytes of text. Without a limit, defaults that include defaults grow exponentially.
@@ -288,16 +288,17 @@ fn scalar(this: &Type, json: &Json, source: Source, out: &mut Vec<u8>) -> Result
         }
         (Kind::Primitive(Primitive::Float), _) => {
             let value = float(json, |text| text.parse::<f32>().ok().map(f64::from));
-            out.extend((value.ok_or_else(|| wrong("a number in the range of float"))? as f32).to_le_bytes());
+            let value = value.ok_or_else(|| wrong("a number in the range of float"))? as f32;
+            if source.spelling().refuses_rounding(json, value) {
+                return Err(wrong("an integer of at most 24 bits, which a float cannot alter"));
+            }
+            out.extend(value.to_le_bytes());
         }
         (Kind::Primitive(Primitive::Double), _) => {
             let value = float(json, |text| text.parse().ok());
             let value = value.ok_or_else(|| wrong("a number in the range of double"))?;
-            let integer = json
-                .as_number()
-                .filter(|text| source.spelling().is_typed() && !text.contains(['.', 'e', 'E']));
-            if integer.is_some_and(|text| !is_same_number(text, &format!("{value:e}"))) {
-                return Err(wrong("an integer that a double holds exactly"));
+            if source.spelling().refuses_rounding(json, value) {
+                return Err(wrong("an integer of at most 53 bits, which a double cannot alter"));
             }
             out.extend(value.to_le_bytes());
         }

@@ -6,7 +6,7 @@ use super::decode::{self, Input, could_look_tagged, deeper};
 use super::logical::Logical;
 use super::model::{Kind, Model, Primitive, Record, Shape, Type, TypeId, Union};
 use super::{Budget, Failure, number};
-use crate::typed::{Branch, Member, NumberKind, Value};
+use crate::typed::{Branch, Float, Member, NumberKind, Value};
 
 /// A record may have this many values, and [`VALUES_PER_BYTE`] more for each byte of its body. Values such as `null`
 /// take no bytes in Avro, so a few bytes can announce any number of them.
@@ -138,13 +138,8 @@ fn integer(this: &Type, number: i64) -> Value<'static> {
     Value::Number(number.to_string(), NumberKind::Plain)
 }
 
-fn float(number: impl Into<f64> + std::fmt::LowerExp + Copy) -> Value<'static> {
-    let wide: f64 = number.into();
-    if wide.is_finite() {
-        Value::Number(number::java_text(number), NumberKind::Plain)
-    } else {
-        Value::NonFinite(wide)
-    }
+fn float(number: impl Float) -> Value<'static> {
+    Value::float(number, NumberKind::Plain, number::java_text)
 }
 
 fn bytes<'a>(this: &Type, bytes: &'a [u8]) -> Result<Value<'a>, String> {

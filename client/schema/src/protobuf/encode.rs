@@ -19,7 +19,7 @@ use prost_reflect::{
 use super::clashes::written;
 use super::decode::{ANY_BYTES, Form, MAX_DEPTH, is_null_type, packed_type};
 use crate::json::{Json, Options};
-use crate::typed::{Spelling, is_same_number};
+use crate::typed::Spelling;
 
 /// Indexes that replace scans of all fields of a descriptor. With them, the work is linear in the JSON.
 pub(super) struct Lookups {
@@ -355,6 +355,9 @@ fn content(rules: &Rules, kind: &Kind, json: &Json, depth: usize) -> Result<Vec<
     match kind {
         Kind::Message(descriptor) => message(rules, descriptor, json, depth + 1),
         Kind::Bytes => scalar(rules, kind, json).ok_or_else(|| mismatch("bytes in base64", json)),
+        _ if rules.spelling.is_typed() && refuses_rounding(rules.spelling, kind, json) => {
+            Err(mismatch(format_args!("a number that a {kind:?} cannot alter"), json))
+        }
         _ => scalar(rules, kind, json).ok_or_else(|| mismatch(format_args!("a value of {kind:?}"), json)),
     }
 }
@@ -378,12 +381,8 @@ fn scalar(rules: &Rules, kind: &Kind, json: &Json) -> Option<Vec<u8>> {
         Kind::Fixed64 => integer::<u64>(json)?.to_le_bytes().to_vec(),
         Kind::Sfixed32 => integer::<i32>(json)?.to_le_bytes().to_vec(),
         Kind::Sfixed64 => integer::<i64>(json)?.to_le_bytes().to_vec(),
-        Kind::Float => {
-            float::<f32>(json).filter(|number| !alters(rules, json, kind, number))?.to_le_bytes().to_vec()
-        }
-        Kind::Double => {
-            float::<f64>(json).filter(|number| !alters(rules, json, kind, number))?.to_le_bytes().to_vec()
-        }
+        Kind::Float => float::<f32>(json)?.to_le_bytes().to_vec(),
+        Kind::Double => float::<f64>(json)?.to_le_bytes().to_vec(),
         Kind::String => json.as_str()?.as_bytes().to_vec(),
         Kind::Bytes => rules.spelling.bytes(json).or_else(|| base64(json))?,
         Kind::Enum(values) => {
@@ -405,15 +404,13 @@ fn base64(json: &Json) -> Option<Vec<u8>> {
     BASE64_STANDARD_NO_PAD.decode(text).or_else(|_| BASE64_URL_SAFE_NO_PAD.decode(text)).ok()
 }
 
-/// Whether `number` is only an approximation of an exact Rust value: of a decimal, or of an integer in a `double`.
-fn alters(rules: &Rules, json: &Json, kind: &Kind, number: &impl std::fmt::LowerExp) -> bool {
-    let exact = match json {
-        _ if !rules.spelling.is_typed() => return false,
-        Json::String(text) if !matches!(text.as_str(), "NaN" | "Infinity" | "-Infinity") => text,
-        Json::Number(text) if *kind == Kind::Double && !text.contains(['.', 'e', 'E']) => text,
-        _ => return false,
-    };
-    !is_same_number(exact, &format!("{number:e}"))
+/// Whether the options refuse `json` because a field of this kind would round it.
+fn refuses_rounding(spelling: Spelling, kind: &Kind, json: &Json) -> bool {
+    match kind {
+        Kind::Float => float::<f32>(json).is_some_and(|stored| spelling.refuses_rounding(json, stored)),
+        Kind::Double => float::<f64>(json).is_some_and(|stored| spelling.refuses_rounding(json, stored)),
+        _ => false,
+    }
 }
 
 /// Reads an integer exactly, from a number or a string. `1.0` and `1e3` are integers too.

@@ -1,14 +1,13 @@
 //! Turns a record into a [`Value`]. It accepts what [`super::decode`] accepts, and has the same members.
 
 use std::collections::BTreeMap;
-use std::fmt::Debug;
 
 use prost_reflect::{Cardinality, DynamicMessage, Kind, MessageDescriptor, ReflectMessage, Value as Field};
 
 use super::clashes::written;
 use super::cost::Budget;
 use super::decode::{ANY_BYTES, Form, MAX_JSON_BYTES, check, is_null_type, key_text, packed_type, parse};
-use crate::typed::{Member, NumberKind, Value};
+use crate::typed::{Float, Member, NumberKind, Value};
 
 const NANOS_PER_SECOND: i32 = 1_000_000_000;
 
@@ -48,7 +47,7 @@ impl Builder {
             Form::Dynamic => match message.fields().next() {
                 Some((_, Field::F64(number))) if !number.is_finite() => Err(format!("a {name} is {number}")),
                 // A string would have been written as another field.
-                Some((_, Field::F64(number))) => Ok(Value::Number(format!("{number:?}"), NumberKind::Plain)),
+                Some((_, Field::F64(number))) => Ok(float(*number, NumberKind::Plain)),
                 Some((field, value)) => self.value(value, &field.kind(), depth),
                 None => Ok(Value::Null),
             },
@@ -114,8 +113,8 @@ impl Builder {
             Field::I64(number) => Value::Number(number.to_string(), NumberKind::Quotable),
             Field::U32(number) => Value::Number(number.to_string(), NumberKind::Quotable),
             Field::U64(number) => Value::Number(number.to_string(), NumberKind::Quotable),
-            Field::F32(number) => float(*number),
-            Field::F64(number) => float(*number),
+            Field::F32(number) => float(*number, NumberKind::Quotable),
+            Field::F64(number) => float(*number, NumberKind::Quotable),
             Field::String(text) => Value::Text(text.clone().into()),
             Field::Bytes(bytes) => Value::bytes(bytes.to_vec()),
             Field::EnumNumber(0) if is_null_type(kind) => Value::Null,
@@ -144,13 +143,8 @@ impl Builder {
     }
 }
 
-fn float(number: impl Into<f64> + Debug + Copy) -> Value<'static> {
-    let wide: f64 = number.into();
-    if wide.is_finite() {
-        Value::Number(format!("{number:?}"), NumberKind::Quotable)
-    } else {
-        Value::NonFinite(wide)
-    }
+fn float(number: impl Float, kind: NumberKind) -> Value<'static> {
+    Value::float(number, kind, |number| format!("{number:?}"))
 }
 
 fn duration(message: &DynamicMessage, text: String) -> Value<'static> {

@@ -5,7 +5,8 @@
 //! such errors; the last attempts therefore change the forms of all values at once ([`Style`]).
 //!
 //! Decimal types accept an `f64` and byte buffers accept base64, each without an error and with a wrong result. So the
-//! first attempt offers a *probe* for decimals and bytes in serde's buffer: a value that such types reject.
+//! first attempt offers a *probe* for decimals and bytes in serde's buffer: a value that such types reject. The
+//! rejection of a probe is noted when its error is created, so that an untagged enum cannot hide it.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,12 +14,28 @@ use std::fmt;
 
 use serde::de::{self, DeserializeOwned, Expected, Unexpected};
 
-use super::Value;
 use super::reader::Reader;
+use super::{Bytes, Value};
 use crate::DataError;
 
 /// Most attempts that each learn the form of one place.
 const LESSONS_MAX: usize = 256;
+
+thread_local! {
+    /// The first probe that the running attempt has seen rejected, and the form that was wanted. serde
+    /// creates errors without access to the deserializer.
+    static REJECTED_PROBE: Cell<Option<(Token, Form)>> = const { Cell::new(None) };
+}
+
+/// Notes a rejected probe. Several variants of an enum may reject it, and the most exact of their forms counts.
+fn note_rejected_probe(token: Token, form: Form) {
+    let (first, earlier) = REJECTED_PROBE.get().unwrap_or((token, form));
+    if first == token {
+        let mut preferred = [Form::Decimal, Form::Native, Form::Integer].into_iter();
+        let best = preferred.find(|preferred| [earlier, form].contains(preferred));
+        REJECTED_PROBE.set(Some((token, best.unwrap_or(earlier))));
+    }
+}
 
 /// A place in the schema, as a hash of the names of the fields that lead to it.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,6 +103,10 @@ impl Style {
     pub(super) const JSON_NAMES: Style = Style(8);
     /// Avro's decimals are numbers, and Protobuf's numbers are strings.
     pub(super) const OTHER_NUMBERS: Style = Style(16);
+    /// Errors that an untagged enum has hidden are ignored. They may stem from a variant that does not fit anyway.
+    const VISIBLE_ERRORS: Style = Style(32);
+    /// Floating-point numbers without a fraction are integers.
+    pub(super) const INTEGERS: Style = Style(64);
 }
 
 /// Identifies an offered value in an error: the address of a text, or the bits of a number.
@@ -93,6 +114,13 @@ impl Style {
 pub(super) struct Token(pub u64);
 
 impl Token {
+    /// The probes for bytes are numbers from this one on, which records hardly ever have.
+    const BYTES_PROBE_MIN: u64 = 0xff << 56;
+
+    pub(super) fn of_bytes_probe(bytes: &Bytes) -> Token {
+        Token(Token::BYTES_PROBE_MIN | std::ptr::from_ref(bytes).addr() as u64)
+    }
+
     pub(super) fn of_text(text: &[u8]) -> Token {
         Token(text.as_ptr().addr() as u64)
     }
@@ -135,12 +163,13 @@ impl Attempt {
     fn run<T: DeserializeOwned>(&mut self, value: &Value) -> Result<T, Error> {
         self.offered.get_mut().clear();
         self.has_probed.set(false);
+        REJECTED_PROBE.set(None);
         T::deserialize(Reader::new(value, self))
     }
 
-    /// Takes the form of a place from an error. Returns whether that is news.
-    fn learn(&mut self, error: &Error) -> bool {
-        let Some((token, form)) = error.0.rejected.filter(|_| self.forms.len() < LESSONS_MAX) else {
+    /// Takes the form of a place from a rejection. Returns whether that is news.
+    fn learn(&mut self, rejected: Option<(Token, Form)>) -> bool {
+        let Some((token, form)) = rejected.filter(|_| self.forms.len() < LESSONS_MAX) else {
             return false;
         };
         let mut offered = self.offered.get_mut().iter();
@@ -157,7 +186,11 @@ impl Attempt {
         self.forms.clear();
         loop {
             let result = self.run(value);
-            if result.as_ref().is_err_and(|error| self.learn(error)) {
+            if result.as_ref().is_err_and(|error| self.learn(error.0.rejected)) {
+                continue;
+            }
+            let hidden = REJECTED_PROBE.take().filter(|_| !self.has(Style::VISIBLE_ERRORS));
+            if self.learn(hidden) {
                 continue;
             }
             if !self.has_probed.get() {
@@ -174,7 +207,7 @@ pub(crate) fn deserialize<T: DeserializeOwned>(value: &Value) -> Result<T, DataE
         Ok(read) => return Ok(read),
         Err(error) => error,
     };
-    for style in 1..2 * Style::OTHER_NUMBERS.0 {
+    for style in 1..2 * Style::INTEGERS.0 {
         if style & !attempt.met.get() == 0
             && let Ok(read) = attempt.settle(value, Style(style))
         {
@@ -210,6 +243,11 @@ impl Error {
 
     fn rejection(what: &str, found: Unexpected<'_>, expected: &dyn Expected) -> Error {
         let form = Form::of(expected);
+        match found {
+            Unexpected::Bytes(probe) => note_rejected_probe(Token::of_text(probe), form),
+            Unexpected::Unsigned(probe @ Token::BYTES_PROBE_MIN..) => note_rejected_probe(Token(probe), form),
+            _ => {}
+        }
         let rejected = match found {
             Unexpected::Str(text) if form == Form::Integer => Some((Token::of_text(text.as_bytes()), form)),
             Unexpected::Str(text) => Some((Token::of_text(text.as_bytes()), Form::Native)),

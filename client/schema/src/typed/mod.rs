@@ -13,6 +13,7 @@ mod reader;
 
 use std::borrow::Cow;
 use std::cell::OnceCell;
+use std::fmt;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -29,6 +30,8 @@ pub(crate) use attempt::deserialize;
 pub struct TypedOptions {
     /// Whether a time that is more precise than its Avro type loses the further digits, instead of being refused.
     pub truncate_times: bool,
+    /// Whether an integer or a decimal that a `float` or a `double` may alter is refused, instead of being rounded.
+    pub exact_numbers: bool,
 }
 
 /// The origin of the JSON that an encoder is given.
@@ -45,6 +48,19 @@ impl Spelling {
         self != Spelling::Plain
     }
 
+    /// Whether [`TypedOptions::exact_numbers`] forbids to store `json` as `stored`.
+    pub(crate) fn refuses_rounding(self, json: &Json, stored: impl Float) -> bool {
+        if !matches!(self, Spelling::Typed(options) if options.exact_numbers) {
+            return false;
+        }
+        // serde writes a decimal as a string, and a floating-point number with a point or an exponent.
+        match json {
+            Json::String(text) => stored.into().is_finite() && !is_same_number(text, &format!("{stored:e}")),
+            Json::Number(text) => !text.contains(['.', 'e', 'E']) && stored.is_coarse(),
+            _ => false,
+        }
+    }
+
     /// Returns the bytes that serde writes as an array of numbers, or as the text of a UUID.
     pub(crate) fn bytes(self, json: &Json) -> Option<Vec<u8>> {
         match json {
@@ -58,8 +74,26 @@ impl Spelling {
     }
 }
 
+/// `f32` or `f64`.
+pub(crate) trait Float: Into<f64> + fmt::Debug + fmt::LowerExp + Copy {
+    const MANTISSA_BITS: u32;
+
+    /// Whether the number is so large that several integers are rounded to it.
+    fn is_coarse(self) -> bool {
+        self.into().abs() >= (1_u64 << Self::MANTISSA_BITS) as f64
+    }
+}
+
+impl Float for f32 {
+    const MANTISSA_BITS: u32 = f32::MANTISSA_DIGITS;
+}
+
+impl Float for f64 {
+    const MANTISSA_BITS: u32 = f64::MANTISSA_DIGITS;
+}
+
 /// Whether two texts are the same number.
-pub(crate) fn is_same_number(a: &str, b: &str) -> bool {
+fn is_same_number(a: &str, b: &str) -> bool {
     /// Longer texts would take quadratic time, and no floating-point number needs that many digits.
     const LENGTH_MAX: usize = 2048;
     let parse = |text: &str| {
@@ -76,6 +110,8 @@ pub(crate) enum Value<'a> {
     Bool(bool),
     /// A finite number as JSON spells it.
     Number(String, NumberKind),
+    /// A [coarse](Float::is_coarse) number. An integer type must not read it: the writer may have had another integer.
+    Coarse(String, NumberKind),
     /// NaN or an infinity.
     NonFinite(f64),
     Text(Cow<'a, str>),
@@ -151,6 +187,18 @@ impl<'a> Value<'a> {
         Value::Bytes(Bytes { bytes: bytes.into(), base64: OnceCell::new() })
     }
 
+    /// Returns the value of a floating-point number. `spell` returns the text of a finite one.
+    pub(crate) fn float<F: Float>(number: F, kind: NumberKind, spell: fn(F) -> String) -> Self {
+        let wide: f64 = number.into();
+        if !wide.is_finite() {
+            Value::NonFinite(wide)
+        } else if number.is_coarse() {
+            Value::Coarse(spell(number), kind)
+        } else {
+            Value::Number(spell(number), kind)
+        }
+    }
+
     pub(crate) fn from_json(json: Json) -> Self {
         match json {
             Json::Null => Value::Null,
@@ -186,7 +234,7 @@ impl<'a> Value<'a> {
         match self {
             Value::Null => Json::Null,
             Value::Bool(value) => Json::Bool(*value),
-            Value::Number(text, _) => Json::Number(text.clone()),
+            Value::Number(text, _) | Value::Coarse(text, _) => Json::Number(text.clone()),
             Value::List(items) => Json::Array(items.iter().map(Value::to_json).collect()),
             Value::Map(members) | Value::Record(members) => {
                 Json::Object(members.iter().map(member).collect())

@@ -65,6 +65,12 @@ impl<'de> Reader<'de> {
         }
     }
 
+    /// Whether the value is spelled with a point, and stands for exactly one integer.
+    fn is_whole_float(self) -> bool {
+        let Value::Number(text, _) = self.value else { return false };
+        text.contains('.') && text.parse::<f64>().is_ok_and(|number| number.fract() == 0.0)
+    }
+
     fn any_number<V: Visitor<'de>>(
         self,
         text: &'de str,
@@ -92,6 +98,9 @@ impl<'de> Reader<'de> {
             (Form::Buffered, NumberKind::Quotable) if self.attempt.has(Style::OTHER_NUMBERS) => {
                 self.offer_text(text, visitor)
             }
+            (Form::Buffered, _) if self.is_whole_float() && self.attempt.has(Style::INTEGERS) => {
+                visit_integer(text, visitor)
+            }
             (Form::Text | Form::Unknown, NumberKind::Decimal) if !survives_as_number(text) => {
                 self.offer_text(text, visitor)
             }
@@ -108,7 +117,7 @@ impl<'de> Reader<'de> {
         let form = self.form(&visitor);
         if form == Form::Buffered && self.attempt.probes() {
             // Strings and byte buffers accept each other, and both reject a number.
-            let probe = Token(std::ptr::from_ref(bytes).addr() as u64);
+            let probe = Token::of_bytes_probe(bytes);
             self.attempt.offer(probe, self.site);
             return visitor.visit_u64(probe.0);
         }
@@ -165,6 +174,10 @@ impl<'de> Reader<'de> {
     fn integer<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.bare().value {
             Value::Number(text, _) => visit_integer(text, visitor),
+            Value::Coarse(text, _) => Err(Error::custom(format_args!(
+                "the floating-point number {text} may be a rounded integer; read it as an f64, or give the field an \
+                 integer type in the schema"
+            ))),
             Value::Named { number, .. } => visit_i64(*number, visitor),
             _ => self.bare().deserialize_any(visitor),
         }
@@ -278,7 +291,10 @@ impl<'de> Deserializer<'de> for Reader<'de> {
             Value::Null => visitor.visit_unit(),
             Value::Bool(value) => visitor.visit_bool(*value),
             Value::Text(text) => visitor.visit_borrowed_str(text),
-            Value::Number(text, kind) => self.any_number(text, *kind, visitor),
+            Value::Coarse(..) if self.attempt.learned(self.site) == Some(Form::Integer) => {
+                self.integer(visitor)
+            }
+            Value::Number(text, kind) | Value::Coarse(text, kind) => self.any_number(text, *kind, visitor),
             Value::Bytes(bytes) => self.any_bytes(bytes, visitor),
             Value::NonFinite(number) if self.wants_native() => visitor.visit_f64(*number),
             Value::Named { number, .. } if self.wants_native() => visit_i64(*number, visitor),
@@ -302,7 +318,9 @@ impl<'de> Deserializer<'de> for Reader<'de> {
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         // By way of an `f64`, it would be rounded twice.
-        let Value::Number(text, _) = self.bare().value else { return self.deserialize_f64(visitor) };
+        let (Value::Number(text, _) | Value::Coarse(text, _)) = self.bare().value else {
+            return self.deserialize_f64(visitor);
+        };
         match text.parse::<f32>() {
             Ok(number) if number.is_finite() => visitor.visit_f64(number.into()),
             _ => Err(Error::custom(format_args!("{text:.60} is out of the range of f32"))),
@@ -311,7 +329,7 @@ impl<'de> Deserializer<'de> for Reader<'de> {
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.bare().value {
-            Value::Number(text, _) => match text.parse::<f64>() {
+            Value::Number(text, _) | Value::Coarse(text, _) => match text.parse::<f64>() {
                 Ok(number) if number.is_finite() => visitor.visit_f64(number),
                 _ => Err(Error::custom(format_args!("{text:.60} is out of the range of f64"))),
             },
@@ -326,9 +344,8 @@ impl<'de> Deserializer<'de> for Reader<'de> {
 
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         match self.bare().value {
-            Value::Number(text, NumberKind::Decimal | NumberKind::Quotable) => {
-                visitor.visit_borrowed_str(text)
-            }
+            Value::Number(text, NumberKind::Decimal | NumberKind::Quotable)
+            | Value::Coarse(text, NumberKind::Quotable) => visitor.visit_borrowed_str(text),
             _ => self.bare().deserialize_any(visitor),
         }
     }

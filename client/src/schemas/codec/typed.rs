@@ -131,6 +131,14 @@ impl<T: Serialize + ?Sized> Serializer<T> {
         self
     }
 
+    /// Sets whether an integer or a decimal that a `float` or a `double` of the schema may alter is refused, such as an
+    /// `i64` of more than 53 bits. Default: it is rounded, and a [`Deserializer`] refuses to read it as an integer.
+    #[must_use]
+    pub fn exact_numbers(mut self, on: bool) -> Self {
+        self.options.exact_numbers = on;
+        self
+    }
+
     /// Returns the payload for a record of `topic`.
     ///
     /// # Errors
