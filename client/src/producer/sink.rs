@@ -41,7 +41,8 @@ pub struct ProducerSink {
 
 impl Producer {
     /// Returns a sink that sends records with this producer.
-    // `Producer` itself is no sink: the methods `send`, `flush` and `close` of `SinkExt` would hide its own.
+    // `Producer` itself is no sink: on a `&mut Producer`, `send` and `flush` of `SinkExt` would hide its own, and
+    // existing programs would stop compiling or wait for each record.
     pub fn sink(&self) -> ProducerSink {
         ProducerSink { producer: self.clone(), sending: None, unsettled: VecDeque::new(), may_linger: false }
     }

@@ -401,3 +401,14 @@ async fn a_sink_ends_when_its_records_are_acknowledged_and_fails_with_one_that_i
     with_topic(&producer);
     assert_eq!(records().forward(producer.sink()).await.unwrap_err().kind(), &ErrorKind::TimedOut);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_methods_of_a_sink_do_not_hide_those_of_a_borrowed_producer() {
+    use futures::SinkExt;
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[0]);
+    let producer = &mut client.build().unwrap().producer().build().unwrap();
+    producer.sink().send(Record::to("t")).await.unwrap();
+    let handle = producer.send(Record::to("t")).await.unwrap();
+    assert_eq!(handle.await.unwrap().offset, Some(1));
+}
