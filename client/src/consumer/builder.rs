@@ -155,10 +155,10 @@ impl ConsumerBuilder {
     }
 
     /// Sets how long the application may take between two calls for records. A consumer that exceeds this
-    /// leaves the group, so that rebalances do not wait for it. It joins again at the next call. If records
-    /// that were to be committed automatically will be read again, that call returns a retriable
-    /// [`ErrorKind::Rebalanced`](crate::ErrorKind::Rebalanced), unless a failed commit or a listener has reported the
-    /// loss. Default: 5 min.
+    /// leaves the group, so that rebalances do not wait for it. It joins again at the next call, and
+    /// [`take_lost_progress`](super::ConsumerHandle::take_lost_progress) returns the records that will be read again. If
+    /// the same records miss their automatic commit three times in a row, that call for records returns a retriable
+    /// [`ErrorKind::Rebalanced`](crate::ErrorKind::Rebalanced). Default: 5 min.
     pub fn max_poll_interval(mut self, interval: Duration) -> Self {
         self.options.max_poll_interval = bounded(interval);
         self

@@ -39,8 +39,8 @@ impl ConsumerHandle {
     ///   continue, and commit again.
     /// * [`ErrorKind::Invalid`]: the consumer has no group.
     /// * [`ErrorKind::TimedOut`]: the position after a seek is not known. The other partitions are committed.
-    /// * [`ErrorKind::Unacknowledged`]: a seek has left a record behind that is not acknowledged. Its partition is
-    ///   committed up to that record, and the other partitions are committed.
+    /// * [`ErrorKind::Unacknowledged`]: a [seek](Self::seek) has left a record behind that is neither acknowledged nor
+    ///   in progress. Its partition is committed up to that record, and the other partitions are committed.
     pub async fn commit(&self) -> Result<()> {
         self.group_name()?;
         let result = self.shared.client.inner.operation(self.commit_positions()).await;
@@ -74,6 +74,7 @@ impl ConsumerHandle {
         let result = self.commit_as(&member, &commits).await.and_then(without_deleted);
         replaced.settle(&result);
         result?;
+        self.shared.state.lock().note_obstacle(&self.shared.options);
         let Some(error) = omission else { return Ok(()) };
         Err(if commits.is_empty() { error } else { error.with_possible_effect() })
     }
@@ -352,7 +353,7 @@ fn omission(state: &State) -> Option<Error> {
             "{tp} was not committed: the offset of its seek is not known"
         )));
     }
-    let (tp, offset) = state.positions.left_behind()?;
+    let (tp, offset) = state.positions.abandoned()?;
     Some(left_behind(&tp, offset))
 }
 
@@ -377,7 +378,6 @@ pub(super) async fn commit_periodically(shared: Arc<Shared>) {
     let period = shared.options.auto_commit;
     let mut next = period.map(|period| Instant::now() + period);
     let mut renewed = Instant::now();
-    let mut obstacle = Obstacle::default();
     loop {
         let due = async {
             match next {
@@ -399,13 +399,10 @@ pub(super) async fn commit_periodically(shared: Arc<Shared>) {
                 continue;
             }
         }
-        if automatic {
-            obstacle.check(&shared);
-        }
         let renew = automatic && renewed.elapsed() >= RENEWAL && shared.group.is_assigned();
         match handle.commit_and_renew(renew, |_| automatic).await {
             Ok(()) if renew => renewed = Instant::now(),
-            Ok(()) => {}
+            Ok(()) => shared.state.lock().note_obstacle(&shared.options),
             Err(error) if automatic && (error.is_retriable() || error.kind() == &ErrorKind::Rebalanced) => {
                 tracing::debug!(%error, "automatic commit failed; the next one will include these offsets");
             }
@@ -420,29 +417,5 @@ pub(super) async fn commit_periodically(shared: Arc<Shared>) {
                 }
             }
         }
-    }
-}
-
-/// The record that a seek had left behind at the last automatic commit.
-#[derive(Default)]
-struct Obstacle {
-    record: Option<(TopicPartition, i64)>,
-    is_reported: bool,
-}
-
-impl Obstacle {
-    /// Reports a record once it holds back a second commit. At the first one, it may still be in progress.
-    fn check(&mut self, shared: &Shared) {
-        let mut state = shared.state.lock();
-        let record = state.positions.left_behind();
-        if record != self.record {
-            *self = Obstacle { record, is_reported: false };
-            return;
-        }
-        let Some((partition, offset)) = record.filter(|_| !self.is_reported) else { return };
-        self.is_reported = true;
-        state.note_losses(&shared.options, &Occasion::Orderly, &|tp| *tp == partition);
-        drop(state);
-        tracing::warn!("{}", left_behind(&partition, offset));
     }
 }

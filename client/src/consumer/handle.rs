@@ -150,11 +150,21 @@ impl ConsumerHandle {
         self.shared.state.lock().positions.lag(partition)
     }
 
+    /// Returns the partitions that an error keeps from being read, each with that error. The stream returns it only
+    /// once. A partition continues by itself when a missing permission is granted, and otherwise after a
+    /// [`seek`](Self::seek).
+    pub fn stopped(&self) -> BTreeMap<TopicPartition, Error> {
+        self.shared.state.lock().positions.stopped()
+    }
+
     /// Moves the position of a partition. Reading also resumes if an error had stopped it.
     ///
     /// With [`acknowledge_records`](super::ConsumerBuilder::acknowledge_records), no seek lets a commit pass a record
     /// that was handed out and not acknowledged. While such a record is before the new position, `commit` and `close`
     /// fail with [`ErrorKind::Unacknowledged`](crate::ErrorKind::Unacknowledged). Acknowledge a record to skip it.
+    ///
+    /// `commit` does not fail for a record in progress: the application still has the record, a clone of it or its
+    /// [`topic_partition`](ConsumerRecord::topic_partition), and has not asked for it again with a seek to its offset.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the partition is not assigned or the

@@ -5,8 +5,8 @@
 //!
 //! - [`ConsumerHandle::take_lost_progress`] returns each.
 //! - `close` fails if the group still lacks a commit that the consumer was to make.
-//! - The stream returns an error if the application has to change something, or it would repeat its work for ever.
-//!   An outage needs no decision, so it does not end a loop that returns at the first error.
+//! - The stream returns an error if the same records are lost again and again, which could go on for ever. One outage
+//!   or one slow batch needs no decision, so it does not end a loop that returns at the first error.
 
 use super::handle::ConsumerHandle;
 use super::options::Options;
@@ -25,6 +25,8 @@ use tokio::time::Instant;
 const REPEATS_BEFORE_ERROR: u32 = 3;
 /// Time that `close` spends to learn whether another member has made a missed commit.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a record behind a seek holds back commits without a report, if it may still be in progress.
+const OBSTACLE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A partition that a consumer has lost, or records that it has handed out and could not commit. Returned by
 /// [`ConsumerHandle::take_lost_progress`].
@@ -84,6 +86,14 @@ pub(super) struct Losses {
     pub(super) is_too_slow: bool,
     /// Whether a failed commit has told the application of the loss that is being handled.
     pub(super) is_reported: bool,
+    obstacle: Option<Obstacle>,
+}
+
+/// The record that a seek had left behind at the last commit.
+struct Obstacle {
+    record: (TopicPartition, i64),
+    since: Instant,
+    is_reported: bool,
 }
 
 impl Losses {
@@ -173,14 +183,14 @@ impl State {
             )
         };
         let cause = Error::new(ErrorKind::Rebalanced, why);
-        // A listener hears of the loss in `on_lost`.
-        let repeats_max = if is_too_slow && options.listener.is_none() { 1 } else { REPEATS_BEFORE_ERROR };
         let mut repeated = None;
         for (partition, records) in self.positions.uncommitted_records() {
             let offsets = records.offsets;
             // An application that commits by itself learns of the loss from that call.
             let end = if options.auto_commit.is_some() { offsets.end } else { records.requested };
-            if end > offsets.start && self.losses.count_repeat(partition, offsets.start) >= repeats_max {
+            if end > offsets.start
+                && self.losses.count_repeat(partition, offsets.start) >= REPEATS_BEFORE_ERROR
+            {
                 repeated = Some(LostProgress { partition: partition.clone(), offsets, cause: cause.clone() });
             }
         }
@@ -188,6 +198,25 @@ impl State {
             self.positions.push_error(loss.to_error().into_retriable());
         }
         cause
+    }
+
+    /// Reports a record that a seek has left behind, once. Called after each commit of all positions.
+    pub(super) fn note_obstacle(&mut self, options: &Options) {
+        let abandoned = self.positions.abandoned();
+        let patience = if abandoned.is_some() { Duration::ZERO } else { OBSTACLE_PATIENCE };
+        let earlier = self.losses.obstacle.take();
+        let Some(record) = abandoned.or_else(|| self.positions.left_behind()) else { return };
+        let mut obstacle = match earlier {
+            Some(earlier) if earlier.record == record => earlier,
+            _ => Obstacle { record, since: Instant::now(), is_reported: false },
+        };
+        if !obstacle.is_reported && obstacle.since.elapsed() >= patience {
+            obstacle.is_reported = true;
+            let (partition, offset) = &obstacle.record;
+            tracing::warn!("{}", left_behind(partition, *offset));
+            self.note_losses(options, &Occasion::Orderly, &|tp| tp == partition);
+        }
+        self.losses.obstacle = Some(obstacle);
     }
 
     /// Takes the commits that `close` has to check. If an error has ended the stream, that was their report.
@@ -198,7 +227,7 @@ impl State {
 }
 
 fn cause(occasion: &Occasion, partition: &TopicPartition, records: &Uncommitted) -> Error {
-    match (occasion, records.left_behind) {
+    match (occasion, records.abandoned.or(records.left_behind)) {
         (Occasion::Removed(error) | Occasion::CommitFailed(error), _) => error.clone(),
         (Occasion::Orderly, Some(offset)) => left_behind(partition, offset),
         (Occasion::Orderly, None) => {
@@ -264,7 +293,7 @@ impl ConsumerHandle {
     /// * The consumer was removed from its group, after an outage or because the application was too slow.
     /// * A commit in the background has failed, and is not retried or cannot succeed.
     /// * A partition was revoked while records were not committed or not acknowledged.
-    /// * An unacknowledged record that a seek has left behind keeps holding back automatic commits.
+    /// * An unacknowledged record that a seek has left behind keeps holding back commits.
     ///
     /// The consumer continues in all these cases. Call this to count or to log repeated work.
     pub fn take_lost_progress(&self) -> Vec<LostProgress> {

@@ -40,21 +40,19 @@ impl Reader {
         }
         let cursor = self.cursor.as_mut()?;
         match cursor.next() {
-            Next::Record(record) => {
-                match cursor.progress().hand_out_record(record.offset, record.leader_epoch) {
-                    HandOut::Done => return Some(record),
-                    HandOut::TooMany => {
-                        let tp = &cursor.partition;
-                        let error = Error::invalid(format!(
-                            "more than {UNACKNOWLEDGED_MAX} records of {tp} are not acknowledged: call acknowledge for each \
+            Next::Record(mut record) => match cursor.progress().hand_out_record(&mut record) {
+                HandOut::Done => return Some(record),
+                HandOut::TooMany => {
+                    let tp = &cursor.partition;
+                    let error = Error::invalid(format!(
+                        "more than {UNACKNOWLEDGED_MAX} records of {tp} are not acknowledged: call acknowledge for each \
                          that is processed, then seek to continue"
-                        ));
-                        shared.change(|state| state.positions.stop_current(tp, cursor.incarnation, error));
-                        return Some(record);
-                    }
-                    HandOut::Overtaken => {}
+                    ));
+                    shared.change(|state| state.positions.stop_current(tp, cursor.incarnation, error));
+                    return Some(record);
                 }
-            }
+                HandOut::Overtaken => {}
+            },
             // The offsets at the end of the chunk may belong to control batches, to aborted records or to records
             // that compaction removed.
             Next::End { offset, epoch } => cursor.progress().hand_out(offset, epoch),

@@ -62,6 +62,8 @@ pub(crate) struct State {
     pub(crate) throttle: Duration,
     /// Whether a batch that is sent again is recognised. Otherwise it is appended again, which shows retries.
     pub(crate) is_idempotent: bool,
+    /// The error that each fetch gets.
+    pub(crate) fetch_refusal: Option<ErrorCode>,
     /// Base offsets by partition, producer id and base sequence.
     appended: BTreeMap<(i32, i64, i32), i64>,
     /// Number of producer ids that were handed out.
@@ -271,6 +273,10 @@ impl State {
                 partition: wanted.partition,
                 ..Default::default()
             };
+            if let Some(code) = self.fetch_refusal {
+                result.error = error(code);
+                return Some(result);
+            }
             match self.find(&wanted.topic_id, wanted.partition) {
                 None => result.error = error(ErrorCode::UnknownTopicOrPartition),
                 Some(end) => {

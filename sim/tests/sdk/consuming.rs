@@ -62,9 +62,7 @@ fn a_commit_after_a_seek_waits_for_earlier_records_that_are_not_acknowledged() {
             consumer.acknowledge(&records[0]);
             consumer.seek(&tp(0), to)?;
             for record in &records[1..] {
-                let refusal = consumer.commit().await.err().map(|error| error.kind().clone());
-                let left_behind = ErrorKind::Unacknowledged { partition: tp(0), offset: record.offset };
-                assert_eq!(refusal, (record.offset < offset).then_some(left_behind), "{to:?}");
+                consumer.commit().await?;
                 assert_eq!(committed(&own).await?, [record.offset.min(offset)], "{to:?}");
                 consumer.acknowledge(record);
             }

@@ -43,6 +43,8 @@ const EVENTS_MAX: usize = 16;
 const FAILURES_BEFORE_ERROR: u32 = 8;
 /// Interval between checks whether a missing topic exists again.
 const LOOK_FOR_TOPIC_PERIOD: Duration = Duration::from_secs(1);
+/// Interval between attempts to read a partition without the permission, which an operator may be replacing.
+const DENIED_RETRY: Duration = Duration::from_secs(1);
 
 /// A partition in a request that was sent.
 pub(super) struct RequestedPartition {
@@ -536,6 +538,11 @@ impl Fetcher {
     fn failed(&mut self, tp: &TopicPartition, incarnation: u64, error: Error, now: Instant) {
         let inner = &self.shared.client.inner;
         tracing::debug!(partition = %tp, %error, "fetch failed");
+        if error.is_access_denied() {
+            let error = error.context(format_args!("read {tp}"));
+            self.shared.change(|state| state.positions.denied(tp, incarnation, now + DENIED_RETRY, error));
+            return;
+        }
         // After a topic was created again with fewer partitions, the group takes the others back.
         let is_passing =
             error.reason() == Some(Reason::UnknownPartition) && self.shared.group.is_subscribed();

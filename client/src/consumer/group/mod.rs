@@ -100,7 +100,7 @@ struct Driver {
     leads: bool,
     /// Number of partitions of each subscribed topic at the last assignment (0: the topic did not exist).
     known: BTreeMap<String, i32>,
-    /// Kept from the timeout of a session until the next assignment.
+    /// Kept from the loss of the membership until the next assignment.
     last_positions: LastPositions,
     /// The error of the last commit, if it has failed. The partitions that are released next have missed it.
     commit_error: Option<Error>,
@@ -396,10 +396,7 @@ impl Driver {
             if let Some(listener) = &self.shared.options.listener {
                 listener.on_lost(&self.handle(), &lost).await;
             }
-            let state = self.shared.state.lock();
-            if state.session_expired {
-                self.last_positions = state.positions.last_positions();
-            }
+            self.last_positions = self.shared.state.lock().positions.last_positions();
         }
         let refused = self.shared.group.state.lock().refused.clone();
         self.shared.change(|state| {

@@ -547,10 +547,41 @@ async fn close_does_not_wait_for_a_join_while_the_old_generation_can_commit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_consumer_that_is_too_slow_gets_an_error_from_its_stream_and_from_close() {
+async fn a_consumer_that_was_slow_once_gets_a_value_and_no_error() {
     let (broker, _server, client) = Broker::start();
     broker.create("t", &[100]);
     let mut consumer = with_uncommitted(member(client).max_poll_interval(Duration::from_secs(2))).await;
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(read(&mut consumer, 100).await[0].1, 0);
+    let [lost] = &consumer.take_lost_progress()[..] else { panic!("one partition was lost") };
+    assert!(lost.offsets == (0..10) && lost.to_string().contains("max_poll_interval"), "{lost}");
+    consumer.close().await.unwrap();
+    assert_eq!(broker.committed("t", 0), Some(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_batch_before_the_first_commit_does_not_skip_to_the_end() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[100]);
+    let builder = member(client).auto_commit(false).auto_offset_reset(AutoOffsetReset::Latest);
+    let mut consumer = builder.max_poll_interval(Duration::from_secs(2)).build().unwrap();
+    consumer.subscribe(["t"]).unwrap();
+    assert!(consumer.poll(1, Duration::from_secs(1)).await.unwrap().is_empty());
+    broker.set_end("t", 0, 120);
+    read(&mut consumer, 10).await;
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(read(&mut consumer, 10).await[0].1, 110);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_consumer_that_stays_too_slow_gets_an_error_from_its_stream_and_from_close() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[100]);
+    let mut consumer = with_uncommitted(member(client).max_poll_interval(Duration::from_secs(2))).await;
+    for _ in 0..2 {
+        sleep(Duration::from_secs(4)).await;
+        assert_eq!(read(&mut consumer, 10).await[0].1, 0);
+    }
     sleep(Duration::from_secs(4)).await;
     let error = consumer.poll(10, PATIENCE).await.unwrap_err();
     assert!(error.is_retriable() && *error.kind() == ErrorKind::Rebalanced, "{error}");
@@ -609,24 +640,83 @@ async fn two_seeks_do_not_commit_past_the_first_failed_record() {
     broker.create("t", &[10]);
     let mut consumer = member(client).acknowledge_records(true).build().unwrap();
     consumer.subscribe(["t"]).unwrap();
-    for record in consumer.poll(10, PATIENCE).await.unwrap() {
+    let records = consumer.poll(10, PATIENCE).await.unwrap();
+    for record in &records {
         match record.offset {
             3 | 5 => consumer.seek(&tp("t", 0), OffsetSpec::Offset(record.offset)).unwrap(),
-            _ => consumer.acknowledge(&record),
+            _ => consumer.acknowledge(record),
         }
     }
     for record in consumer.poll(10, PATIENCE).await.unwrap() {
         consumer.acknowledge(&record);
     }
+    sleep(Duration::from_millis(100)).await;
+    assert_eq!(consumer.take_lost_progress()[0].offsets.start, 3, "automatic commits report it");
     let error = consumer.commit().await.unwrap_err();
     assert_eq!(error.kind(), &ErrorKind::Unacknowledged { partition: tp("t", 0), offset: 3 });
     assert!(error.to_string().contains("acknowledge_offset(&partition, 3)"), "{error}");
     assert_eq!(broker.committed("t", 0), Some(3));
-    sleep(Duration::from_millis(100)).await;
-    assert_eq!(consumer.take_lost_progress()[0].offsets, 3..10, "automatic commits report it, too");
     consumer.acknowledge_offset(&tp("t", 0), 3);
     consumer.close().await.unwrap();
     assert_eq!(broker.committed("t", 0), Some(10));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_behind_a_seek_fails_a_commit_only_once_it_is_no_longer_in_progress() {
+    for to in [OffsetSpec::Offset(3), OffsetSpec::Offset(5), OffsetSpec::Latest] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[10]);
+        let mut consumer = member(client).auto_commit(false).acknowledge_records(true).build().unwrap();
+        consumer.subscribe(["t"]).unwrap();
+        let records = consumer.poll(5, PATIENCE).await.unwrap();
+        consumer.seek(&tp("t", 0), to).unwrap();
+        for record in &records[..2] {
+            consumer.acknowledge(record);
+            consumer.commit().await.unwrap();
+            assert_eq!(broker.committed("t", 0), Some(record.offset + 1));
+        }
+        assert!(consumer.take_lost_progress().is_empty());
+
+        let left_behind = ErrorKind::Unacknowledged { partition: tp("t", 0), offset: 2 };
+        sleep(Duration::from_secs(11)).await;
+        consumer.commit().await.unwrap();
+        assert_eq!(consumer.take_lost_progress()[0].cause.kind(), &left_behind);
+        drop(records);
+        assert_eq!(consumer.commit().await.unwrap_err().kind(), &left_behind);
+        assert_eq!(consumer.close().await.unwrap_err().kind(), &left_behind);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_partition_is_listed_until_it_is_read_again() {
+    for code in [ErrorCode::AccessDenied, ErrorCode::InvalidRequest] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("t", &[10]);
+        let mut consumer = with_uncommitted(member(client)).await;
+        broker.state.lock().fetch_refusal = Some(code);
+        assert_eq!(consumer.poll(1, PATIENCE).await.unwrap_err().code(), Some(code));
+        broker.set_end("t", 0, 11);
+        assert!(consumer.poll(1, Duration::from_secs(5)).await.unwrap().is_empty());
+        assert_eq!(consumer.stopped()[&tp("t", 0)].code(), Some(code));
+
+        broker.state.lock().fetch_refusal = None;
+        if code != ErrorCode::AccessDenied {
+            consumer.seek(&tp("t", 0), OffsetSpec::Offset(10)).unwrap();
+        }
+        assert_eq!(read(&mut consumer, 1).await[0].1, 10);
+        assert!(consumer.stopped().is_empty());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denied_lookup_of_the_committed_offset_is_tried_again() {
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[10]);
+    broker.inject("offset_fetch", Fault::Refuse(ErrorCode::AccessDenied));
+    let mut consumer = member(client).build().unwrap();
+    consumer.subscribe(["t"]).unwrap();
+    assert!(consumer.poll(1, PATIENCE).await.unwrap_err().is_access_denied());
+    assert_eq!(read(&mut consumer, 10).await[0].1, 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -66,6 +66,7 @@ impl Positions {
         let Some(slot) = self.current(tp, incarnation) else { return false };
         slot.busy = false;
         (slot.retry_at, slot.failures) = (None, 0);
+        slot.error = None;
         if let Some((epoch, end_offset)) = answer.diverging {
             let (position, read) = slot.progress.handed_out();
             if position <= end_offset && read <= epoch {

@@ -9,8 +9,10 @@ impl Slot {
     /// Whether the progress is a position to commit. An error does not undo the records before it.
     fn is_committable(&self) -> bool {
         match self.state {
-            ReadState::Reading => true,
-            ReadState::Stopped | ReadState::NeedsLookup(_) => !self.is_seeking && self.progress.is_ahead(),
+            ReadState::Reading if self.error.is_none() => true,
+            ReadState::Reading | ReadState::Stopped | ReadState::NeedsLookup(_) => {
+                !self.is_seeking && self.progress.is_ahead()
+            }
             ReadState::NeedsCommittedOffset | ReadState::TopicMissing => false,
         }
     }
@@ -73,6 +75,11 @@ impl Positions {
         self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.left_behind?)))
     }
 
+    /// Like [`left_behind`](Self::left_behind), for a record that is not in progress.
+    pub(crate) fn abandoned(&self) -> Option<(TopicPartition, i64)> {
+        self.uncommitted_records().find_map(|(tp, records)| Some((tp.clone(), records.abandoned?)))
+    }
+
     /// Whether the partitions of these commits have been assigned ever since the commits were made.
     pub(crate) fn owns_all(&self, commits: &Commits) -> bool {
         commits.iter().all(|(tp, commit)| match (self.slots.get(tp), &commit.progress) {
@@ -83,7 +90,8 @@ impl Positions {
 
     /// Whether the offset of a seek is being looked up.
     pub(crate) fn is_seeking(&self) -> bool {
-        self.slots.values().any(|slot| slot.is_seeking && matches!(slot.state, ReadState::NeedsLookup(_)))
+        let mut running = self.slots.values().filter(|slot| slot.error.is_none());
+        running.any(|slot| slot.is_seeking && matches!(slot.state, ReadState::NeedsLookup(_)))
     }
 
     /// Returns a partition without a position, because the lookup for its seek has failed or is not finished.

@@ -78,6 +78,8 @@ struct Slot {
     served: u64,
     retry_at: Option<Instant>,
     failures: u32,
+    /// The reported error that keeps the partition from being read.
+    error: Option<Error>,
     high_watermark: i64,
     log_start: i64,
 }
@@ -88,6 +90,11 @@ struct Slot {
 const EPOCHS: usize = 16;
 
 impl Slot {
+    /// Whether the partition has a position, and no error keeps it from being read.
+    fn is_readable(&self) -> bool {
+        matches!(self.state, ReadState::Reading) && self.error.is_none()
+    }
+
     fn note_epoch(&mut self, epoch: i32, offset: i64) {
         if self.epochs.back().is_none_or(|(last, _)| *last != epoch) {
             self.epochs.push_back((epoch, offset));
@@ -198,6 +205,7 @@ impl Positions {
                     served: 0,
                     retry_at: None,
                     failures: 0,
+                    error: None,
                     high_watermark: -1,
                     log_start: -1,
                 },
@@ -317,6 +325,7 @@ impl Positions {
         slot.busy = false;
         slot.retry_at = None;
         slot.failures = 0;
+        slot.error = None;
         slot.is_seeking = false;
         (slot.fetch_offset, slot.fetch_epoch) = (offset, epoch);
         slot.epochs.retain(|(_, from)| *from < offset);
@@ -328,6 +337,7 @@ impl Positions {
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.incarnation = incarnation;
         slot.state = ReadState::NeedsLookup(spec);
+        slot.error = None;
         slot.busy = false;
         slot.retry_at = None;
     }
@@ -357,12 +367,12 @@ impl Positions {
     /// assigned.
     pub(crate) fn position(&self, tp: &TopicPartition) -> Option<i64> {
         let slot = self.slots.get(tp)?;
-        matches!(slot.state, ReadState::Reading).then(|| slot.progress.position())
+        slot.is_readable().then(|| slot.progress.position())
     }
 
     pub(crate) fn lag(&self, tp: &TopicPartition) -> Option<Lag> {
         let slot = self.slots.get(tp)?;
-        (matches!(slot.state, ReadState::Reading) && slot.high_watermark >= 0).then(|| Lag {
+        (slot.is_readable() && slot.high_watermark >= 0).then(|| Lag {
             position: slot.progress.position(),
             high_watermark: slot.high_watermark,
             log_start_offset: slot.log_start,
@@ -537,6 +547,28 @@ impl Positions {
         }
     }
 
+    /// Stops a partition for a missing permission, until an attempt from `retry_at` on succeeds. Only the first refusal
+    /// in a row is reported.
+    pub(crate) fn denied(&mut self, tp: &TopicPartition, incarnation: u64, retry_at: Instant, error: Error) {
+        let Some(slot) = self.current(tp, incarnation) else { return };
+        let is_reported = slot.error.is_some();
+        if matches!(slot.state, ReadState::Reading) {
+            self.resume_at_position(tp);
+        }
+        if !is_reported {
+            self.errors.push_back(error.clone());
+        }
+        let slot = self.slots.get_mut(tp).expect("found above");
+        slot.error = Some(error);
+        slot.busy = false;
+        slot.retry_at = Some(retry_at);
+    }
+
+    /// Returns the partitions that an error keeps from being read.
+    pub(crate) fn stopped(&self) -> BTreeMap<TopicPartition, Error> {
+        self.slots.iter().filter_map(|(tp, slot)| Some((tp.clone(), slot.error.clone()?))).collect()
+    }
+
     /// Returns the number of consecutive failures.
     pub(crate) fn failures(&self, tp: &TopicPartition) -> u32 {
         self.slots.get(tp).map_or(0, |slot| slot.failures)
@@ -552,6 +584,7 @@ impl Positions {
     /// Reports an error and waits for a seek.
     pub(crate) fn stop(&mut self, tp: &TopicPartition, error: Error) {
         self.halt(tp, ReadState::Stopped);
+        self.slots.get_mut(tp).expect("the caller checked").error = Some(error.clone());
         self.errors.push_back(error);
     }
 
@@ -561,6 +594,7 @@ impl Positions {
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.incarnation = incarnation;
         slot.state = state;
+        slot.error = None;
         slot.busy = false;
     }
 

@@ -1,4 +1,4 @@
-//! Positions that outlast a session. An outage of the cluster ends the session, and `Latest` would then skip the
+//! Positions that outlast a membership. An outage or a slow batch ends the membership, and `Latest` would then skip the
 //! records of each partition for which the group has no offset.
 
 use super::{Positions, ReadState, Slot};

@@ -2,13 +2,13 @@
 //! application's side.
 
 use crate::isolation::Aborted;
-use crate::types::{OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
+use crate::types::{ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicId, TopicPartition};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
+use std::sync::{Arc, Weak};
 
 /// Start in a partition without a valid position, because no offset was committed or the offset is no longer
 /// in the log.
@@ -74,8 +74,26 @@ struct Tenure {
 struct Unacknowledged {
     /// Number of times that the position was moved.
     moves: u64,
-    /// Each offset with the value of `moves` when it was last handed out.
-    offsets: BTreeMap<i64, u64>,
+    /// Offset after the last record that was unacknowledged at the last move. No later record can be left behind.
+    end_at_move: i64,
+    offsets: BTreeMap<i64, PendingRecord>,
+}
+
+/// A record that waits for its acknowledgement.
+#[derive(Debug, Default)]
+struct PendingRecord {
+    /// Value of [`Unacknowledged::moves`] when the record was last handed out.
+    moves: u64,
+    /// The record's own copy of its topic's name, which lives as long as the application has the record or a clone.
+    /// Nothing else tells a record that a seek was meant to skip from one that another worker is processing. `None`
+    /// after a seek to the record, with which the application gives it back.
+    topic: Option<Weak<str>>,
+}
+
+impl PendingRecord {
+    fn is_in_progress(&self) -> bool {
+        self.topic.as_ref().is_some_and(|topic| topic.strong_count() > 0)
+    }
 }
 
 impl Unacknowledged {
@@ -109,6 +127,8 @@ pub(crate) struct Uncommitted {
     pub(crate) requested: i64,
     /// See [`Progress::left_behind`].
     pub(crate) left_behind: Option<i64>,
+    /// The first such record that is not in progress.
+    pub(crate) abandoned: Option<i64>,
 }
 
 impl Progress {
@@ -143,6 +163,7 @@ impl Progress {
         };
         let mut unacknowledged = unacknowledged.lock();
         unacknowledged.moves += 1;
+        unacknowledged.end_at_move = unacknowledged.offsets.last_key_value().map_or(0, |(last, _)| last + 1);
         let start = unacknowledged.first().map_or(offset, |first| first.min(offset));
         Progress::within(tenure, unacknowledged.moves, start, epoch)
     }
@@ -153,6 +174,11 @@ impl Progress {
             self.tenure.stored.store(offset, Ordering::Relaxed);
         }
         self.tenure.requested.fetch_min(offset, Ordering::Relaxed);
+        if let Some(unacknowledged) = &self.tenure.unacknowledged
+            && let Some(pending) = unacknowledged.lock().offsets.get_mut(&offset)
+        {
+            pending.topic = None;
+        }
         let moved = self.successor(offset, epoch);
         moved.hand_out(offset, epoch);
         moved
@@ -204,7 +230,9 @@ impl Progress {
         self.position.store(next, Ordering::Release);
     }
 
-    pub(crate) fn hand_out_record(&self, offset: i64, epoch: i32) -> HandOut {
+    pub(crate) fn hand_out_record(&self, record: &mut ConsumerRecord) -> HandOut {
+        let offset = record.offset;
+        let epoch = record.leader_epoch;
         let Some(unacknowledged) = &self.tenure.unacknowledged else {
             self.hand_out(offset + 1, epoch);
             return HandOut::Done;
@@ -213,7 +241,11 @@ impl Progress {
         if unacknowledged.moves != self.moves {
             return HandOut::Overtaken;
         }
-        unacknowledged.offsets.insert(offset, self.moves);
+        let pending = unacknowledged.offsets.entry(offset).or_default();
+        // A worker may still have an earlier delivery of the record.
+        let earlier = pending.topic.as_ref().and_then(Weak::upgrade);
+        record.topic = earlier.unwrap_or_else(|| Arc::from(&*record.topic));
+        *pending = PendingRecord { moves: self.moves, topic: Some(Arc::downgrade(&record.topic)) };
         self.hand_out(offset + 1, epoch);
         if unacknowledged.offsets.len() > UNACKNOWLEDGED_MAX { HandOut::TooMany } else { HandOut::Done }
     }
@@ -235,10 +267,11 @@ impl Progress {
     }
 
     /// Returns the first unacknowledged record that the position was moved past, so that it is not handed out again.
-    pub(super) fn left_behind(&self) -> Option<i64> {
+    /// Only records that match `of` count.
+    fn left_behind(&self, of: fn(&PendingRecord) -> bool) -> Option<i64> {
         let unacknowledged = self.tenure.unacknowledged.as_ref()?.lock();
-        let mut before = unacknowledged.offsets.range(..self.position());
-        before.find(|(_, moves)| **moves != self.moves).map(|(offset, _)| *offset)
+        let mut before = unacknowledged.offsets.range(..self.position().min(unacknowledged.end_at_move));
+        before.find(|(_, pending)| pending.moves != self.moves && of(pending)).map(|(offset, _)| *offset)
     }
 
     /// Marks the records before `next` as processed, as far as they were handed out.
@@ -271,7 +304,8 @@ impl Progress {
             offsets: stored..self.position().max(stored),
             processed: self.consumed().0,
             requested: self.tenure.requested.load(Ordering::Relaxed),
-            left_behind: self.left_behind(),
+            left_behind: self.left_behind(|_| true),
+            abandoned: self.left_behind(|pending| !pending.is_in_progress()),
         }
     }
 

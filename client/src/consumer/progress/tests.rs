@@ -15,7 +15,8 @@ const COMMIT_INTERVAL: Duration = Duration::from_millis(40);
 
 #[derive(Clone, Debug)]
 enum Action {
-    Poll(usize),
+    /// Polls, and keeps the records as a worker does, or drops them.
+    Poll(usize, bool),
     Acknowledge(usize, Index),
     AcknowledgeAll(usize),
     Seek(usize, OffsetSpec),
@@ -43,7 +44,7 @@ fn action() -> impl Strategy<Value = Action> {
         Just(Action::Expel)
     ];
     prop_oneof![
-        6 => (1..8_usize).prop_map(Action::Poll),
+        6 => (1..8_usize, any::<bool>()).prop_map(|(max, keeps)| Action::Poll(max, keeps)),
         6 => (partition(), any::<Index>()).prop_map(|(partition, index)| Action::Acknowledge(partition, index)),
         1 => partition().prop_map(Action::AcknowledgeAll),
         2 => (partition(), target).prop_map(|(partition, to)| Action::Seek(partition, to)),
@@ -60,6 +61,8 @@ struct PartitionModel {
     is_paused: bool,
     /// The unacknowledged records, and whether there was a seek since each was handed out.
     pending: BTreeMap<i64, bool>,
+    /// The records that were kept, and not given back with a seek.
+    in_progress: BTreeMap<i64, ConsumerRecord>,
 }
 
 impl PartitionModel {
@@ -73,6 +76,11 @@ impl PartitionModel {
 
     fn left_behind(&self) -> Option<i64> {
         self.pending.range(..self.position).find(|(_, sought)| **sought).map(|(offset, _)| *offset)
+    }
+
+    fn abandoned(&self) -> Option<i64> {
+        let behind = self.pending.range(..self.position).filter(|(_, sought)| **sought);
+        behind.map(|(offset, _)| *offset).find(|offset| !self.in_progress.contains_key(offset))
     }
 }
 
@@ -100,7 +108,7 @@ struct Run {
 impl Run {
     async fn apply(&mut self, action: Action) {
         match action {
-            Action::Poll(max) => self.poll(max).await,
+            Action::Poll(max, keeps) => self.poll(max, keeps).await,
             Action::Acknowledge(partition, index) => {
                 if let Some(offset) = self.model[partition].pick(index) {
                     self.model[partition].pending.remove(&offset);
@@ -147,7 +155,7 @@ impl Run {
         self.check_commits();
     }
 
-    async fn poll(&mut self, max: usize) {
+    async fn poll(&mut self, max: usize, keeps: bool) {
         let records = self.consumer.poll(max, Duration::from_millis(100)).await.unwrap();
         let has_records = self.model.iter().any(|model| !model.is_paused && model.position < END);
         assert_eq!(!records.is_empty(), has_records);
@@ -155,7 +163,12 @@ impl Run {
             let model = &mut self.model[record.partition as usize];
             assert!(!model.is_paused);
             assert_eq!(record.offset, model.position);
-            model.pending.insert(record.offset, false);
+            if model.pending.insert(record.offset, false).is_none() {
+                model.in_progress.remove(&record.offset);
+            }
+            if keeps {
+                model.in_progress.insert(record.offset, record);
+            }
             model.position += 1;
         }
     }
@@ -169,6 +182,7 @@ impl Run {
             OffsetSpec::Latest => END,
             _ => 0,
         };
+        model.in_progress.remove(&model.position);
     }
 
     fn set_paused(&self, partition: usize, on: bool) {
@@ -212,7 +226,7 @@ impl Run {
     }
 
     fn check_result(&self, result: Result<()>) {
-        assert_eq!(result.err().map(|error| error.kind().clone()), left_behind(&self.model));
+        assert_eq!(result.err().map(|error| error.kind().clone()), commit_error(&self.model));
     }
 }
 
@@ -230,9 +244,9 @@ fn check_commits(broker: &Broker, model: &[PartitionModel]) {
     }
 }
 
-fn left_behind(model: &[PartitionModel]) -> Option<ErrorKind> {
+fn commit_error(model: &[PartitionModel]) -> Option<ErrorKind> {
     model.iter().enumerate().find_map(|(partition, model)| {
-        Some(ErrorKind::Unacknowledged { partition: tp(partition), offset: model.left_behind()? })
+        Some(ErrorKind::Unacknowledged { partition: tp(partition), offset: model.abandoned()? })
     })
 }
 

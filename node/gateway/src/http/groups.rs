@@ -484,6 +484,12 @@ async fn gather(
             Err(problem) => return Err(problem),
         }
     }
+    // The consumer reports a stopped partition once. Later polls must not look as if it had no records.
+    if records.is_empty()
+        && let Some(error) = consumer.stopped().into_values().next()
+    {
+        return Err(error.into());
+    }
     Ok((records, decoded))
 }
 
