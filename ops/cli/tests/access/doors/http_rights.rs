@@ -77,5 +77,11 @@ fn http_callers_reach_and_see_only_their_own_topics_groups_and_consumers() {
         assert!(answer.status == 403 || answer.json()["offsets"] == Value::Array(Vec::new()), "{answer:?}");
         answer.status == 403
     });
+    // The consumer continues when another rule allows the topic.
+    ask("bob", "POST", "/produce?topic=mine", r#"{"value":6}"#, 200);
+    cluster.admin(&["acl", "add", "--user", "alice", "--topic", "mi*", "--allow", "read"]);
+    wait_for("the next record", || {
+        http_as(&cluster, "alice", "x", "GET", &records, "").json()["events"][0]["offset"] == 2
+    });
     ask("alice", "DELETE", path, "", 204);
 }
