@@ -56,7 +56,7 @@ async fn run(
     // From a majority: a leader that was replaced without its knowledge has an old high watermark.
     let topics = match options.topics.is_empty() {
         true => every_topic(admin).await?,
-        false => options.choose(admin.list_confirmed_topics().await?, |topic| &topic.name, "the cluster")?,
+        false => crate::ingest::choose_with_marker(options, admin.list_confirmed_topics().await?)?,
     };
     let (queues, denied) = queues::read(admin, options).await?;
     manifest.queues = queues;

@@ -4,13 +4,14 @@
 //! Invariant: from before a restore creates such a topic until all are complete, the topic `ingest.restoring` exists.
 //! Gateways neither read nor write the topics meanwhile (`node/ingest/src/copies/restore.rs`).
 
-use crate::compare;
-use crate::failure::Failure;
+use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
+use crate::{Options, compare};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use strandline_client::links::{LinkState, LinkStatus, LinkTopic};
-use strandline_client::{Admin, Error, ErrorCode, NewTopic};
+use strandline_client::links::{LinkSettings, LinkState, LinkStatus, LinkTopic};
+use strandline_client::{Admin, Error, ErrorCode, NewTopic, TopicDescription};
+use strandline_metadata::links::NameFilter;
 
 const MARKER: &str = "ingest.restoring";
 const EVENTS: &str = "ingest.events";
@@ -47,6 +48,19 @@ pub fn ingest_warnings(copied: &[&str], left_out: &[&str]) -> Vec<String> {
     warnings
 }
 
+/// The topics that `options` selects for a backup. The marker goes with the events, or their restore would look complete.
+pub(crate) fn choose_with_marker(
+    options: &Options,
+    all: Vec<TopicDescription>,
+) -> Result<Vec<TopicDescription>, Failure> {
+    let mut options = options.clone();
+    let is_unfinished = all.iter().any(|topic| &*topic.name == MARKER);
+    if is_unfinished && options.topics.iter().any(|name| name.as_str() == EVENTS) {
+        options.topics.push(MARKER.to_owned());
+    }
+    options.choose(all, |topic| &topic.name, "the cluster")
+}
+
 /// The [warnings](ingest_warnings) for a backup of `topics`.
 pub(crate) async fn warn_of_backup(admin: &Admin, topics: &[TopicBackup]) -> Result<Vec<String>, Failure> {
     let copied = names(topics);
@@ -57,6 +71,28 @@ pub(crate) async fn warn_of_backup(admin: &Admin, topics: &[TopicBackup]) -> Res
     let left_out: Vec<_> =
         existing.iter().map(String::as_str).filter(|name| !copied.contains(name)).collect();
     Ok(ingest_warnings(&copied, &left_out))
+}
+
+/// Checks a new mirror. It does not get the marker, so its gateways would read unfinished topics as complete.
+///
+/// # Errors
+/// If the link selects the events, and the primary shows the marker.
+pub async fn refuse_unfinished_primary(primary: &Admin, link: &LinkSettings) -> Result<(), Failure> {
+    let filter = NameFilter {
+        include: link.topics.include.iter().map(|pattern| pattern.as_str().into()).collect(),
+        exclude: link.topics.exclude.iter().map(|pattern| pattern.as_str().into()).collect(),
+    };
+    // A failed lookup is left to the calls that start the mirror.
+    let topics = primary.list_topics().await.unwrap_or_default();
+    let is_unfinished = topics.iter().any(|topic| &*topic.name == MARKER);
+    if !is_unfinished || !filter.matches(EVENTS) {
+        return Ok(());
+    }
+    let message = format!(
+        "the primary's ingest topics are those of an unfinished restore, as {MARKER} shows; nothing was started"
+    );
+    Err(Failure::new(Cause::Refused, message)
+        .hint("complete that restore, or add --exclude-topic 'ingest.*'"))
 }
 
 /// Creates the marker if a link has copied events, but nothing of their rules or their ledger. Call it before the link
@@ -128,6 +164,10 @@ impl IngestHold {
         let is_repeated = existing.contains(MARKER);
         if restored.contains(&EVENTS) || (is_repeated && existing.contains(EVENTS)) {
             self.required.extend(ESSENTIAL);
+        } else if restored.contains(&RULES) && existing.contains(EVENTS) {
+            warnings.push(format!(
+                "a store that has read {EVENTS} without these rules keeps its sums; rebuild the ingest stores"
+            ));
         }
         if is_repeated {
             self.required.extend(TOPICS.into_iter().filter(|name| existing.contains(*name)));
@@ -185,6 +225,9 @@ impl IngestHold {
             return Ok(Some("the backup was taken during another restore".to_owned()));
         }
         let existing = existing_topics(admin).await?;
+        if existing.contains(EVENTS) && !names(saved).contains(&EVENTS) {
+            return Ok(Some(format!("this backup cannot show that {EVENTS} is complete")));
+        }
         let mut incomplete = Vec::new();
         for topic in saved.iter().filter(|topic| self.required.contains(topic.name.as_str())) {
             let topic = restored.iter().find(|filled| filled.name == topic.name).unwrap_or(topic);

@@ -429,6 +429,10 @@ impl Follower {
         else {
             return;
         };
+        // A restore needs the topic empty.
+        if matches!(self.restore_marker.exists().await, Ok(true)) {
+            return;
+        }
         let imported =
             timeout(IMPORT_TIMEOUT, reader.topic.import(file)).await.unwrap_or_else(|_| Err(no_answer()));
         reader.import_at = imported.is_err().then(|| Instant::now() + RETRY_REFUSED);

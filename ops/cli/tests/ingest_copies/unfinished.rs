@@ -56,6 +56,36 @@ fn a_partial_restore_keeps_the_store_closed_until_it_is_completed_or_accepted() 
 }
 
 #[test]
+fn an_unfinished_restore_is_neither_copied_as_complete_nor_ended_by_another_backup() {
+    let old = original();
+    let path = |name: &str| old.dir.path().join(name).display().to_string();
+    old.ok(&["cluster", "backup", &path("whole")]);
+    old.ok(&["cluster", "backup", &path("letters"), "--topic", "ingest.dlq"]);
+    let new = Dev::start(1);
+    new.ok(&["cluster", "restore", &path("whole"), "--topic", "ingest.events"]);
+    assert_says(&warnings(&new.cli(), &["cluster", "restore", &path("letters")]), &[REMEDY]);
+    assert_refuses(&new.http(1), REMEDY);
+
+    let third = Dev::start(1);
+    let (_, refusal) = third.fails(&["mirror", "start", "--from", &new.bootstrap()], "");
+    assert_says(&refusal, &["unfinished restore"]);
+    new.ok(&["cluster", "backup", &path("events"), "--topic", "ingest.events"]);
+    third.ok(&["cluster", "restore", &path("events")]);
+    assert_refuses(&third.http(1), REMEDY);
+    third.ok(&["topic", "delete", MARKER]);
+    let whole = path("whole");
+    let only_rules = ["cluster", "restore", &whole, "--topic", "ingest.rules"];
+    assert_says(&warnings(&third.cli(), &only_rules), &["rebuild the ingest stores"]);
+
+    // The rules of a gateway's file must not take the place of those in the backup.
+    std::fs::write(path("rules.toml"), "[rules]\namount_fields = ['net', 'amount']").unwrap();
+    let gateway = Gateway::start_with(&new.bootstrap(), &["--ingest-config", &path("rules.toml")]);
+    assert_refuses(&gateway.address, REMEDY);
+    new.ok(&only_rules);
+    assert_eq!(sum(&gateway.address), 10);
+}
+
+#[test]
 fn an_interrupted_restore_can_be_repeated_while_the_gateways_run() {
     let cluster = original();
     let address = cluster.http(1);

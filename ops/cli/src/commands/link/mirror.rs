@@ -274,6 +274,7 @@ async fn start(session: &Session, args: StartArgs, global: &Global) -> Result<()
     to_mirror.login =
         KafkaLoginArgs { from_config: args.back_config, login_file: args.back_login_file }.read()?;
     let primary = args.primary.connect(global).await?;
+    strandline_backup::refuse_unfinished_primary(&primary, &to_primary).await?;
     session.links.start_mirror(&primary.links(), &to_primary, &to_mirror).await?;
     let shown = session.show_first_pass(name, args.no_wait).await;
     warn_of_left_out(session, name, &primary).await;
