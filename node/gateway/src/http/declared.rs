@@ -3,8 +3,7 @@
 //! | Query parameter that the entry lacks | Result |
 //! |---|---|
 //! | asks for a dry run of a change | 400 |
-//! | on a route that deletes or skips records, which is one with `dryRun` other than a commit | 400 if it [may limit](may_limit) the change |
-//! | on a purge, which has never ignored a parameter | 400, unless it only labels the request |
+//! | on a route that deletes or skips records, which is one with `dryRun` other than a commit | 400, unless it is [known to be harmless](is_harmless) |
 //! | has the name of an optional member of the body | 400 |
 //! | any other | the handler decides; a success names it in `Strandline-Ignored-Parameters` |
 
@@ -32,46 +31,23 @@ const IGNORED_BODY_MAX_BYTES: usize = 16 << 10;
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 /// Names that label a request for caches and logs, as [`letters`] writes them. The empty one is `_`.
 const LABELS: [&str; 7] = ["", "comment", "correlationid", "reason", "requestid", "trace", "traceid"];
-/// Parts of names with which a caller asks for a rehearsal, or for a part of a change.
-const LIMITING_PARTS: [&str; 35] = [
-    "after",
-    "before",
-    "check",
-    "count",
-    "dry",
-    "empty",
-    "except",
-    "exclude",
-    "explain",
-    "filter",
-    "group",
-    "keep",
-    "limit",
-    "match",
-    "member",
-    "noop",
-    "offset",
-    "older",
-    "only",
-    "partition",
-    "plan",
-    "pretend",
-    "preview",
-    "retain",
-    "simul",
-    "since",
-    "soft",
-    "tenant",
-    "test",
-    "topic",
-    "until",
-    "unused",
-    "valid",
-    "verify",
-    "whatif",
+/// Names that are meant for a proxy or a web framework.
+const FOR_PROXIES: [&str; 12] = [
+    "accesstoken",
+    "apikey",
+    "apitoken",
+    "apiversion",
+    "authtoken",
+    "cachebuster",
+    "csrf",
+    "csrftoken",
+    "nocache",
+    "subscriptionkey",
+    "token",
+    "xapikey",
 ];
-/// Such names that are also parts of harmless ones, as `key` is of `api_key`.
-const LIMITING_NAMES: [&str; 9] = ["end", "from", "id", "key", "max", "mode", "start", "to", "upto"];
+/// Switches that ask for no less than the whole change when they are on.
+const SWITCHES: [&str; 7] = ["cascade", "force", "permanent", "pretty", "recursive", "wait", "yes"];
 
 /// The query of a route whose only option is a dry run.
 #[derive(Deserialize, IntoParams)]
@@ -83,41 +59,38 @@ pub(crate) struct DryRunParams {
     pub dry_run: bool,
 }
 
-/// Refuses a body that may be meant to limit a deletion, which reads only its query. Other bodies are ignored.
+/// Refuses the body of a deletion, which reads only its query, unless it is known to be harmless.
 pub fn no_body(request: &WriteRequest) -> Result<(), Problem> {
-    if body_may_limit(&request.body) {
+    if !is_harmless_body(request.body.trim_ascii()) {
         return Err(Problem::invalid("this request takes no body")
             .hint("nothing was done; put options into the query, as in ?dryRun=true"));
     }
     Ok(())
 }
 
-fn body_may_limit(body: &[u8]) -> bool {
+fn is_harmless_body(body: &[u8]) -> bool {
     if body.len() > IGNORED_BODY_MAX_BYTES {
-        return true;
-    }
-    match serde_json::from_slice(body) {
-        Ok(Value::Object(members)) => members.iter().any(|(name, value)| {
-            value.is_object() || value.is_array() || may_limit(name, &value.to_string())
-        }),
-        Ok(Value::Array(items)) => !items.is_empty(),
-        _ => String::from_utf8_lossy(body).split('&').any(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            may_limit(name, value)
-        }),
-    }
-}
-
-/// Whether the caller may expect an unknown option to prevent or narrow a change, as with `preview` or `confirm=false`.
-fn may_limit(name: &str, value: &str) -> bool {
-    let word = letters(name);
-    if LABELS.contains(&word.as_str()) {
         return false;
     }
-    LIMITING_PARTS.iter().any(|part| word.contains(*part))
-        || LIMITING_NAMES.contains(&word.as_str())
-        || ["dryrun", "partition"].iter().any(|meant| strsim::osa_distance(&word, meant) <= 2)
-        || is_false(value)
+    let Ok(Value::Object(members)) = serde_json::from_slice::<Value>(body) else {
+        return matches!(body, b"" | b"null" | b"\"\"");
+    };
+    members
+        .iter()
+        .all(|(name, value)| !value.is_object() && !value.is_array() && is_harmless(name, &value.to_string()))
+}
+
+/// Whether a deletion may ignore an option. Any name that is not listed may be a mistyped dry run or a filter.
+fn is_harmless(name: &str, value: &str) -> bool {
+    let word = letters(name);
+    if SWITCHES.contains(&word.as_str()) {
+        return matches!(letters(value).as_str(), "" | "true" | "1" | "yes");
+    }
+    if FOR_PROXIES.contains(&word.as_str()) {
+        // A wrong separator hides an option in the value, as in `?token=t?dryRun=true`. Base64 ends with `=`.
+        return !value.trim_end_matches(['=', '"']).contains(['=', '?', ';']);
+    }
+    LABELS.contains(&word.as_str())
 }
 
 fn is_false(value: &str) -> bool {
@@ -185,7 +158,7 @@ impl Declared {
                 format!("put {member} into the body")
             } else if is_dry_run {
                 "this request has no dry run".to_owned()
-            } else if inputs.refuses(route, name, value) {
+            } else if inputs.is_strict && !is_harmless(name, value) {
                 format!("the parameters are: {}", inputs.parameters.join(", "))
             } else {
                 continue;
@@ -198,17 +171,6 @@ impl Declared {
 }
 
 impl Inputs {
-    /// Whether ignoring this unknown parameter could delete more than the caller wants.
-    fn refuses(&self, route: &str, name: &str, value: &str) -> bool {
-        if !self.is_strict {
-            return false;
-        }
-        if route.ends_with("/records") {
-            return !LABELS.contains(&letters(name).as_str());
-        }
-        may_limit(name, value)
-    }
-
     fn of(api: &Value, path: &str, operation: &Value) -> Inputs {
         let in_query =
             operation["parameters"].as_array().into_iter().flatten().filter(|it| it["in"] == "query");

@@ -124,14 +124,22 @@ fn writes_are_spread_and_misplaced_input_is_named() {
 }
 
 #[test]
-fn a_deletion_ignores_needless_input_unless_it_may_be_meant_as_a_limit() {
+fn a_deletion_ignores_only_input_that_is_known_to_be_harmless() {
     let dev = Dev::start(1);
     let delete =
         |rest: &str, body: &str| request(&dev.http(1), "DELETE", &format!("/v1/topics/t{rest}"), &[], body);
     dev.ok(&words("topic create t --partitions 1"));
-    for rest in
-        ["?preview", "?dyrRun=1", "?partition=1", "?if-empty=true", "?confirm=no", "/records?force=true"]
-    {
+    for rest in [
+        "?preview",
+        "?dyrRun=1",
+        "?partition=1",
+        "?if-empty=true",
+        "?confirm=no",
+        "?force=off",
+        "?rehearse=1",
+        "?p=0",
+        "?token=t?dryRun=true",
+    ] {
         delete(rest, "").expect(400);
     }
     for body in
@@ -139,8 +147,11 @@ fn a_deletion_ignores_needless_input_unless_it_may_be_meant_as_a_limit() {
     {
         delete("", body).expect(400);
     }
+    for body in ["5", r#"{"timestamp":5}"#, r#"{"0":5}"#] {
+        delete("/records", body).expect(400);
+    }
     delete("/records", r#"{"reason":"a test"}"#).expect(200);
-    let deleted = delete("?force=true&api_key=k", r#"{"name":"t","force":true}"#);
+    let deleted = delete("?force=true&api_key=k", r#"{"force":true}"#);
     assert_eq!(deleted.header("strandline-ignored-parameters"), Some("force, api_key"));
     delete("", "").expect(404);
 }
