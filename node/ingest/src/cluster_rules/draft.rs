@@ -3,7 +3,8 @@
 use super::ClusterRules;
 use super::document::{FileRules, MAX_DOCUMENT_BYTES, too_large};
 use crate::config::{IngestConfig, without_values};
-use serde_json::{Map, Value};
+use crate::webhooks::WebhookRule;
+use serde_json::{Map, Value, json};
 
 /// Rules that are not a revision yet.
 #[derive(Clone, Debug)]
@@ -16,7 +17,11 @@ enum Content {
     /// Replaces the parts that a gateway's file can have.
     File(Box<FileRules>),
     /// Replaces some keys.
-    Patch(Value),
+    Patch {
+        keys: Value,
+        /// The changes of single webhooks, by name.
+        webhooks: Map<String, Value>,
+    },
 }
 
 impl From<ClusterRules> for Draft {
@@ -28,6 +33,7 @@ impl From<ClusterRules> for Draft {
 impl Draft {
     /// Reads TOML or JSON. With `merge`, keys that the text lacks stay as they are, and `null` removes one; otherwise
     /// they get their defaults. The file of a gateway (`[ingest]`) replaces `rules` and `schemas`, with or without it.
+    /// With `merge`, `webhooks` may be a table by name instead of a list. The other webhooks then stay.
     ///
     /// # Errors
     /// What is wrong with the text, with its line.
@@ -38,7 +44,7 @@ impl Draft {
             return Err(too_large(text.len()));
         }
         let is_json = text.trim_start().starts_with('{');
-        let keys: Map<String, Value> = read(text, is_json)?;
+        let mut keys: Map<String, Value> = read(text, is_json)?;
         if keys.is_empty() {
             // More likely a pipe whose first command has failed than the wish to drop every rule.
             return Err("the rules are empty; write [rules] to get the defaults".into());
@@ -54,6 +60,15 @@ impl Draft {
             let document = ClusterRules::of_file(&IngestConfig::from_toml(text)?);
             return Ok(Draft(Content::File(Box::new(FileRules::of(&document)))));
         }
+        if let Some(Value::Object(webhooks)) = keys.get("webhooks").cloned() {
+            if !merge {
+                return Err("[webhooks.NAME] changes one webhook, and needs --merge; the whole rules have \
+                            [[webhooks]] with a name"
+                    .into());
+            }
+            keys.remove("webhooks");
+            return Ok(Draft(Content::Patch { keys: Value::Object(keys), webhooks }));
+        }
         if !merge {
             return read::<ClusterRules>(text, is_json).map(Draft::from);
         }
@@ -61,7 +76,7 @@ impl Draft {
             // TOML has no null, so the patch is a document too. Its errors have a line only here.
             read::<ClusterRules>(text, is_json)?;
         }
-        Ok(Draft(Content::Patch(Value::Object(keys))))
+        Ok(Draft(Content::Patch { keys: Value::Object(keys), webhooks: Map::new() }))
     }
 
     /// Returns the valid document that follows `current`.
@@ -74,10 +89,16 @@ impl Draft {
             Content::File(file) => {
                 ClusterRules { rules: file.rules.clone(), schemas: file.schemas.clone(), ..current.clone() }
             }
-            Content::Patch(patch) => {
+            Content::Patch { keys, webhooks } => {
                 let mut merged = current.to_json();
-                merge(&mut merged, patch);
-                serde_json::from_value(merged).map_err(|error| error.to_string())?
+                merge(&mut merged, keys);
+                let mut document: ClusterRules =
+                    serde_json::from_value(merged).map_err(|error| error.to_string())?;
+                for (name, patch) in webhooks {
+                    merge_webhook(&mut document.webhooks, name, patch)
+                        .map_err(|why| format!("webhooks.{name:.64}: {why}"))?;
+                }
+                document
             }
         };
         // Both spellings reject events without the field, but only "" can be written in TOML.
@@ -98,6 +119,32 @@ fn read<T: serde::de::DeserializeOwned>(text: &str, is_json: bool) -> Result<T, 
         }
         false => toml::from_str(text).map_err(|error| error.to_string()),
     }
+}
+
+/// Adds or changes the webhook with this name, or removes it if the patch is `null`.
+fn merge_webhook(webhooks: &mut Vec<WebhookRule>, name: &str, patch: &Value) -> Result<(), String> {
+    if patch.is_null() {
+        webhooks.retain(|rule| rule.name != name);
+        return Ok(());
+    }
+    if !patch.is_object() {
+        return Err("the settings of a webhook belong in a table [webhooks.NAME]".into());
+    }
+    let position = webhooks.iter().position(|rule| rule.name == name);
+    let mut merged = match position {
+        Some(at) => json!(webhooks[at]),
+        None => json!({ "name": name }),
+    };
+    merge(&mut merged, patch);
+    let rule: WebhookRule = serde_json::from_value(merged).map_err(|error| error.to_string())?;
+    if rule.name != name {
+        return Err("name differs from the name of the table".into());
+    }
+    match position {
+        Some(at) => webhooks[at] = rule,
+        None => webhooks.push(rule),
+    }
+    Ok(())
 }
 
 /// Applies a JSON merge patch (RFC 7396). The parsers limit its depth.
@@ -145,6 +192,25 @@ mod tests {
             kept("[ingest]\nattempts = 3\n[ingest.rules]\ndecimal_comma = true", false),
             [true, false, true]
         );
+    }
+
+    #[test]
+    fn a_table_of_webhooks_is_merged_by_name_and_a_list_replaces_all() {
+        let settings = "url = 'https://a.example'\nsecret = 's'\non = ['failed']";
+        let table = |name: &str| format!("[webhooks.{name}]\n{settings}");
+        let one = applied(&table("b"), true, &ClusterRules::default()).unwrap();
+        let two = applied(&table("a"), true, &one).unwrap();
+        assert_eq!(two.webhooks.len(), 2);
+        assert_eq!(applied(&table("b"), true, &two).unwrap(), two);
+
+        let changed = applied("webhooks.a.secret = 'new'", true, &two).unwrap();
+        assert_eq!(changed.webhooks[0], one.webhooks[0]);
+        assert_eq!(changed.webhooks[1].secret, "new");
+
+        assert_eq!(applied(r#"{"webhooks": {"a": null}}"#, true, &two).unwrap(), one);
+        assert_eq!(applied(&format!("[[webhooks]]\nname = 'b'\n{settings}"), true, &two).unwrap(), one);
+        assert!(applied(&table("a"), false, &two).unwrap_err().contains("needs --merge"));
+        assert!(applied("webhooks.a.name = 'c'", true, &two).unwrap_err().contains("name differs"));
     }
 
     #[test]

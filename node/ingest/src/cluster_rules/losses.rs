@@ -47,6 +47,11 @@ pub fn losses<'a>(
                 rule.name
             ));
         }
+        if let Some(last) = losses.last_mut()
+            && !new.webhooks.is_empty()
+        {
+            last.push_str(" A table [webhooks.NAME] with --merge keeps the other webhooks.");
+        }
         losses
     })
 }

@@ -76,7 +76,7 @@ it is sent again; `strandline ingest rules try` shows how many would.")]
 pub struct FileArgs {
     /// The rules as TOML or JSON, or the file of a gateway (--ingest-config); - for standard input
     file: PathBuf,
-    /// Keep the keys that the file lacks; otherwise they get their defaults. A list, such as webhooks, is replaced as a whole
+    /// Keep the keys that the file lacks; otherwise they get their defaults. Tables such as `[webhooks.NAME]` are merged, but a list is replaced
     #[arg(long)]
     merge: bool,
 }
