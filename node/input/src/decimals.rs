@@ -16,12 +16,15 @@ pub enum DecimalSign {
 }
 
 /// Knowledge about the decimal sign of a table.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Decimals {
     /// The whole table has been read once, and has this sign; `None` if no cell shows it.
     Known(Option<DecimalSign>),
+    /// No amount shows the sign, but the other columns have this one. It applies only to ambiguous amounts.
+    Inferred(DecimalSign),
     /// The table can be read only once. The first cell that shows the sign decides, and comes too late if an
     /// ambiguous one was read before it.
+    #[default]
     Unknown,
     /// The rules read every amount with a decimal comma (`ingest.rules.decimal_comma`).
     Configured,

@@ -144,14 +144,18 @@ fn rows<'a>(
     rules: &Rules,
     choice: &ColumnChoice,
 ) -> Result<Body<'a>, String> {
-    let open = |sign| Columns::open(text.as_bytes(), rules, choice, Decimals::Known(sign), room_bytes);
+    let open = |found: Decimals| {
+        // With a configured comma, the identities of uploaded rows contain their amounts as text.
+        let decimals = if rules.has_decimal_comma() { Decimals::Configured } else { found };
+        Columns::open(text.as_bytes(), rules, choice, decimals, room_bytes)
+    };
     // Later rows may show how the amounts and dates of the first ones are written.
-    let mut first_pass = open(None)?;
+    let mut first_pass = open(Decimals::Known(None))?;
     let mut count = 0;
     while count <= most && first_pass.next_event()?.is_some() {
         count += 1;
     }
-    let mut table = open(first_pass.rows().found_sign())?.with_date_order(first_pass.date_order());
+    let mut table = open(first_pass.rows().found_decimals())?.with_date_order(first_pass.date_order());
     let mut events = Vec::new();
     while events.len() <= most
         && let Some(event) = table.next_event()?

@@ -103,8 +103,8 @@ impl<'r, R: BufRead> Columns<'r, R> {
         }
         let times = &parts[TIME].columns;
         let clock = times.iter().copied().find(|at| times.len() > 1 && is_alike(&members[*at], "time"));
-        let decimals = if rules.has_decimal_comma() { Decimals::Configured } else { decimals };
         let rows = rows.renamed(members).with_amounts(|name| rules.is_amount(name), decimals);
+        let rows = if rules.has_decimal_comma() { rows.with_configured_comma() } else { rows };
         let rows = if let Some(column) = amount { rows.counting(column) } else { rows };
         let rows = if choice.no_totals { rows.without_totals() } else { rows };
         Ok(Columns {

@@ -9,7 +9,7 @@
 mod signs;
 mod totals;
 
-use super::decimals::{DecimalSign, Decimals, as_thousands, with_comma};
+use super::decimals::{DecimalSign, Decimals, Evidence, as_thousands, with_comma};
 use super::header::{
     Head, SEPARATORS, ambiguous, cells, excerpt, look_at, named_separator, no_header, not_a_header,
 };
@@ -62,6 +62,8 @@ pub struct Rows<R> {
     /// Number of the last row, if the first column has no name and numbers the rows.
     row_number: Option<u64>,
     decimals: Decimals,
+    /// The value of `decimals` before [`Rows::with_configured_comma`] replaced it.
+    spelling: Decimals,
     signs: Signs,
     separator: u8,
 }
@@ -97,7 +99,13 @@ impl Column {
                 Amount::from_event(cell).ok()
             }
             Decimals::Known(Some(DecimalSign::Comma)) => with_comma(cell),
-            Decimals::Known(Some(DecimalSign::Point)) if self.is_counted && cell.contains(',') => {
+            _ if !self.is_counted || self.has_point => None,
+            Decimals::Inferred(DecimalSign::Comma) if Evidence::of(cell) == Evidence::Ambiguous => {
+                with_comma(cell)
+            }
+            Decimals::Known(Some(DecimalSign::Point)) | Decimals::Inferred(DecimalSign::Point)
+                if cell.contains(',') =>
+            {
                 as_thousands(cell)
             }
             _ => None,
@@ -209,6 +217,7 @@ impl<R: BufRead> Rows<R> {
             crlf,
             row_number: None,
             decimals: Decimals::Known(None),
+            spelling: Decimals::Known(None),
             signs: Signs::default(),
             separator,
         })
@@ -220,7 +229,13 @@ impl<R: BufRead> Rows<R> {
         for (name, column) in self.names.iter().zip(&mut self.columns) {
             column.is_amount = is_amount(name);
         }
-        Rows { decimals, ..self }
+        Rows { decimals, spelling: decimals, ..self }
+    }
+
+    /// Checks the amounts as [`Decimals::Configured`] does. The sign that [`with_amounts`](Self::with_amounts) got
+    /// still decides whether they are written as numbers or as text, because that may be a part of an event's identity.
+    pub fn with_configured_comma(self) -> Self {
+        Rows { decimals: Decimals::Configured, ..self }
     }
 
     /// Reads the remaining rows, and returns the decimal sign of the amounts if a cell shows it.
@@ -229,7 +244,7 @@ impl<R: BufRead> Rows<R> {
     /// The error in a row, with its line number.
     pub fn decimal_sign(mut self) -> Result<Option<DecimalSign>, String> {
         while self.next_event()?.is_some() {}
-        Ok(self.found_sign())
+        Ok(self.shown_sign())
     }
 
     /// Names the one among the columns of amounts that is added up.
@@ -305,8 +320,12 @@ impl<R: BufRead> Rows<R> {
             }
             self.check_unnamed()?;
             self.check_decimals()?;
-            let event =
-                Event { names: &self.names, row: &self.row, columns: &self.columns, decimals: self.decimals };
+            let event = Event {
+                names: &self.names,
+                row: &self.row,
+                columns: &self.columns,
+                decimals: self.row_spelling(),
+            };
             let event = serde_json::to_string(&event).map_err(|error| error.to_string())?;
             self.room = self.room.checked_sub(event.len() as u64).ok_or(
                 "the rows are too large as JSON, which repeats the column names; send fewer at once",

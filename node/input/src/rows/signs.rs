@@ -11,6 +11,8 @@ use std::io::BufRead;
 pub(super) struct Signs {
     /// The first amount that shows the decimal sign.
     shown: Option<(DecimalSign, QuotedCell)>,
+    /// Whether an amount has the configured comma. It is not in `shown`, because a point beside it refuses no table.
+    has_configured_comma: bool,
     /// The first amount that is another number with each sign.
     ambiguous: Option<QuotedCell>,
     /// The first such amount in the column that is added up.
@@ -32,12 +34,35 @@ impl fmt::Display for QuotedCell {
 }
 
 impl<R: BufRead> Rows<R> {
-    /// The decimal sign of the amounts, if the cells so far show it.
-    pub fn found_sign(&self) -> Option<DecimalSign> {
-        match (&self.signs.shown, &self.signs.elsewhere[..]) {
-            (Some((sign, _)), _) => Some(*sign),
-            (None, [(sign, _)]) if self.has_ambiguous_amount() => Some(*sign),
-            (None, _) => None,
+    /// The knowledge from the rows so far, for a second pass.
+    pub fn found_decimals(&self) -> Decimals {
+        match (self.shown_sign(), &self.signs.elsewhere[..]) {
+            // The separator contradicts the other column, whose `10,20` may be a list.
+            (None, [(DecimalSign::Comma, _)]) if self.separator == b',' => Decimals::Known(None),
+            (None, [(sign, _)]) if self.has_ambiguous_amount() => Decimals::Inferred(*sign),
+            (shown, _) => Decimals::Known(shown),
+        }
+    }
+
+    /// The decimal sign, if an amount so far shows it.
+    pub(super) fn shown_sign(&self) -> Option<DecimalSign> {
+        if self.signs.has_configured_comma {
+            return Some(DecimalSign::Comma);
+        }
+        self.signs.shown.as_ref().map(|(sign, _)| *sign)
+    }
+
+    /// The sign that decides which amounts of the current row are written as numbers.
+    pub(super) fn row_spelling(&self) -> Decimals {
+        match self.spelling {
+            _ if self.decimals != Decimals::Configured => self.decimals,
+            Decimals::Configured | Decimals::Known(Some(DecimalSign::Comma)) => self.spelling,
+            Decimals::Unknown if self.signs.has_configured_comma => Decimals::Known(Some(DecimalSign::Comma)),
+            // The rules would misread the number of a workbook if it were text.
+            _ if self.columns.iter().any(|column| column.is_counted && column.has_point) => {
+                Decimals::Configured
+            }
+            _ => Decimals::Known(None),
         }
     }
 
@@ -54,8 +79,8 @@ impl<R: BufRead> Rows<R> {
         let amount = self.signs.ambiguous_counted.as_ref()?;
         let decision = match (self.decimals, &self.signs.elsewhere[..]) {
             // The separator confirms the other column.
-            (Decimals::Known(Some(DecimalSign::Point)), _) if self.separator == b',' => return None,
-            (Decimals::Known(Some(sign)), [(_, other)]) => {
+            (Decimals::Inferred(DecimalSign::Point), _) if self.separator == b',' => return None,
+            (Decimals::Inferred(sign), [(_, other)]) => {
                 format!("amounts are read with {}, like {other}", sign.name())
             }
             _ if amount.text.contains(',') => "is rejected".to_owned(),
@@ -105,6 +130,7 @@ impl<R: BufRead> Rows<R> {
 
     fn note_sign(&mut self, sign: DecimalSign, column: usize) -> Result<(), String> {
         let is_configured = self.decimals == Decimals::Configured && sign == DecimalSign::Comma;
+        self.signs.has_configured_comma |= is_configured;
         if is_configured || self.signs.shown.as_ref().is_some_and(|(first, _)| *first == sign) {
             return Ok(());
         }

@@ -17,9 +17,7 @@ use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read, Seek, SeekFrom}
 use std::os::fd::AsFd;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_input::{
-    CheckedReader, DecimalSign, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp,
-};
+use strandline_input::{CheckedReader, Decimals, DecodingReader, Encoding, Opened, Rows, Unreadable, otlp};
 use tokio::sync::{mpsc, oneshot};
 
 /// How to name the encoding, for messages.
@@ -124,15 +122,15 @@ fn read_twice(
         }
         Ok(())
     };
-    let Findings { sign, dates, has_ambiguous_amount, .. } =
+    let Findings { decimals, dates, has_ambiguous_amount, .. } =
         read(text_of(text, encoding), columns, Decimals::Known(None), None, look)?;
-    if has_ambiguous_amount && sign.is_some() {
+    if has_ambiguous_amount && decimals != Decimals::Known(None) {
         // A row of totals may add up only now that the amounts have their true values.
         let text = reopen(&mut input, start, sheet)?;
-        read(text_of(text, encoding), columns, Decimals::Known(sign), dates, |_| Ok(()))?;
+        read(text_of(text, encoding), columns, decimals, dates, |_| Ok(()))?;
     }
     let text = reopen(&mut input, start, sheet)?;
-    read(text_of(text, encoding), columns, Decimals::Known(sign), dates, send)
+    read(text_of(text, encoding), columns, decimals, dates, send)
 }
 
 /// Returns the text of the input once more.
@@ -174,7 +172,7 @@ fn text_of(input: impl Read, encoding: Option<&'static Encoding>) -> impl BufRea
 #[derive(Default)]
 pub struct Findings {
     /// The decimal sign of the amounts of a table, if a cell shows it.
-    sign: Option<DecimalSign>,
+    decimals: Decimals,
     /// Likewise, the order of day and month.
     dates: Option<DateOrder>,
     /// Whether the sum of a table depends on its decimal sign.
@@ -246,7 +244,7 @@ fn read(
             while let Some(event) = table.next_event().map_err(invalid)? {
                 send(one_line(&event))?;
             }
-            findings.sign = table.rows().found_sign();
+            findings.decimals = table.rows().found_decimals();
             findings.dates = table.date_order();
             let used = table
                 .used()
@@ -451,6 +449,27 @@ mod tests {
         ] {
             let found = events(text).expect_err(text);
             assert!(found.contains(why), "{text}: {found}");
+        }
+    }
+
+    #[test]
+    fn amounts_keep_the_spelling_on_which_the_identity_of_a_row_depends() {
+        for (decimal_comma, text, first) in [
+            (true, "id;amount\na;950\nb;12,50\n", r#"{"id":"a","amount":950}"#),
+            (true, "id;amount\na;1.200\n", r#"{"id":"a","amount":"1.200"}"#),
+            (true, "id;amount;tax\na;1,200;\nb;5;0.19\n", r#"{"id":"a","amount":"1,200"}"#),
+            (false, "id;amount;tax\na;950;\nb;1,200;0,23\n", r#"{"id":"a","amount":"950"}"#),
+            (false, "id,amount,sizes\na,1.250,\nb,5,\"38,40\"\n", r#"{"id":"a","amount":"1.250"}"#),
+        ] {
+            let rules = Rules::compile(RulesConfig { decimal_comma, ..RulesConfig::default() }).unwrap();
+            let columns = Columns::Of(Arc::new(rules), ColumnArgs::default());
+            let mut all = Vec::new();
+            let send = |block: Bytes| {
+                all.extend_from_slice(&block);
+                Ok(())
+            };
+            read_twice(Cursor::new(text), None, None, &columns, send).unwrap();
+            assert_eq!(String::from_utf8(all).unwrap().lines().next(), Some(first), "{text}");
         }
     }
 
