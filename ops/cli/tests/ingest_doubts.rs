@@ -64,6 +64,7 @@ fn the_rest_of_a_file_decides_its_decimal_sign_or_the_hint_has_both_values() {
         ("amount;ts\n1.250;2\n950;2\n", 951.25, 0, Some("1.25 or 1250")),
         ("amount;tags;ts\n1.250;1,2;3\n", 1.25, 0, Some("1.25 or 1250")),
         ("amount;tax;rate;ts\n1.250;1,25;0.19;4\n", 1.25, 0, Some("1.25 or 1250")),
+        ("amount;opens;ts\n1,250;14.30;4\n5;;4\n", 5.0, 1, Some("1.25 or 1250, and is rejected")),
         ("amount,tax,ts\n1.250,0.25,5\n", 1.25, 0, None),
         ("amount,ts\n\"2,400\",6\n12.50,6\n", 2412.5, 0, None),
         ("amount,ts\n\"2,400\",7\n(12.25),7\n$80,7\nn/a,7\n5,7\n", 5.0, 4, Some("2.4 or 2400")),

@@ -13,6 +13,8 @@ use std::fmt;
 const MAX_DEPTH: usize = 4;
 /// Objects of a list that are examined.
 const EXAMINED: usize = 3;
+/// Names of the list in a page of results, whose `count` or `total` is the number of results on all pages.
+const PAGE_LISTS: [&str; 6] = ["data", "events", "hits", "records", "results", "rows"];
 
 /// A list of objects that may be events.
 pub(super) struct Batch<'a> {
@@ -89,7 +91,8 @@ impl Rules {
                 return None;
             }
             let length = Amount::from_event(&items.len().to_string()).ok()?;
-            let has_own_amount = outer.has_amount && outer.event.amount != length;
+            let is_page = !outer.has_time && PAGE_LISTS.iter().any(|known| is_alike(known, name));
+            let has_own_amount = outer.has_amount && outer.event.amount != length && !is_page;
             let mut found = items.iter().take(EXAMINED).filter_map(|item| self.identify(item.get(), 0).ok());
             let has_events = found.any(|item| {
                 self.is_whole(&item) && !(has_own_amount && outer.has_time)
@@ -133,6 +136,7 @@ mod tests {
             (r#"{"total":1,"items":[{"sku":"sticker","price":0.84}]}"#, false, true),
             (r#"{"total":1700,"payments":LIST}"#, false, true),
             (r#"{"total":1,"rows":[{"date":"2024-01-15","amount":100}]}"#, true, true),
+            (r#"{"count":250,"next":null,"results":[{"id":1,"amount":7}]}"#, false, true),
             (r#"{"count":1,"rows":[{"amount":100}]}"#, true, true),
             (r#"{"data":[{"amount":1}]}"#, false, false),
             (r#"{"amount":3,"tags":["a","b","c"]}"#, false, false),

@@ -37,7 +37,8 @@ impl<R: BufRead> Rows<R> {
     /// The knowledge from the rows so far, for a second pass.
     pub fn found_decimals(&self) -> Decimals {
         match (self.shown_sign(), &self.signs.elsewhere[..]) {
-            // The separator contradicts the other column, whose `10,20` may be a list.
+            // The separator contradicts the other column, whose `10,20` may be a list, and whose `14.30` a time.
+            (None, [(DecimalSign::Point, _)]) if self.separator == b';' => Decimals::Known(None),
             (None, [(DecimalSign::Comma, _)]) if self.separator == b',' => Decimals::Known(None),
             (None, [(sign, _)]) if self.has_ambiguous_amount() => Decimals::Inferred(*sign),
             (shown, _) => Decimals::Known(shown),
