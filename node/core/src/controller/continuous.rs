@@ -45,6 +45,8 @@ pub(super) struct Balancer {
     /// Moves that the image does not show yet.
     moves: VecDeque<PlannedMove>,
     awaits_node: bool,
+    /// The nodes that have been up since they joined, or since they were last leaving or cordoned.
+    admitted: BTreeSet<BrokerId>,
     /// The nodes of the last plan, if it was empty and neither partitions nor disks have changed since.
     balanced_nodes: Option<Vec<NodeState>>,
 }
@@ -62,6 +64,19 @@ impl Balancer {
         self.moves.clear();
         self.survey = None;
         self.due_ms = Some(due_ms);
+    }
+
+    /// Notes the nodes that may hold replicas. Returns whether one has joined, has returned after it was lost, or takes
+    /// replicas again by an operator's order.
+    pub fn admit_nodes(&mut self, nodes: &[NodeState]) -> bool {
+        let earlier = std::mem::take(&mut self.admitted);
+        for node in nodes.iter().filter(|node| !node.is_leaving && !node.is_cordoned) {
+            // A node that is down stops being lost while half of all nodes are down. That is no return.
+            if node.is_up || earlier.contains(&node.id) {
+                self.admitted.insert(node.id);
+            }
+        }
+        !self.admitted.is_subset(&earlier)
     }
 
     pub fn sizes_reported(&mut self, id: BrokerId) {

@@ -17,8 +17,8 @@ pub(super) struct Index {
     pub loads: BTreeMap<BrokerId, Load>,
     /// Grows whenever a partition comes, goes, gets other replicas or ends a reassignment.
     pub changes: u64,
-    /// The earlier replicas of each partition that has got others since balancing last found nothing to do, or got a
-    /// further node.
+    /// The earlier replicas of each partition that has got others since balancing last found nothing to do, got a
+    /// further node, or lost a partition.
     pub moved_from: BTreeMap<TopicPartition, Vec<BrokerId>>,
     /// Partitions with a reassignment in progress.
     pub reassigning: BTreeSet<TopicPartition>,
@@ -117,7 +117,8 @@ impl Index {
         self.set_leader(tp, known.partition.leader, None);
         remove_load(&mut self.loads, &known);
         self.changes += 1;
-        self.moved_from.remove(&tp);
+        // The loads have changed, which is a new cause for moves.
+        self.moved_from.clear();
         self.reassigning.remove(&tp);
         self.misplaced_replicas.remove(&tp);
         self.awaiting_restoration.remove(&tp);

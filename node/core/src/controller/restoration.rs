@@ -59,17 +59,6 @@ pub(super) struct Conditions {
     metadata_version: MetadataVersion,
 }
 
-impl Conditions {
-    /// Whether a node has joined, has returned after it was lost, or takes replicas again by an operator's order.
-    fn has_more_nodes_than(&self, earlier: &Conditions) -> bool {
-        !self.lasting_nodes().is_subset(&earlier.lasting_nodes())
-    }
-
-    fn lasting_nodes(&self) -> BTreeSet<BrokerId> {
-        self.nodes.iter().filter(|node| !node.is_leaving && !node.is_cordoned).map(|node| node.id).collect()
-    }
-}
-
 /// Some replica is missing because no disk had room for it.
 #[derive(Debug)]
 pub(super) struct Shortage {
@@ -159,7 +148,7 @@ impl Controller {
         };
         let has_changed = conditions != self.conditions;
         if has_changed {
-            if conditions.has_more_nodes_than(&self.conditions) {
+            if self.balancer.admit_nodes(&conditions.nodes) {
                 // A new cause, for which each replica may move again.
                 self.index.moved_from.clear();
             }

@@ -326,7 +326,11 @@ impl<'a> Census<'a> {
         let Some([lowest, highest]) = uneven_pair(peers, |node| node.bytes) else { return };
         let gap = highest.bytes - lowest.bytes;
         let usual_bytes = self.nodes.iter().map(|node| node.bytes).sum::<u64>() / self.nodes.len() as u64;
-        let bytes_max = gap.saturating_sub(usual_bytes / 100 * WORTHWHILE_PERCENT).min(gap / 2);
+        // The numbers of replicas should be even too. Each that the fuller node would lack counts as half of its bytes.
+        let lacking = (lowest.replicas + 1).saturating_sub(highest.replicas);
+        let lacking_bytes = lacking * highest.bytes / highest.replicas.max(1) / 2;
+        let bytes_max =
+            gap.saturating_sub(usual_bytes / 100 * WORTHWHILE_PERCENT + lacking_bytes).min(gap / 2);
         let movable: u64 = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).sum();
         if gap > lowest.disk_bytes / 100 * NOTABLE_DISK_PERCENT && movable >= gap / 4 {
             findings.add(Rule::Bytes, || {
