@@ -93,7 +93,9 @@ pub fn subjects(kind: &EventKind) -> Vec<Subject> {
         EventKind::Commit { commit, group: of, offsets, .. } => {
             [Subject::Call(*commit), group(of)].into_iter().chain(offsets.keys().map(tp)).collect()
         }
-        EventKind::Committed { commit, .. } => vec![Subject::Call(*commit)],
+        EventKind::CommitResent { commit, .. } | EventKind::Committed { commit, .. } => {
+            vec![Subject::Call(*commit)]
+        }
         EventKind::OffsetRead { group: of, tp: about, .. } => vec![group(of), tp(about)],
         EventKind::DeleteRecords { delete, tp: of, .. } => vec![Subject::Call(*delete), tp(of)],
         EventKind::DeletedRecords { delete, .. } => vec![Subject::Call(*delete)],
@@ -185,6 +187,9 @@ fn did(kind: &EventKind) -> String {
             let offsets: Vec<String> = offsets.iter().map(|(tp, offset)| format!("{tp}={offset}")).collect();
             let within = generation.map_or("outside of it".to_owned(), |g| format!("in generation {g}"));
             format!("begins commit {commit} to group {group} {within}: {}", offsets.join(" "))
+        }
+        EventKind::CommitResent { commit, generation, .. } => {
+            format!("continues commit {commit} in generation {generation}")
         }
         EventKind::Committed { commit, outcome, .. } => {
             format!("has commit {commit} {}", became(outcome, |()| String::new()))

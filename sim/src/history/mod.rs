@@ -191,6 +191,12 @@ pub enum EventKind {
         generation: Option<i32>,
         offsets: BTreeMap<Tp, i64>,
     },
+    /// The member's own join has ended during a commit. The SDK then sends a refused commit again, in this generation.
+    CommitResent {
+        session: Session,
+        commit: u64,
+        generation: i32,
+    },
     Committed {
         session: Session,
         commit: u64,
@@ -324,6 +330,7 @@ impl EventKind {
             | EventKind::Revoked { session, .. }
             | EventKind::Lost { session, .. }
             | EventKind::Commit { session, .. }
+            | EventKind::CommitResent { session, .. }
             | EventKind::Committed { session, .. }
             | EventKind::OffsetRead { session, .. }
             | EventKind::EndRead { session, .. }

@@ -72,6 +72,15 @@ impl Commits {
         self.0.entry(key).or_default().push(commit);
     }
 
+    /// Notes that an open commit was sent again in a later generation, in which it may still take effect.
+    pub fn resend(&mut self, key: &Key, number: u64, generation: Option<i32>) {
+        let mut commits = self.0.get_mut(key).into_iter().flatten();
+        if let Some(commit) = commits.find(|commit| commit.number == number) {
+            commit.generation = generation;
+            commit.ended = None;
+        }
+    }
+
     /// Whether a read that began at `asked` may return `value`. If only one commit explains the value, that
     /// commit has taken effect.
     pub fn may_be_read(&mut self, key: &Key, value: Option<i64>, asked: Moment, now: Moment) -> bool {

@@ -28,6 +28,8 @@ struct OpenCommit {
     session: Session,
     group: Arc<str>,
     generation: Option<i32>,
+    /// A later generation in which the same member has sent the commit again.
+    resent_in: Option<i32>,
     begun: Moment,
     partitions: Vec<Tp>,
 }
@@ -78,7 +80,8 @@ impl Offsets {
     }
 
     fn committed(&mut self, number: u64, outcome: &Outcome<()>) -> Check {
-        let Some(OpenCommit { session, group, generation, begun, partitions }) = self.open.remove(&number)
+        let Some(OpenCommit { session, group, generation, resent_in, begun, partitions }) =
+            self.open.remove(&number)
         else {
             return Ok(());
         };
@@ -89,7 +92,9 @@ impl Offsets {
         match outcome {
             Outcome::Acknowledged(()) => {
                 match generation.and_then(|epoch| self.epochs.fits(session, &group, epoch, begun)) {
-                    None => self.check_generation(&group, generation, begun, number),
+                    None => self
+                        .check_generation(&group, generation, begun, number)
+                        .or_else(|_| self.check_generation(&group, resent_in.or(generation), begun, number)),
                     Some(fits) => fits.or_else(|why| {
                         violated(format!(
                             "commit {number} of group {group}, begun at {begun} in epoch {generation:?}, \
@@ -192,10 +197,19 @@ impl Invariant for Offsets {
                     session,
                     group: group.clone(),
                     generation: *generation,
+                    resent_in: None,
                     begun: now,
                     partitions,
                 };
                 self.open.insert(*commit, open);
+                Ok(())
+            }
+            EventKind::CommitResent { commit, generation, .. } => {
+                let Some(open) = self.open.get_mut(commit) else { return Ok(()) };
+                open.resent_in = Some(*generation);
+                for tp in &open.partitions {
+                    self.commits.resend(&(open.group.clone(), tp.clone()), *commit, open.resent_in);
+                }
                 Ok(())
             }
             EventKind::Committed { commit, outcome, .. } => self.committed(*commit, outcome),
@@ -321,6 +335,16 @@ mod tests {
         committed(&mut bench, 3, Outcome::Unknown(String::new())).unwrap();
         read(&mut bench, Some(5)).unwrap();
         read(&mut bench, Some(20)).unwrap();
+    }
+
+    #[test]
+    fn a_commit_of_an_ended_generation_is_accepted_only_if_it_was_sent_again() {
+        let mut bench = bench();
+        commit(&mut bench, 1, Some(2), 10);
+        bench.record(EventKind::CommitResent { session: WRITER, commit: 1, generation: 3 }).unwrap();
+        committed(&mut bench, 1, Outcome::Acknowledged(())).unwrap();
+        commit(&mut bench, 2, Some(2), 20);
+        assert_violation(committed(&mut bench, 2, Outcome::Acknowledged(())), "was accepted");
     }
 
     #[test]

@@ -89,7 +89,8 @@ async fn commit(
         return;
     }
     let commit = recorder.new_call();
-    let generation = consumer.membership().map(|(_, generation)| generation);
+    let membership = consumer.membership();
+    let generation = membership.as_ref().map(|(_, generation)| *generation);
     let offsets = positions.iter().map(|(tp, offset)| (tp_of(tp), *offset)).collect();
     recorder.record(name, EventKind::Commit { session, commit, group: group.clone(), generation, offsets });
     let offsets = positions.into_iter().map(|(tp, offset)| (tp, OffsetAndMetadata::new(offset))).collect();
@@ -97,6 +98,13 @@ async fn commit(
         Ok(()) => Outcome::Acknowledged(()),
         Err(error) => outcome_of(&error),
     };
+    if let Some((member, first)) = membership
+        && let Some((member_now, generation)) = consumer.membership()
+        && member_now == member
+        && generation > first
+    {
+        recorder.record(name, EventKind::CommitResent { session, commit, generation });
+    }
     recorder.record(name, EventKind::Committed { session, commit, outcome });
 }
 
