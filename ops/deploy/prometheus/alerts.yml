@@ -46,8 +46,8 @@ groups:
           sum by (namespace, strandline_cluster) (strandline_unserved_partitions unless strandline_node_cut_off == 1) > 0
           or (sum by (namespace, strandline_cluster) (strandline_unserved_partitions) > 0
           and sum by (namespace, strandline_cluster) (strandline_node_cut_off)
-          > (clamp_min(max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})
-          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}), 0)
+          > (max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})
+          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}) >= 0
           or max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})))
         for: 2m
         labels: {severity: critical}
