@@ -78,7 +78,7 @@ fn an_unfinished_restore_is_neither_copied_as_complete_nor_ended_by_another_back
     assert_says(&warnings(&third.cli(), &only_rules), &["rebuild the ingest stores"]);
 
     // The rules of a gateway's file must not take the place of those in the backup.
-    std::fs::write(path("rules.toml"), "[rules]\namount_fields = ['net', 'amount']").unwrap();
+    std::fs::write(path("rules.toml"), "[ingest.rules]\namount_fields = ['net', 'amount']").unwrap();
     let gateway = Gateway::start_with(&new.bootstrap(), &["--ingest-config", &path("rules.toml")]);
     assert_refuses(&gateway.address, REMEDY);
     new.ok(&only_rules);
