@@ -55,9 +55,10 @@ async fn hears(node: &Node, port: u16, expected: &[impl AsRef<str>]) {
 }
 
 /// Creates the topic `t` with a partition on each node. Returns its id, and the partition that node 2 leads.
-async fn topic(node: &Node, brokers: usize) -> (bytes::Bytes, i32) {
-    let mut client = client(node, brokers).await;
-    let request = CreateTopicRequest { name: "t".to_owned(), partitions: 3, ..Default::default() };
+async fn topic(node: &Node, replication_factor: i32) -> (bytes::Bytes, i32) {
+    let mut client = client(node, 3).await;
+    let request =
+        CreateTopicRequest { name: "t".to_owned(), partitions: 3, replication_factor, ..Default::default() };
     let topic_id = client.create_topic(request).await.unwrap().into_inner().topic_id;
     tokio::time::sleep(Duration::from_secs(1)).await;
     let request = MetadataRequest { all_topics: true, ..Default::default() };
@@ -128,21 +129,23 @@ fn a_node_without_the_listener_is_left_out_until_it_has_one_and_after_that() {
     add_outside(&mut nodes[2]);
     nodes.iter_mut().for_each(Node::start);
     block_on(async {
-        let (_, partition) = topic(&nodes[0], 3).await;
+        client(&nodes[0], 3).await;
         hears(&nodes[0], 1, &["out-1:11", "out-3:11"]).await;
-        let metadata = wire_at(&nodes[0], 1).await.ask(12, &metadata_of("t")).await;
-        assert_eq!(metadata.topics[0].partitions[partition as usize].error_code, ListenerNotFound.code());
     });
     nodes[1].stop();
     add_outside(&mut nodes[1]);
     nodes[1].start();
     block_on(hears(&nodes[0], 1, &["out-1:11", "out-2:11", "out-3:11"]));
+    // With one replica, no other node can take the partition over.
+    let (_, partition) = block_on(topic(&nodes[0], 1));
     nodes[1].stop();
     nodes[1].config = without;
     nodes[1].start();
     block_on(async {
         hears(&nodes[0], 9092, &nodes.iter().map(Node::kafka).collect::<Vec<_>>()).await;
         hears(&nodes[0], 1, &["out-1:11", "out-3:11"]).await;
+        let metadata = wire_at(&nodes[0], 1).await.ask(12, &metadata_of("t")).await;
+        assert_eq!(metadata.topics[0].partitions[partition as usize].error_code, ListenerNotFound.code());
     });
 }
 
