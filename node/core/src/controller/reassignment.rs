@@ -15,6 +15,8 @@
 //! [`ControllerConfig::max_moves`](super::ControllerConfig::max_moves) places, so moves that cannot continue
 //! do not delay others. Each step names the partition epoch on which it was decided, so a step decided on an
 //! older image has no effect.
+//!
+//! When a move gets another target, its unfinished copies to other brokers are removed first.
 
 use super::ranking::target_replicas;
 use super::restoration::{Fitness, Placer};
@@ -132,7 +134,7 @@ impl Controller {
         let mut copying = copying(image, &self.index.reassigning);
         for &tp in &self.index.reassigning {
             let Some(partition) = image.partition(tp) else { continue };
-            if !has_begun(partition) {
+            if !has_begun(partition) && abandoned_copies(image, tp, partition).is_empty() {
                 // Begun while nothing can be copied, it would take its place later, whether or not one is free.
                 if copying >= self.config.max_moves || !could_copy(image, partition) {
                     continue;
@@ -156,6 +158,11 @@ impl Controller {
             let partition_epoch = partition.partition_epoch;
             Step::Propose(Command::SetReplicas { tp, partition_epoch, replicas })
         };
+        let abandoned = abandoned_copies(image, tp, partition);
+        if !abandoned.is_empty() {
+            let kept = partition.replicas.iter().copied().filter(|id| !abandoned.contains(id));
+            return set_replicas(kept.collect());
+        }
         let missing: Vec<BrokerId> =
             target.iter().copied().filter(|id| !partition.replicas.contains(id)).collect();
         if !missing.is_empty() {
@@ -180,6 +187,15 @@ impl Controller {
         }
         set_replicas(target.clone())
     }
+}
+
+/// Returns the unfinished copies that the target no longer includes. If they stayed in the list, they would be completed
+/// only to be deleted. A partition without a leader keeps them, because they may hold the only records that are left.
+fn abandoned_copies(image: &Image, tp: TopicPartition, partition: &Partition) -> Vec<BrokerId> {
+    if partition.leader.is_none() {
+        return Vec::new();
+    }
+    image.new_replicas(tp).filter(|id| !target_replicas(partition).contains(id)).collect()
 }
 
 /// Whether the replica list, which contains all of `target`, may shrink to it: every target replica is in

@@ -110,6 +110,26 @@ fn moves_that_cannot_go_on_hold_no_place() {
     assert!((1..=40).all(|number| led.cluster.partition(number).replicas.len() == 3));
 }
 
+/// Regression test: the broker returned and completed its copy, which was then deleted.
+#[test]
+fn a_copy_that_is_given_up_ends_at_once_although_its_replacement_must_wait() {
+    let mut cluster = Cluster::of(5);
+    cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::LATEST });
+    let replicas: &[u64] = &[1, 2, 3];
+    cluster.topic(&[replicas; 40], &[]);
+    let mut led = led(cluster);
+    led.move_to(39, &[1, 2, 4]);
+    led.carry_on(1_000);
+    assert_eq!(led.cluster.partition(39).replicas, ids(&[1, 2, 3, 4]));
+    fence(&mut led, 4);
+    (0..39).for_each(|number| led.move_to(number, &[1, 2, 5]));
+    led.carry_on(1_000);
+    led.move_to(39, &[1, 2, 5]);
+    led.carry_on(1_000);
+    assert_eq!(led.cluster.partition(39).replicas, ids(replicas));
+    assert_eq!(led.cluster.partition(39).reassignment, Some(ids(&[1, 2, 5])));
+}
+
 /// Regression test: a node could not be removed while another was down.
 #[test]
 fn a_move_waits_for_the_new_replica_and_not_for_one_that_is_away() {
