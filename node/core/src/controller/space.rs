@@ -92,8 +92,22 @@ const ASKED_AT_ONCE: usize = 500;
 #[derive(Debug, Default)]
 pub(super) struct LogSizes {
     logs: BTreeMap<(TopicPartition, BrokerId), u64>,
-    /// For each partition that was asked about: when first and when its sizes arrived last.
-    asked: BTreeMap<TopicPartition, (u64, Option<u64>)>,
+    asked: BTreeMap<TopicPartition, Inquiry>,
+}
+
+/// The state of the questions about one partition.
+#[derive(Debug, Default)]
+struct Inquiry {
+    /// Time at which the last answer arrived, or reached the plan that waited for it.
+    arrived_ms: Option<u64>,
+    /// Time since which a plan has waited for the next answer.
+    awaited_since_ms: Option<u64>,
+}
+
+impl Inquiry {
+    fn is_fresh(&self, now_ms: u64) -> bool {
+        self.arrived_ms.is_some_and(|arrived_ms| now_ms < arrived_ms + FRESH_MS)
+    }
 }
 
 impl LogSizes {
@@ -101,8 +115,8 @@ impl LogSizes {
     pub fn reported(&mut self, id: BrokerId, sizes: &[(TopicPartition, u64)], now_ms: u64) {
         for &(tp, bytes) in sizes {
             // An answer may arrive after the partition has been forgotten.
-            if let Some((_, arrived_ms)) = self.asked.get_mut(&tp) {
-                *arrived_ms = Some(now_ms);
+            if let Some(inquiry) = self.asked.get_mut(&tp) {
+                inquiry.arrived_ms = Some(now_ms);
                 self.logs.insert((tp, id), bytes);
             }
         }
@@ -110,22 +124,26 @@ impl LogSizes {
 
     /// Whether a plan may count on the size of this partition. If not, it is noted as asked for.
     pub fn is_known(&mut self, tp: TopicPartition, now_ms: u64) -> bool {
-        let (first_ms, arrived_ms) = *self.asked.entry(tp).or_insert((now_ms, None));
-        match arrived_ms {
-            // An old size is better than none if the broker has stopped answering.
-            Some(arrived_ms) => {
-                now_ms < arrived_ms + FRESH_MS || now_ms >= arrived_ms + FRESH_MS + PATIENCE_MS
-            }
-            None => now_ms >= first_ms + PATIENCE_MS,
+        let inquiry = self.asked.entry(tp).or_default();
+        if inquiry.awaited_since_ms.is_some() && inquiry.arrived_ms >= inquiry.awaited_since_ms {
+            // The awaited answer is used however late the next plan comes. Otherwise a slow controller would only ask.
+            *inquiry = Inquiry { arrived_ms: Some(now_ms), awaited_since_ms: None };
         }
+        if inquiry.is_fresh(now_ms) {
+            return true;
+        }
+        // With an old size, the bytes that a copy has written since would be taken off the disk's room twice. So it is
+        // used only if the brokers have had time to answer.
+        let since_ms = *inquiry.awaited_since_ms.get_or_insert(now_ms);
+        now_ms >= since_ms + PATIENCE_MS
     }
 
     /// Returns the questions that are due: the brokers with the logs of all partitions that were asked for and whose
     /// sizes are missing or old.
     pub fn questions(&self, image: &Image, now_ms: u64) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
         let mut questions = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
-        for (&tp, (_, arrived_ms)) in &self.asked {
-            if arrived_ms.is_some_and(|arrived_ms| now_ms < arrived_ms + FRESH_MS) {
+        for (&tp, inquiry) in &self.asked {
+            if inquiry.is_fresh(now_ms) {
                 continue;
             }
             let leader = image.partition(tp).and_then(|partition| partition.leader);

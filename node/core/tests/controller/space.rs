@@ -157,6 +157,19 @@ fn a_size_that_nobody_reports_holds_nothing_up_for_long() {
 }
 
 #[test]
+fn a_controller_that_has_paused_asks_for_sizes_again_and_uses_the_answer() {
+    let mut led = with_topic(3, &[1, 2], 1);
+    led.drain(2);
+    assert_eq!(led.pass(100), [], "it only asks for the size");
+    let lost_proposals = led.pass(1_000);
+    assert_eq!(lost_proposals.len(), 1);
+    led.now_ms += 60_000;
+    assert_eq!(led.pass(100), [], "the size is old");
+    led.now_ms += 60_000;
+    assert_eq!(led.pass(100), lost_proposals);
+}
+
+#[test]
 fn a_new_controller_plans_no_copy_before_every_broker_has_reported_its_room() {
     let mut led = with_topic(3, &[1, 2], 1);
     led.drain(2);
