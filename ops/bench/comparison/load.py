@@ -21,6 +21,8 @@ PARTITIONS, REPLICAS = 12, 3
 BUFFER = ("-X", "queue.buffering.max.kbytes=65536", "-X", "queue.buffering.max.messages=1000000")
 # The share of bytes from disk that still counts as reading from memory.
 FROM_DISK_MAX = 0.05
+# Records a second.
+LATENCY_RATE = 500
 Figures = dict[str, float]
 
 
@@ -68,9 +70,13 @@ def throughput(system: System, command: Sequence[object], seconds: float) -> Fig
     nodes, client = Usage.of(system.pids()), client_seconds()
     found = run(command, seconds)
     used = Usage.of(system.pids()).since(nodes)
+    client_used = client_seconds() - client
+    gigabytes = found["bytes"] / 1e9
     return {
         "mb_per_s": found["bytes"] / found["seconds"] / 1e6,
-        "cpu_s_per_gb": (used.cpu_seconds + client_seconds() - client) / (found["bytes"] / 1e9),
+        "cpu_s_per_gb": (used.cpu_seconds + client_used) / gigabytes,
+        "nodes_s_per_gb": used.cpu_seconds / gigabytes,
+        "client_s_per_gb": client_used / gigabytes,
         "written_per_byte": used.written / (found["bytes"] * REPLICAS),
     }
 
@@ -108,9 +114,12 @@ def consume_from_disk(system: System, name: str, records: int) -> Figures:
 
 
 def latency(system: System, name: str, seconds: float, warm: float = 1) -> Figures:
-    """Single records of 100 bytes, 500 a second. The first `warm` seconds do not count."""
-    found = run(librdkafka("latency", system, name, "-s", 100, "-r", 500, "-w", warm, "-t", seconds + warm), seconds)
-    return {"p50_ms": found["p50_ms"], "p99_ms": found["p99_ms"]}
+    """Single records of 100 bytes. The first `warm` seconds count only for the processor time."""
+    before = Usage.of(system.pids())
+    found = run(librdkafka("latency", system, name, "-s", 100, "-r", LATENCY_RATE, "-w", warm, "-t", seconds + warm), seconds)
+    used = Usage.of(system.pids()).since(before)
+    writes = LATENCY_RATE * (seconds + warm)
+    return {"p50_ms": found["p50_ms"], "p99_ms": found["p99_ms"], "nodes_ms_per_write": 1000 * used.cpu_seconds / writes}
 
 
 def latency_after_bulk(system: System, name: str, bulk_seconds: float, seconds: float) -> Figures:
@@ -138,5 +147,6 @@ def beside_reader(system: System, old: str, records: int, producer: Callable[[],
         finally:
             ended.set()
     # Processor time would include the consumer's.
-    found.pop("cpu_s_per_gb", None)
+    for figure in ("cpu_s_per_gb", "nodes_s_per_gb", "client_s_per_gb", "nodes_ms_per_write"):
+        found.pop(figure, None)
     return found | {f"reader_{name}": statistics.mean(each[name] for each in reader.result()) for name in ("mb_per_s", "from_disk")}

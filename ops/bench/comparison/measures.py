@@ -8,7 +8,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from comparison import jvm, load, no_broker, readers, steady
+from comparison import bulk, checkpoints, jvm, load, no_broker, readers, steady
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
 from comparison.process import write_back
@@ -25,9 +25,13 @@ SDK_RECORD = 1024 + 32
 
 MEASURES = {
     "produce": "records of 1 KiB and 100 B through librdkafka: throughput, processor time, bytes written",
+    "produce-100": "only the records of 100 B",
     "consume": "through librdkafka, from memory and from disk",
     "latency": "of single records at 500/s",
     "after-bulk": "latency of single records right after a producer at full speed",
+    "bulk": "records of 1 KiB, written and read by the thin client: the nodes' processor time and memory",
+    "beside-bulk": "latency of 200 small writes a second while the thin client fills another topic at full speed",
+    "checkpoints": "Strandline's longest write during three checkpoints with 6 000 written logs",
     "old-reader": "throughput and latency of producers while a consumer reads old data from disk",
     "sync": "the same with the other durability: Strandline without, Kafka and NATS with a sync of each write",
     "partitions": "Strandline with up to 10 000 partitions",
@@ -38,7 +42,8 @@ MEASURES = {
     "crowd": "latency, processor time and memory with up to 1 000 small services; after the rounds",
     "sick-node": "latency while one node of three is slow, paused, cut off or dead; after the rounds",
 }
-THROUGH_LIBRDKAFKA = {"produce", "consume", "latency", "after-bulk", "old-reader", "sync"}
+THROUGH_LIBRDKAFKA = {"produce", "produce-100", "consume", "latency", "after-bulk", "old-reader", "sync"}
+THROUGH_KAFKA_PROTOCOL = THROUGH_LIBRDKAFKA | {"bulk", "beside-bulk"}
 AFTER_ROUNDS = {"steady", "crowd", "sick-node"}
 
 
@@ -49,12 +54,16 @@ class Plan:
     warm: float = 3
     produce: float = 5
     latency: float = 5
+    consume: float = 3
     records_read: int = 1_000_000
     partitions: tuple[int, ...] = (1000, 10_000)
     reader_counts: tuple[int, ...] = readers.COUNTS
+    checkpoint_logs: int = checkpoints.LOGS
+    checkpoint_count: int = checkpoints.COUNT
 
 
-QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, records_read=100_000, partitions=(100, 1000), reader_counts=readers.COUNTS[:1])
+QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, consume=0.5, records_read=100_000, partitions=(100, 1000), reader_counts=readers.COUNTS[:1],
+             checkpoint_logs=100, checkpoint_count=1)
 
 
 def compiling_share(found: Round) -> float:
@@ -118,9 +127,10 @@ class Turns:
             self.say(f"{system}: {measure}: " + ", ".join(f"{name} {value:.4g}" for name, value in figures.items()))
 
     def strandline(self) -> None:
-        if self.measures - {"readers", *AFTER_ROUNDS}:
+        if self.measures - {"readers", "checkpoints", *AFTER_ROUNDS}:
             self.one_cluster()
         self.catch_up("strandline")
+        self.during_checkpoints("strandline")
         if "roofline" in self.measures:
             self.take("roofline", "roofline", self.roofline)
             self.take("roofline", "roofline-kept", partial(self.roofline, "--keep"))
@@ -128,7 +138,7 @@ class Turns:
     def one_cluster(self) -> None:
         """The measures of Strandline that share their nodes."""
         with Strandline(self.directory / "strandline", self.port, self.binary) as system:
-            self.through_librdkafka(system, "strandline", ("strandline-os", "flush=os"))
+            self.through_kafka_protocol(system, "strandline", ("strandline-os", "flush=os"))
             if "in-flight" in self.measures:
                 buffer = ("--buffer-bytes", IN_FLIGHT * SDK_RECORD)
                 self.take("in-flight", "strandline", partial(self.sdk, system, PARTITIONS, buffer))
@@ -139,10 +149,11 @@ class Turns:
                     self.take(f"partitions-{count}", "strandline", partial(self.sdk, system, count))
 
     def before(self) -> None:
-        if THROUGH_LIBRDKAFKA & self.measures:
+        if THROUGH_KAFKA_PROTOCOL & self.measures:
             with self.new_system("before", "rounds") as system:
-                self.through_librdkafka(system, "before")
+                self.through_kafka_protocol(system, "before")
         self.catch_up("before")
+        self.during_checkpoints("before")
 
     def catch_up(self, name: str) -> None:
         """With new nodes each time, since readers would reuse the memory that an earlier load has freed."""
@@ -150,9 +161,17 @@ class Turns:
             with self.new_system(name, "readers") as system:
                 self.take(f"readers-{count}", name, partial(readers.measure, system, count))
 
+    def during_checkpoints(self, name: str) -> None:
+        """With new nodes, since the deletion of an earlier topic would add checkpoints."""
+        if "checkpoints" not in self.measures:
+            return
+        logs = self.plan.checkpoint_logs
+        with Strandline(self.directory / f"{name}-checkpoints", self.port, self.builds[name]) as system, bulk.empty_topic(system, "logs", logs) as topic:
+            self.take("checkpoints", name, partial(checkpoints.measure, system, topic, logs, self.plan.checkpoint_count))
+
     def kafka(self) -> None:
         """Its nodes stay between their turns: a JVM takes minutes of load to compile its code. Idle they need little."""
-        if not THROUGH_LIBRDKAFKA & self.measures:
+        if not THROUGH_KAFKA_PROTOCOL & self.measures:
             return
         try:
             if not self.compiled:
@@ -166,7 +185,7 @@ class Turns:
                 compilers, began = jvm.Compilers(self.compiled.pids()), time.monotonic()
                 # A turn that fails halfway is not known to be warm.
                 self.found.setdefault("jvm", {})["kafka"] = {"compiling_share": 1}
-                self.through_librdkafka(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
+                self.through_kafka_protocol(self.compiled, "kafka", ("kafka-sync", "flush.messages=1"))
                 share = compilers.share()
                 self.found["jvm"]["kafka"] = {"compiling_share": share}
                 if share <= jvm.COLD_SHARE or self.warm_up_seconds >= self.plan.compile:
@@ -180,6 +199,11 @@ class Turns:
 
     def compile(self, system: Kafka) -> None:
         """Loads each path through the broker that a turn will take."""
+        if THROUGH_LIBRDKAFKA & self.measures:
+            self.compile_with_librdkafka(system)
+        self.through_thin_client(system, lambda _measure, work: work())
+
+    def compile_with_librdkafka(self, system: Kafka) -> None:
         with load.topic(system, "compile") as topic:
             for size in (1024, 100):
                 load.produce(system, topic, size, self.plan.produce)
@@ -192,9 +216,9 @@ class Turns:
                 load.produce(system, topic, 1024, self.plan.produce)
 
     def krabka(self) -> None:
-        if self.krabka_programs and THROUGH_LIBRDKAFKA & self.measures:
+        if self.krabka_programs and THROUGH_KAFKA_PROTOCOL & self.measures:
             with Krabka(self.directory / "krabka", self.port + 450, self.krabka_programs) as system:
-                self.through_librdkafka(system, "krabka")
+                self.through_kafka_protocol(system, "krabka")
 
     def nats(self) -> None:
         if "in-flight" in self.measures:
@@ -204,7 +228,7 @@ class Turns:
                 with Nats(self.directory / "nats-sync", self.port + 500, sync=True) as system:
                     self.take("in-flight", "nats-sync", partial(self.jetstream, system))
 
-    def through_librdkafka(self, system: System, name: str, other: tuple[str, str] | None = None) -> None:
+    def through_kafka_protocol(self, system: System, name: str, other: tuple[str, str] | None = None) -> None:
         """The load of all systems that speak Kafka's protocol. `other` is the name and the topic key of another durability."""
         load.await_ready(system)
         # New nodes of Strandline write their journal files in advance.
@@ -222,7 +246,7 @@ class Turns:
         if other and "sync" in self.measures:
             with load.topic(system, "other", config=other[1]) as topic:
                 self.take("produce-1k", other[0], partial(load.produce, system, topic, 1024, self.plan.produce))
-        if "produce" in self.measures:
+        if {"produce", "produce-100"} & self.measures:
             with load.topic(system, "small") as topic:
                 self.take("produce-100", name, partial(load.produce, system, topic, 100, self.plan.produce))
         if "latency" in self.measures:
@@ -232,6 +256,17 @@ class Turns:
         if "after-bulk" in self.measures:
             with load.topic(system, "bulk") as topic:
                 self.take("after-bulk", name, partial(load.latency_after_bulk, system, topic, self.plan.produce, self.plan.latency))
+        self.through_thin_client(system, lambda measure, work: self.take(measure, name, work))
+
+    def through_thin_client(self, system: System, take: Callable[[str, Callable[[], Figures]], object]) -> None:
+        """Passes each load to `take` with the name of its measure, so that a warm-up can run the same loads without recording them."""
+        if "bulk" in self.measures:
+            with bulk.empty_topic(system, "thin") as topic:
+                take("bulk-produce", partial(bulk.produce, system, topic, self.plan.produce))
+                take("bulk-consume", partial(bulk.consume, system, topic, self.plan.consume))
+        if "beside-bulk" in self.measures:
+            with bulk.empty_topic(system, "backfill") as bulk_topic, bulk.empty_topic(system, "service") as small_topic:
+                take("beside-bulk", partial(bulk.small_writes_beside, system, bulk_topic, small_topic, self.plan.latency))
 
     def beside_reader(self, system: System, name: str, old: str) -> None:
         write_back(system.directory)

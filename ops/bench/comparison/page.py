@@ -10,7 +10,7 @@ from comparison.drawing import picture
 from comparison.load import FROM_DISK_MAX
 from comparison.measures import compiling_share
 from comparison.plot import plot
-from comparison.results import FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Results, Spread, Verdict, number
+from comparison.results import COSTS, FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 from harness import pauses
 from harness.pages import replace_part
@@ -73,7 +73,7 @@ def table(head: list[str], rows: list[list[str]]) -> str:
 
 
 def tables(found: Results) -> str:
-    return others_table(found) + shares_table(found) + readers_table(found)
+    return others_table(found) + shares_table(found) + readers_table(found) + costs_table(found)
 
 
 def others_table(found: Results) -> str:
@@ -107,6 +107,29 @@ def readers_table(found: Results) -> str:
                 lines.append(f"| {count} | {name} | {number(growth.median)} MiB | {number(seconds.median)} s |\n")
     head = "| Consumers that catch up | System | Growth of a node's memory | Time until all have caught up |\n|---|---|---|---|\n"
     return f"{head}{''.join(lines)}\n" if lines else ""
+
+
+def costs_table(found: Results) -> str:
+    """A column for each system. Empty without those measures."""
+    rows = []
+    for (measure, figure), title in COSTS.items():
+        with_kafka = Comparison(title, measure, figure, NAMES["kafka"], "kafka", less_is_better=figure != "mb_per_s")
+        rounds = found.counted_rounds(with_kafka)
+        spreads = [found.spread(measure, system, figure, rounds) for system in NAMES]
+        if any(spreads):
+            cells = [with_range(spread, UNITS[figure]) if spread else "" for spread in spreads]
+            rows.append([title, *cells])
+    return table(["Measure", *NAMES.values()], rows)
+
+
+def costs_section(found: Results) -> str:
+    """Empty without those measures."""
+    costs = costs_table(found)
+    if not costs:
+        return ""
+    setting = ("Unless a row names librdkafka, its load comes from a [thin client](../internals/benchmarks.md#measure-the-nodes-apart-from-the-client), "
+               "which leaves the processors to the brokers. The nodes' CPU time and peak resident memory are the sums of all three.")
+    return f"### The nodes apart from the client\n\n{paragraph(setting)}{costs}"
 
 
 def duration(run: SteadyRun) -> str:
@@ -263,7 +286,8 @@ def variation_section(found: Results) -> str:
 
 def sections(found: Results) -> str:
     """The generated part of the manual's page."""
-    return "".join(section(found) for section in (machine_section, comparison_section, variation_section, crowd_section, steady_section, sick_section))
+    parts = (machine_section, comparison_section, costs_section, variation_section, crowd_section, steady_section, sick_section)
+    return "".join(section(found) for section in parts)
 
 
 def headline(found: Results) -> str:

@@ -69,7 +69,8 @@ class Comparison(NamedTuple):
     less_is_better: bool = False
 
 
-UNITS = {"mb_per_s": " MB/s", "p50_ms": " ms", "p99_ms": " ms", "cpu_s_per_gb": " s/GB", "written_per_byte": ""}
+UNITS = {"mb_per_s": " MB/s", "p50_ms": " ms", "p99_ms": " ms", "cpu_s_per_gb": " s/GB", "written_per_byte": "",
+         "nodes_s_per_gb": " s/GB", "client_s_per_gb": " s/GB", "nodes_ms_per_write": " ms", "peak_mib": " MiB", "longest_ms": " ms", "longest_first_ms": " ms"}
 KAFKA_SYNC, NATS_SYNC = "Kafka, `flush.messages=1`", "NATS, `sync_interval: always`"
 
 
@@ -103,6 +104,27 @@ SHARES = [
     Comparison(f"{PARTITIONS} partitions", FEW, "mb_per_s", "the bytes without a broker", "roofline-kept", "roofline"),
     Comparison(f"{PARTITIONS} partitions", FEW, "mb_per_s", "the same, overwriting one file", "roofline", "roofline"),
 ]
+# The table that shows the nodes apart from the client: titles, by measure and figure.
+COSTS = {
+    ("bulk-produce", "mb_per_s"): "Produce 1 KiB: throughput",
+    ("bulk-produce", "nodes_s_per_gb"): "Produce 1 KiB: nodes' CPU time",
+    ("bulk-produce", "client_s_per_gb"): "Produce 1 KiB: client's CPU time",
+    ("bulk-produce", "peak_mib"): "Produce 1 KiB: nodes' memory",
+    ("bulk-consume", "mb_per_s"): "Fresh reads: throughput",
+    ("bulk-consume", "nodes_s_per_gb"): "Fresh reads: nodes' CPU time",
+    ("bulk-consume", "client_s_per_gb"): "Fresh reads: client's CPU time",
+    ("bulk-consume", "peak_mib"): "Fresh reads: nodes' memory",
+    ("beside-bulk", "p50_ms"): "Small writes beside bulk: p50",
+    ("beside-bulk", "p99_ms"): "Small writes beside bulk: p99",
+    ("beside-bulk", "mb_per_s"): "Small writes beside bulk: throughput of the bulk",
+    ("checkpoints", "longest_ms"): "6 000 logs: longest write during three checkpoints",
+    ("checkpoints", "p99_ms"): "6 000 logs: p99 during three checkpoints",
+    ("checkpoints", "longest_first_ms"): "6 000 logs: longest first write to a log",
+    ("checkpoints", "peak_mib"): "6 000 logs: nodes' memory",
+    ("produce-100", "nodes_s_per_gb"): "Produce 100 B with librdkafka: nodes' CPU time",
+    ("produce-100", "client_s_per_gb"): "Produce 100 B with librdkafka: client's CPU time",
+    ("latency", "nodes_ms_per_write"): "A small write alone with librdkafka: nodes' CPU time",
+}
 
 
 def best(found: Round, measure: str, system: str, figure: str) -> float | None:

@@ -9,6 +9,9 @@ from comparison import page
 from comparison.measures import Plan, Round, Turns, compiling_share
 from comparison.results import OTHERS, Results, Spread, Verdict
 from comparison.sick import SickRun
+from comparison.thin.consumer import offset_after
+from comparison.thin.producers import random_batch
+from harness.wire import Refused
 
 PRODUCE = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == ("produce-1k", "mb_per_s", "kafka"))
 P99 = next(each for each in OTHERS if (each.measure, each.figure, each.theirs) == ("latency", "p99_ms", "kafka"))
@@ -34,7 +37,7 @@ def round_with_turns(*turns: tuple[float, float, float]) -> Round:
         runner.found.setdefault("produce-1k", {})["kafka"] = {"mb_per_s": mb_per_s}
         runner.found.setdefault("latency", {})["kafka"] = {"p99_ms": p99_ms}
 
-    with mock.patch.object(runner, "through_librdkafka", measure), mock.patch("comparison.jvm.Compilers") as compilers:
+    with mock.patch.object(runner, "through_kafka_protocol", measure), mock.patch("comparison.jvm.Compilers") as compilers:
         compilers.return_value.share.side_effect = [share for _, _, share in turns]
         found = runner.round(["kafka"])
     assert not runner.failures, runner.failures
@@ -108,6 +111,32 @@ class TurnsOfKafka(unittest.TestCase):
 
     def test_cold_rounds_alone_give_no_result(self) -> None:
         self.assertIsNone(results(cold=(produced(185, 230),)).verdict(PRODUCE))
+
+
+class Costs(unittest.TestCase):
+    def costing(self, ours: float, theirs: float) -> Round:
+        return {"bulk-produce": {"strandline": {"nodes_s_per_gb": ours, "client_s_per_gb": 0.5}, "kafka": {"nodes_s_per_gb": theirs}}}
+
+    def test_results_without_these_measures_have_no_section(self) -> None:
+        self.assertEqual(page.costs_section(results(produced(200, 100))), "")
+
+    def test_the_nodes_and_the_client_have_separate_rows(self) -> None:
+        text = page.sections(results(self.costing(4, 12)))
+        self.assertIn("nodes' CPU time | 4.00 s/GB | 12.0 s/GB |", text)
+        self.assertIn("client's CPU time | 0.50 s/GB |", text)
+
+    def test_a_cold_round_counts_only_if_kafka_did_well(self) -> None:
+        found = results(self.costing(4, 12), cold=(self.costing(4, 10), self.costing(4, 30)))
+        self.assertIn("| 11.0 s/GB (10.0 to 12.0) |", page.costs_table(found))
+
+    def test_a_batch_that_is_cut_off_does_not_count_as_read(self) -> None:
+        batch = memoryview(random_batch(3, 100))
+        self.assertEqual(offset_after(batch, 0), 3)
+        self.assertEqual(offset_after(batch[:-1], 0), 0)
+
+    def test_a_repeated_batch_fails_the_measurement(self) -> None:
+        with self.assertRaisesRegex(Refused, "expected a batch at offset 3"):
+            offset_after(memoryview(2 * random_batch(3, 100)), 0)
 
 
 class Page(unittest.TestCase):
