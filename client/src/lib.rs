@@ -51,6 +51,7 @@ pub use admin::access::{
     AccessAnswer, AccessFilter, AccessQuestion, AccessRule, AclFilter, AclOperation, AclResource, AclRule,
     CallerCheck, NameMatching, ResourceType, SubjectRule, SubjectRuleFilter, User, WhoAmI,
 };
+pub use admin::backlog::{Backlog, LogExtent};
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
 pub use admin::damage::{AcceptedLoss, DamagedRange};
@@ -58,6 +59,7 @@ pub use admin::groups::{GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{
     CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, ListenerReport, NodeReport, NodeStatus,
+    TopicFigures,
 };
 pub use admin::observe::NodeView;
 pub use admin::preview::TopicChange;
@@ -96,7 +98,7 @@ pub use read::{Page, ReadOptions};
 pub use record_ref::RecordRef;
 pub use settings::{SETTINGS, Settings};
 #[doc(hidden)]
-pub use strandline_wire::{pem, shell};
+pub use strandline_wire::{letters, pem, shell};
 pub use tls::Tls;
 pub use types::{
     ConsumerRecord, Delivery, Header, OffsetAndMetadata, OffsetSpec, Record, TopicId, TopicPartition,

@@ -111,6 +111,7 @@ impl crate::Client {
                 partition: tp.partition,
                 leader_epoch: partition.map_or(-1, |partition| partition.leader_epoch),
                 timestamp_ms: spec.wire(),
+                unread_from: None,
             }
         };
         let via = Via::Leader(&first.topic, first.partition);
@@ -182,6 +183,7 @@ impl crate::Client {
                             partition: tp.partition,
                             leader_epoch,
                             timestamp_ms: spec.wire(),
+                            unread_from: None,
                         };
                         wire.list_offsets(v1::ListOffsetsRequest {
                             partitions: vec![partition],

@@ -37,8 +37,13 @@ fn write(request_id: u64, topic_id: &Bytes) -> ProduceRequest {
 }
 
 async fn log_end(client: &mut StrandlineClient<Channel>, topic_id: &Bytes) -> i64 {
-    let latest =
-        ListOffsetsPartition { topic_id: topic_id.clone(), partition: 0, leader_epoch: -1, timestamp_ms: -1 };
+    let latest = ListOffsetsPartition {
+        topic_id: topic_id.clone(),
+        partition: 0,
+        leader_epoch: -1,
+        timestamp_ms: -1,
+        unread_from: None,
+    };
     let request = ListOffsetsRequest { partitions: vec![latest], ..Default::default() };
     client.list_offsets(request).await.unwrap().into_inner().partitions[0].offset
 }

@@ -62,6 +62,18 @@ pub struct DiskReport {
     pub orphaned_bytes: u64,
 }
 
+/// The size and the traffic of a topic on one node, as in the node's metrics `strandline_topic_…`.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct TopicFigures {
+    /// Size of the topic's replicas on the node's disk.
+    pub size_bytes: u64,
+    /// Bytes from producers since the node's start.
+    pub produced_bytes: u64,
+    /// Bytes sent to consumers since the node's start.
+    pub fetched_bytes: u64,
+}
+
 /// A certificate that a node serves with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -296,6 +308,24 @@ impl Admin {
             (node.node_id, node.report.unwrap_or_default().figures.into_iter().map(figure).collect())
         };
         Ok(self.ask_nodes(None, true).await?.into_iter().map(of_node).collect())
+    }
+
+    /// Returns the size and the traffic of all topics, by node id and topic name. A node that does not respond is
+    /// left out. A node has no topics if it or the node that is asked runs an older release.
+    ///
+    /// # Errors
+    /// Those of [`node_figures`](Self::node_figures).
+    pub async fn topic_figures(&self) -> Result<BTreeMap<u64, BTreeMap<String, TopicFigures>>> {
+        let mut nodes = BTreeMap::new();
+        for node in self.ask_nodes(None, true).await? {
+            let Some(report) = node.report else { continue };
+            let mut topics = BTreeMap::new();
+            for (name, v1::TopicFigures { size_bytes, produced_bytes, fetched_bytes }) in report.topics {
+                topics.insert(name, TopicFigures { size_bytes, produced_bytes, fetched_bytes });
+            }
+            nodes.insert(node.node_id, topics);
+        }
+        Ok(nodes)
     }
 
     /// Returns the replicas that are not in sync, by the leader that has reported them.

@@ -34,6 +34,13 @@ pub struct NodeView {
     pub topics: Vec<TopicDescription>,
 }
 
+/// The questions to the leaders, besides the ends of their partitions.
+pub(super) struct LeaderQuery<'a> {
+    pub with_sizes: bool,
+    /// The next offsets of a reader. If given, only their partitions are looked up.
+    pub unread_from: Option<&'a BTreeMap<TopicPartition, i64>>,
+}
+
 impl Admin {
     /// Returns the bootstrap addresses of the client.
     pub fn bootstrap_addresses(&self) -> Vec<Arc<str>> {
@@ -100,18 +107,37 @@ impl Admin {
         with_sizes: bool,
         value: fn(&v1::ListOffsetsResult) -> Option<T>,
     ) -> BTreeMap<TopicPartition, T> {
+        let query = LeaderQuery { with_sizes, unread_from: None };
+        let results = self.query_leaders(brokers, topics, within, query).await;
+        results.into_iter().filter_map(|(tp, found)| Some((tp, value(&found)?))).collect()
+    }
+
+    /// Returns the leaders' successful results for the ends of partitions.
+    pub(super) async fn query_leaders(
+        &self,
+        brokers: &[Broker],
+        topics: &[TopicDescription],
+        within: Duration,
+        query: LeaderQuery<'_>,
+    ) -> BTreeMap<TopicPartition, v1::ListOffsetsResult> {
         use futures::stream::StreamExt;
+        let LeaderQuery { with_sizes, unread_from } = query;
         let mut names = BTreeMap::new();
         let mut wanted: BTreeMap<u64, Vec<v1::ListOffsetsPartition>> = BTreeMap::new();
         for topic in topics {
             names.insert(topic.id, topic.name.clone());
             for partition in &topic.partitions {
                 let Some(leader) = partition.leader else { continue };
+                let tp = TopicPartition::new(topic.name.clone(), partition.partition);
+                if unread_from.is_some_and(|offsets| !offsets.contains_key(&tp)) {
+                    continue;
+                }
                 wanted.entry(leader).or_default().push(v1::ListOffsetsPartition {
                     topic_id: id_bytes(topic.id),
                     partition: partition.partition,
                     leader_epoch: -1,
                     timestamp_ms: crate::types::OffsetSpec::Latest.wire(),
+                    unread_from: unread_from.map(|offsets| offsets[&tp]),
                 });
             }
         }
@@ -144,7 +170,7 @@ impl Admin {
         let found = answers.into_iter().flatten().filter(|found| found.error.is_none() && found.offset >= 0);
         let named = found.filter_map(|found| {
             let topic = names.get(&id_from(&found.topic_id)?)?.clone();
-            Some((TopicPartition { topic, partition: found.partition }, value(&found)?))
+            Some((TopicPartition { topic, partition: found.partition }, found))
         });
         named.collect()
     }

@@ -65,7 +65,7 @@ from_wire! {
         backoff: u64,
         /// Records whose delivery time has not come.
         delayed: u64,
-        /// Records whose dead letters are not written yet.
+        /// Records whose dead letters are not written yet. [`QueueDescription::dead_jobs`] counts all failed jobs.
         dead: u64,
         /// All unfinished records.
         lag: u64,
@@ -82,6 +82,20 @@ from_wire! {
         jobs: Vec<QueueJob> => QueueJob,
         /// Whether the figures come from saved progress alone, as in a mirror. `delayed` is then unknown.
         is_estimate: bool,
+        /// Records that were deleted from the log while unfinished, since the leader's election.
+        missed: u64,
+    }
+
+    /// The jobs that a share group has given up on, and that no redrive has sent again.
+    DeadJobs {
+        /// Number of jobs in all topics of the group.
+        count: u64,
+        /// The part of `count` that is in the dead-letter topic.
+        letters: u64,
+        /// The dead-letter topic. Without one, dead jobs are dropped, and each leader counts from its election on.
+        topic: Option<String>,
+        /// Whether the numbers may include letters of other groups, because a shared topic has too many to read.
+        is_upper_bound: bool,
     }
 
     /// Records of one partition that are held back for one cause.
@@ -138,6 +152,9 @@ pub struct QueueDescription {
     pub members: Vec<QueueMember>,
     /// Partitions in which the group has progress, in order.
     pub partitions: Vec<QueuePartition>,
+    /// The failed jobs. `None` if a leader did not respond or runs an older release, or if the user may not describe
+    /// the dead-letter topic.
+    pub dead_jobs: Option<DeadJobs>,
 }
 
 /// The state of a share group in one partition.
@@ -404,5 +421,6 @@ fn description(group: &str, wire: v1::QueueDescription) -> Result<QueueDescripti
         status: wire.status.map(QueueStatus::parse),
     });
     let members = wire.members.into_iter().map(QueueMember::parse).collect();
-    Ok(QueueDescription { group: group.to_owned(), members, partitions: partitions.collect() })
+    let dead_jobs = wire.dead_jobs.map(DeadJobs::parse);
+    Ok(QueueDescription { group: group.to_owned(), members, partitions: partitions.collect(), dead_jobs })
 }

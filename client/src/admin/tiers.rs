@@ -106,6 +106,7 @@ impl Admin {
                         partition: tp.partition,
                         leader_epoch,
                         timestamp_ms: OffsetSpec::Earliest.wire(),
+                        unread_from: None,
                     }],
                     with_sizes: true,
                     check_bucket: true,

@@ -1,7 +1,8 @@
-//! Consumer groups that nobody reads for, or whose members do not get on.
+//! Consumer groups that nobody reads for, whose members do not get on, or that have missed records.
 
 use super::Finding;
-use super::kinds::{GROUP_ABANDONED, GROUP_STUCK};
+use super::examine::{add, count};
+use super::kinds::{GROUP_ABANDONED, GROUP_MISSED, GROUP_STUCK};
 use crate::admin::Admin;
 use crate::error::Result;
 use crate::metadata::{Broker, TopicDescription};
@@ -31,6 +32,8 @@ pub(super) struct GroupFacts {
     pub has_members: bool,
     /// Records between its committed offsets and the ends of the partitions.
     pub lag: i64,
+    /// Records after its committed offsets that were deleted.
+    pub missed: i64,
     /// The partition with the largest lag of those without a recent commit.
     pub waiting: Option<Waiting>,
 }
@@ -59,7 +62,7 @@ pub(super) async fn gather(
             .lock()
             .push(format!("consumer groups: those after the first {MAX_GROUPS} of {}", groups.len()));
     }
-    let ends = admin.high_watermarks(brokers, topics, ENDS_TIMEOUT).await;
+    let logs = admin.log_extents(brokers, topics, ENDS_TIMEOUT).await;
     let now_ms = admin.client.now_ms();
     let living = groups.into_iter().filter(|group| group.state != "Dead").take(MAX_GROUPS);
     let asked = futures::stream::iter(living).map(|group| async move {
@@ -71,33 +74,43 @@ pub(super) async fn gather(
     let mut behind: Vec<GroupFacts> = Vec::new();
     let mut reads_left = MAX_READS;
     for (group, offsets) in answers {
-        let mut facts =
-            GroupFacts { name: group.group, has_members: group.state != "Empty", lag: 0, waiting: None };
+        let mut facts = GroupFacts {
+            name: group.group,
+            has_members: group.state != "Empty",
+            lag: 0,
+            missed: 0,
+            waiting: None,
+        };
         let mut most = 0;
         let mut is_read = !facts.has_members;
         for (partition, committed) in offsets {
-            let Some(end) = ends.get(&partition) else { continue };
-            let lag = (end - committed.position.offset).max(0);
+            let Some(log) = logs.get(&partition) else { continue };
+            let next = committed.position.offset.max(log.start);
+            let lag = log.lag(next);
+            facts.missed += log.missed(committed.position.offset);
             facts.lag += lag;
             // Most clients commit the offset after their last record, which is before the marker of its transaction.
             if is_read && lag > 0 {
                 is_read = reads_left > 0 && {
                     reads_left -= 1;
-                    let page = read_one(admin, &partition, committed.position.offset).await;
-                    page.is_some_and(|page| page.records.is_empty() && page.next_offset >= *end)
+                    let page = read_one(admin, &partition, next).await;
+                    page.is_some_and(|page| page.records.is_empty() && page.next_offset >= log.end)
                 };
             }
             if lag > most && committed.commit_time_ms >= 0 && now_ms - committed.commit_time_ms > STUCK_MS {
                 most = lag;
                 facts.waiting = Some(Waiting {
                     partition,
-                    offset: committed.position.offset,
+                    offset: next,
                     committed_at_ms: committed.commit_time_ms,
                     record_ms: None,
                 });
             }
         }
-        if facts.lag > 0 && !is_read {
+        if is_read {
+            facts.lag = 0;
+        }
+        if facts.lag > 0 || facts.missed > 0 {
             behind.push(facts);
         }
     }
@@ -118,7 +131,7 @@ async fn read_one(admin: &Admin, partition: &TopicPartition, offset: i64) -> Opt
 }
 
 pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
-    let examined = groups.iter().filter_map(|group| {
+    let examined = groups.iter().filter(|group| group.lag > 0).filter_map(|group| {
         let name = shell::word(&group.name);
         let operand = shell::operand(&group.name);
         if !group.has_members {
@@ -150,5 +163,18 @@ pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
             effect_of: None,
         })
     });
-    examined.collect()
+    let mut findings: Vec<Finding> = examined.collect();
+    for group in groups.iter().filter(|group| group.missed > 0) {
+        let records = count(group.missed as usize, "record");
+        let what = format!(
+            "retention or a purge has deleted {records} that group {} had not read",
+            shell::word(&group.name)
+        );
+        let cure = format!(
+            "`strandline group describe {}` shows the partitions. Lengthen the retention, or add consumers",
+            shell::operand(&group.name)
+        );
+        add(&mut findings, &GROUP_MISSED, Vec::new(), what, cure);
+    }
+    findings
 }

@@ -91,6 +91,8 @@ kinds! {
     KEYS_UNEXPECTED: "keys-in-unexpected-partitions", "Keys in unexpected partitions", Notice;
     ORPHANED: "orphaned-files", "Orphaned files", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
+    GROUP_MISSED: "group-missed-records", "Group missed records", Notice;
+    DEAD_JOBS: "dead-jobs", "Dead jobs", Notice;
     JOBS_HELD: "jobs-held-back", "Jobs held back", Notice;
     QUEUE_WITHOUT_TOPIC: "queue-without-a-topic", "Queue without a topic", Notice;
 }

@@ -1,8 +1,8 @@
-//! Queues whose dead letters cannot be written, that hold jobs back, or that have lost their topic.
+//! Queues that have dead jobs, whose dead letters cannot be written, that hold jobs back, or that have lost their topic.
 
 use super::Finding;
 use super::examine::{add, count, some};
-use super::kinds::{JOBS_HELD, LETTERS_WAIT, QUEUE_BLOCKED, QUEUE_WITHOUT_TOPIC};
+use super::kinds::{DEAD_JOBS, JOBS_HELD, LETTERS_WAIT, QUEUE_BLOCKED, QUEUE_WITHOUT_TOPIC};
 use crate::admin::Admin;
 use crate::error::{ErrorCode, Reason, Result};
 use crate::queue::{QueueDescription, QueueHold};
@@ -49,6 +49,17 @@ pub(super) fn examine(queues: &[QueueDescription]) -> Vec<Finding> {
             let what = format!("group {name} has {dead} without a letter: {problem}");
             let cure = "Remove that cause before retention deletes the records; the letters then follow";
             add(&mut findings, &LETTERS_WAIT, Vec::new(), what, cure);
+        }
+        if let Some(dead) = queue.dead_jobs.as_ref().filter(|dead| dead.letters > 0)
+            && let Some(topic) = &dead.topic
+        {
+            let bound = if dead.is_upper_bound { "up to " } else { "" };
+            let what = format!("group {name} has {bound}{}", count(dead.count as usize, "dead job"));
+            let cure = format!(
+                "Their letters in topic {topic} have the reasons. Remove the cause, and send the jobs again: \
+                 `strandline queue redrive {operand}`"
+            );
+            add(&mut findings, &DEAD_JOBS, Vec::new(), what, cure);
         }
         let blocked: Vec<String> =
             known().filter_map(|(tp, it)| Some(format!("offset {} of {tp}", it.blocking_offset?))).collect();

@@ -463,6 +463,7 @@ fn a_group_is_stuck_only_if_a_record_has_waited_for_it() {
         name: "g".to_owned(),
         has_members,
         lag: 7,
+        missed: 0,
         waiting: Some(Waiting {
             partition: TopicPartition::new("orders", 0),
             offset: 3,
@@ -562,6 +563,7 @@ fn nodes_are_listed_as_a_sentence() {
 
 #[test]
 fn advice_quotes_the_name_of_a_group() {
-    let group = GroupFacts { name: "old team>x".to_owned(), has_members: false, lag: 1, waiting: None };
+    let group =
+        GroupFacts { name: "old team>x".to_owned(), has_members: false, lag: 1, missed: 0, waiting: None };
     assert!(examine(&[group], 0)[0].cure.ends_with("`strandline group delete 'old team>x'`"));
 }

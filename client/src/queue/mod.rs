@@ -15,8 +15,8 @@ mod request;
 mod source;
 
 pub use crate::admin::queues::{
-    GroupConfig, JobAction, QueueDescription, QueueHold, QueueJob, QueueListing, QueueMember, QueuePartition,
-    QueueStatus,
+    DeadJobs, GroupConfig, JobAction, QueueDescription, QueueHold, QueueJob, QueueListing, QueueMember,
+    QueuePartition, QueueStatus,
 };
 pub use acknowledge::Outcome;
 pub use job::Job;

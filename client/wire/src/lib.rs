@@ -2,10 +2,14 @@
 //! [`v1`] for clients and `peer` between nodes.
 
 pub mod assign;
+#[doc(hidden)]
+pub mod backlog;
 pub mod codec;
 #[doc(hidden)]
 pub mod health;
 pub mod introduction;
+#[doc(hidden)]
+pub mod letters;
 pub mod produce;
 pub mod rpc;
 #[cfg(feature = "scram")]

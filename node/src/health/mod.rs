@@ -8,3 +8,4 @@ pub mod limits;
 pub mod metrics;
 pub mod report;
 pub mod tiers;
+pub mod time_lag;

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use strandline_raft::MemberProgress;
 use strandline_wire::health::REPORT_LIST_MAX;
 use strandline_wire::v1::{
-    DamagedRange, LaggingReplica, ListenerReport, MetadataMember, NodeReport, UnopenedLog,
+    DamagedRange, LaggingReplica, ListenerReport, MetadataMember, NodeReport, TopicFigures, UnopenedLog,
 };
 
 /// Most damaged ranges in one report.
@@ -49,7 +49,21 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         served_kafka: context.meters.kafka.calls().next().is_some(),
         unopened: unopened(broker),
         lagging: if with_figures { lagging(broker) } else { Vec::new() },
+        topics: if with_figures { topics(broker) } else { BTreeMap::new() },
     }
+}
+
+/// Returns the values of the metrics `strandline_topic_…` that count bytes, for all topics on this node.
+fn topics(broker: &Broker) -> BTreeMap<String, TopicFigures> {
+    let mut topics = BTreeMap::<String, TopicFigures>::new();
+    for partition in broker.partitions() {
+        let figures = topics.entry(partition.topic().to_string()).or_default();
+        figures.size_bytes += partition.size_and_lag().0;
+        // The partitions of a topic share their meters.
+        figures.produced_bytes = partition.meters().produced.bytes.get();
+        figures.fetched_bytes = partition.meters().fetched.bytes.get();
+    }
+    topics
 }
 
 fn unopened(broker: &Broker) -> Vec<UnopenedLog> {

@@ -15,7 +15,7 @@ use strandline_metadata::share::{
 };
 use strandline_metadata::{Command, Image, Rejection};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
-use strandline_wire::v1::QueueStatus;
+use strandline_wire::v1::{DeadJobs, QueueStatus};
 
 /// A share group in a list.
 pub struct ShareGroupListing {
@@ -31,6 +31,8 @@ pub struct ShareGroupDescription {
     pub image: Arc<Image>,
     /// Those with progress that the client may describe, sorted by topic name and number.
     pub partitions: Vec<SharePartition>,
+    /// `None` if a leader has not answered, or if the client may not describe the dead-letter topic.
+    pub dead_jobs: Option<DeadJobs>,
 }
 
 /// The progress of a share group in one partition.
@@ -103,13 +105,16 @@ impl Caller {
                     leader: agreed.leader,
                     leader_epoch: agreed.leader_epoch,
                     start_offset: image.share_progress(group, tp)?.start_offset(),
-                    status: known.remove(&(group.to_owned(), tp)),
+                    status: known.partitions.remove(&(group.to_owned(), tp)),
                 })
             };
             let mut partitions: Vec<_> =
                 self.visible_progress(&image, group)?.into_iter().filter_map(partition).collect();
             partitions.sort_by(|a, b| a.topic.cmp(&b.topic));
-            Ok(ShareGroupDescription { image: image.clone(), partitions })
+            let dead_jobs = known.dead_jobs.remove(group);
+            let dead_jobs =
+                dead_jobs.filter(|dead| dead.topic.as_deref().is_none_or(|name| self.sees_topic(name)));
+            Ok(ShareGroupDescription { image: image.clone(), partitions, dead_jobs })
         };
         allowed.into_iter().map(describe).collect()
     }

@@ -15,12 +15,11 @@ use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE, DEDUP_KE
 use strandline_metadata::share::{DEAD_LETTER_COPY, ShareSettings};
 use strandline_metadata::{Image, TopicSettings};
 use strandline_record::{BatchBuilder, Offset, PartitionId, RecordHeader, TopicPartition};
+use strandline_wire::letters::HEADER_PREFIX;
 use strandline_wire::peer::{WriteLettersReply, WriteLettersRequest};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-/// The beginning of the names of a letter's own headers.
-const PREFIX: &str = "__dlq.errors.";
 /// The only `dedup.key` under which the letters of two records always differ.
 const BY_ID: &str = "header:__dlq.errors.id";
 /// Size at which a batch takes no further letter.
@@ -180,9 +179,10 @@ impl Sender<'_> {
             Err(why) => (LetterCopy::default(), Some(("no.copy", why))),
         };
         // A letter that was sent again with its headers must not lend its id to the next one.
-        record.headers.retain(|header| !header.key.starts_with(PREFIX.as_bytes()));
-        let header =
-            |(name, value): (&str, String)| RecordHeader::new(format!("{PREFIX}{name}"), Some(value.into()));
+        record.headers.retain(|header| !header.key.starts_with(HEADER_PREFIX.as_bytes()));
+        let header = |(name, value): (&str, String)| {
+            RecordHeader::new(format!("{HEADER_PREFIX}{name}"), Some(value.into()))
+        };
         let checksum = letter.checksum.clone().filter(|_| missing.is_some()).map(|it| ("checksum", it));
         record.headers.extend(own.into_iter().chain(checksum).chain(missing).map(header));
         record

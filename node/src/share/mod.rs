@@ -18,6 +18,7 @@
 
 mod acknowledge;
 mod batches;
+pub mod dead_jobs;
 mod elsewhere;
 mod explain;
 mod fetch;
@@ -27,6 +28,7 @@ mod operator;
 mod queue;
 mod reader;
 mod saves;
+pub mod scan;
 pub mod status;
 mod types;
 

@@ -14,8 +14,9 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use strandline_core::share::{Now, QueueStatus, Rules, SharePartition};
 use strandline_metadata::Image;
-use strandline_metadata::share::{ShareGroup, ShareProgress, ShareSave, letter_checksum};
+use strandline_metadata::share::{ShareGroup, ShareProgress, ShareSave};
 use strandline_record::{LeaderEpoch, Offset};
+use strandline_wire::letters::letter_checksum;
 use tokio::sync::{Notify, watch};
 
 /// Time for which records are left to the fetches that were woken for them. Then the next fetches are woken.

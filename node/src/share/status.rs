@@ -1,5 +1,6 @@
 //! The status of queues in the whole cluster. Only a partition's leader knows its locks and its end.
 
+use super::dead_jobs::{self, DeadJobCounter};
 use super::queue::Queue;
 use super::reader::Reader;
 use super::{Shares, explain};
@@ -26,26 +27,56 @@ const ALL_LISTED_MAX: usize = 1_000;
 const SURVEYED_MAX: u64 = 1_000;
 const SURVEY_TIME: Duration = Duration::from_millis(200);
 
+/// The figures of some groups, as far as their leaders have reported them.
+pub struct ReportedQueues {
+    pub partitions: BTreeMap<(String, TopicPartition), v1::QueueStatus>,
+    pub dead_jobs: BTreeMap<String, v1::DeadJobs>,
+}
+
 /// Asks the leaders of the groups' partitions. The result lacks those whose leader does not answer in time.
-pub async fn ask(
-    broker: &Broker,
-    shares: &Shares,
-    image: &Image,
-    groups: &BTreeSet<&str>,
-) -> BTreeMap<(String, TopicPartition), v1::QueueStatus> {
+pub async fn ask(broker: &Broker, shares: &Shares, image: &Image, groups: &BTreeSet<&str>) -> ReportedQueues {
     let mut leaders = BTreeSet::new();
     for group in groups {
-        leaders.extend(image.progress.of_group(group).filter_map(|(tp, _)| image.partition(tp)?.leader));
+        leaders.extend(dead_jobs::leaders(image, group).into_iter().flatten());
     }
-    let groups = groups.iter().map(ToString::to_string).collect();
-    let request = QueuesRequest { groups, metadata_index: image.index };
-    let asked = leaders.into_iter().map(|id| ask_leader(broker, shares, image, id, request.clone()));
+    let names = groups.iter().map(ToString::to_string).collect();
+    let request = QueuesRequest { groups: names, metadata_index: image.index };
+    let mut asked = Vec::new();
+    for id in &leaders {
+        asked.push(ask_leader(broker, shares, image, *id, request.clone()));
+    }
     let replies = futures::future::join_all(asked).await;
+    let replies: BTreeMap<BrokerId, QueuesReply> =
+        leaders.into_iter().zip(replies).filter_map(|(id, reply)| Some((id, reply?))).collect();
+    let mut dead_jobs = BTreeMap::new();
+    for group in groups {
+        if let Some(sum) = sum_dead_jobs(image, group, &replies) {
+            dead_jobs.insert((*group).to_owned(), sum);
+        }
+    }
     let entry = |led: LedQueue| {
         let tp = named(&led.topic_id, led.partition)?;
         Some(((led.group, tp), v1::QueueStatus::decode(led.status).ok()?))
     };
-    replies.into_iter().flatten().flat_map(|reply| reply.queues).filter_map(entry).collect()
+    let partitions = replies.into_values().flat_map(|reply| reply.queues).filter_map(entry).collect();
+    ReportedQueues { partitions, dead_jobs }
+}
+
+/// Returns `None` if a leader has not counted, because a partial sum would hide dead jobs.
+fn sum_dead_jobs(
+    image: &Image,
+    group: &str,
+    replies: &BTreeMap<BrokerId, QueuesReply>,
+) -> Option<v1::DeadJobs> {
+    let topic = image.share_settings(group).dead_letter_topic.map(|name| name.to_string());
+    let mut sum = v1::DeadJobs { topic, ..Default::default() };
+    for leader in dead_jobs::leaders(image, group) {
+        let led = replies.get(&leader?)?.dead_jobs.get(group)?;
+        sum.count = sum.count.saturating_add(led.count);
+        sum.letters = sum.letters.saturating_add(led.letters);
+        sum.is_upper_bound |= led.is_upper_bound;
+    }
+    Some(sum)
 }
 
 async fn ask_leader(
@@ -92,7 +123,14 @@ pub async fn answer(broker: &Broker, shares: &Shares, request: QueuesRequest) ->
             });
         }
     }
-    Ok(QueuesReply { queues })
+    let mut reply = QueuesReply { queues, ..Default::default() };
+    let counter = DeadJobCounter::new(shares, &image);
+    for group in request.groups {
+        if let Some(dead) = counter.count(&group).await {
+            reply.dead_jobs.insert(group, dead);
+        }
+    }
+    Ok(reply)
 }
 
 /// Describes a queue with at most `jobs` records. Until `deadline`, it reads a short backlog to leave out the
@@ -147,6 +185,7 @@ fn wire(status: QueueStatus) -> v1::QueueStatus {
         oldest_age_ms: status.oldest_age_ms,
         blocking_offset: status.blocking_offset.map(|offset| offset.0),
         letters_problem: status.letters_error,
+        missed: status.counters.removed,
         ..Default::default()
     }
 }

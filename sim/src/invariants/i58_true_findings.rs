@@ -15,7 +15,9 @@ named!("I58-true-findings");
 
 const NOT_JUDGED: &[&str] = &[
     "configuration-differs",
+    "dead-jobs",
     "dead-letters-wait",
+    "group-missed-records",
     "group-without-members",
     "jobs-held-back",
     "keys-in-several-partitions",

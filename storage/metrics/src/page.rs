@@ -14,12 +14,18 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
+use std::pin::Pin;
 use std::sync::Arc;
 
 /// A component with metrics.
 pub trait Source: fmt::Debug + Send + Sync {
     /// Adds the current values. It may take only short locks, because it runs between requests.
     fn gather(&self, page: &mut Page);
+
+    /// Adds the values that need reads of logs. It leaves out those that it cannot get within about a second.
+    fn gather_from_logs<'a>(&'a self, _page: &'a mut Page) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 /// Output format of a page.

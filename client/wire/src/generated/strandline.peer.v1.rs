@@ -679,6 +679,22 @@ pub struct QueuesRequest {
 pub struct QueuesReply {
     #[prost(message, repeated, tag = "1")]
     pub queues: ::prost::alloc::vec::Vec<LedQueue>,
+    /// by group; lacks those that the node could not count
+    #[prost(btree_map = "string, message", tag = "2")]
+    pub dead_jobs: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        LedDeadJobs,
+    >,
+}
+/// The part of strandline.v1.DeadJobs in the partitions that a node leads.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LedDeadJobs {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub letters: u64,
+    #[prost(bool, tag = "3")]
+    pub is_upper_bound: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LedQueue {

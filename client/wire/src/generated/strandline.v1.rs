@@ -253,6 +253,9 @@ pub struct ListOffsetsPartition {
     /// -1: latest, -2: earliest, -3: maximum timestamp, -4: local start, -5: last uploaded
     #[prost(int64, tag = "4")]
     pub timestamp_ms: i64,
+    /// the next offset of a reader; asks for lag_ms
+    #[prost(int64, optional, tag = "5")]
+    pub unread_from: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListOffsetsResponse {
@@ -281,6 +284,12 @@ pub struct ListOffsetsResult {
     /// with size_bytes, if the topic is tiered
     #[prost(message, optional, tag = "8")]
     pub tier: ::core::option::Option<TierReport>,
+    /// absent from older releases
+    #[prost(int64, optional, tag = "9")]
+    pub log_start: ::core::option::Option<i64>,
+    /// age of the first record from unread_from on; 0 without one, absent if unknown
+    #[prost(uint64, optional, tag = "10")]
+    pub lag_ms: ::core::option::Option<u64>,
 }
 /// Where the records of a tiered partition are.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1490,6 +1499,22 @@ pub struct NodeReport {
     /// of the partitions that it leads; at most 1000, and only with the figures
     #[prost(message, repeated, tag = "25")]
     pub lagging: ::prost::alloc::vec::Vec<LaggingReplica>,
+    /// by name; only with the figures
+    #[prost(btree_map = "string, message", tag = "26")]
+    pub topics: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        TopicFigures,
+    >,
+}
+/// The size of a topic's replicas on one node, and their traffic since the node's start.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TopicFigures {
+    #[prost(uint64, tag = "1")]
+    pub size_bytes: u64,
+    #[prost(uint64, tag = "2")]
+    pub produced_bytes: u64,
+    #[prost(uint64, tag = "3")]
+    pub fetched_bytes: u64,
 }
 /// A replica whose log cannot be opened.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4196,6 +4221,24 @@ pub struct QueueDescription {
     pub members: ::prost::alloc::vec::Vec<QueueMember>,
     #[prost(message, repeated, tag = "3")]
     pub partitions: ::prost::alloc::vec::Vec<QueuePartition>,
+    /// absent if a leader did not answer, or the client may not describe their topic
+    #[prost(message, optional, tag = "4")]
+    pub dead_jobs: ::core::option::Option<DeadJobs>,
+}
+/// The jobs that a group has given up on, and that no redrive has sent again.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DeadJobs {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    /// the part of count that is in the dead-letter topic
+    #[prost(uint64, tag = "2")]
+    pub letters: u64,
+    /// the dead-letter topic; without one, each leader counts from its election on
+    #[prost(string, optional, tag = "3")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+    /// the numbers may include letters of other groups
+    #[prost(bool, tag = "4")]
+    pub is_upper_bound: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct QueueMember {
@@ -4256,6 +4299,9 @@ pub struct QueueStatus {
     /// from saved progress alone, which lacks the number of delayed records
     #[prost(bool, tag = "12")]
     pub is_estimate: bool,
+    /// deleted from the log while unfinished, since this node began to lead
+    #[prost(uint64, tag = "13")]
+    pub missed: u64,
 }
 /// Records that a waiting worker does not get, for one cause.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

@@ -30,7 +30,10 @@ pub(crate) async fn metrics(State(app): State<AppState>, headers: HeaderMap) -> 
     let accepts = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
     let format = Format::accepted(accepts);
     let own: &dyn Source = &*app;
-    let page = Page::of(app.host.sources.iter().map(|source| &**source).chain([own]));
+    let mut page = Page::of(app.host.sources.iter().map(|source| &**source).chain([own]));
+    for source in &app.host.sources {
+        source.gather_from_logs(&mut page).await;
+    }
     ([(CONTENT_TYPE, format.content_type()), (CACHE_CONTROL, "no-store")], page.render(format))
 }
 

@@ -35,6 +35,7 @@ use crate::context::Context;
 use crate::controller::NewTopic;
 use crate::error::ServeError;
 use crate::health::tiers;
+use crate::health::time_lag::{FirstUnread, LOOKUP_TIME};
 use crate::net::Remote;
 use crate::service::{Service, TopicRef};
 use answer::{Answer, Answers};
@@ -146,6 +147,7 @@ impl Strandline for GrpcFront {
             .into_iter()
             .map(|wanted| (named.count((wanted.partition, wanted.topic_id.clone())), wanted))
             .collect();
+        let lag_deadline = tokio::time::Instant::now() + LOOKUP_TIME;
         let lookups = stream::iter(counted).map(|(counted, wanted)| async move {
             let found = async {
                 counted.map_err(ServeError::InvalidRequest)?;
@@ -158,12 +160,21 @@ impl Strandline for GrpcFront {
                     true => tiers::checked_report(&found.partition, &caller.context().image(), check).await,
                     false => None,
                 };
+                let first_unread = match wanted.unread_from {
+                    Some(next) => {
+                        FirstUnread::find(caller.context(), &found.partition, Offset(next), lag_deadline)
+                            .await
+                    }
+                    None => None,
+                };
                 Ok(ListOffsetsResult {
                     offset: found.offset.map_or(-1, Offset::get),
                     timestamp_ms: found.timestamp_ms,
                     leader_epoch: found.leader_epoch.0,
                     size_bytes: with_sizes.then(|| found.partition.size_and_lag().0),
                     tier,
+                    log_start: Some(found.partition.offsets().log_start.0),
+                    lag_ms: first_unread.and_then(|first| first.age_ms(caller.context().clock.wall_ms())),
                     ..Default::default()
                 })
             };

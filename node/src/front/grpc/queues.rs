@@ -326,5 +326,10 @@ fn description(group: &str, described: ShareGroupDescription) -> QueueDescriptio
         start_offset: described.start_offset.0,
         status: described.status,
     });
-    QueueDescription { error: None, members: members.collect(), partitions: partitions.collect() }
+    QueueDescription {
+        error: None,
+        members: members.collect(),
+        partitions: partitions.collect(),
+        dead_jobs: described.dead_jobs,
+    }
 }

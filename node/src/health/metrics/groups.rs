@@ -9,24 +9,35 @@ use crate::partition::PartitionMetrics;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_metrics::Page;
-use strandline_record::{Offset, TopicId, TopicPartition};
+use strandline_record::{TopicId, TopicPartition};
+use strandline_wire::backlog;
+
+/// The sums of one group in one topic.
+#[derive(Default)]
+struct TopicBacklog {
+    lag: i64,
+    missed: i64,
+}
 
 pub(super) fn gather(context: &Context, partitions: &[PartitionMetrics], limit: usize, page: &mut Page) {
     let image = context.image();
-    let led: BTreeMap<TopicPartition, Offset> = partitions
+    let led: BTreeMap<TopicPartition, &PartitionMetrics> = partitions
         .iter()
         .filter(|partition| partition.leading.is_some())
-        .map(|partition| (partition.tp, partition.high_watermark))
+        .map(|partition| (partition.tp, partition))
         .collect();
-    let mut lag: BTreeMap<(&Arc<str>, TopicId), i64> = BTreeMap::new();
+    let mut lag: BTreeMap<(&Arc<str>, TopicId), TopicBacklog> = BTreeMap::new();
     for ((group, tp), committed) in image.offsets.iter().filter(|(_, committed)| committed.is_position()) {
-        if let Some(end) = led.get(tp) {
-            *lag.entry((group, tp.topic)).or_default() += (end.0 - committed.offset.0).max(0);
+        if let Some(log) = led.get(tp) {
+            let sums = lag.entry((group, tp.topic)).or_default();
+            sums.lag += backlog::lag(log.log_start.0..log.high_watermark.0, committed.offset.0);
+            sums.missed += backlog::missed(log.log_start.0, committed.offset.0);
         }
     }
-    for ((group, topic), behind) in lag.iter().take(limit) {
+    for ((group, topic), sums) in lag.iter().take(limit) {
         if let Some(topic) = topic_name(&image, *topic) {
-            page.add(&GROUP_LAG, &[group, &topic], *behind);
+            page.add(&GROUP_LAG, &[group, &topic], sums.lag);
+            page.add(&GROUP_MISSED, &[group, &topic], sums.missed);
         }
     }
     let here = |name: &Arc<str>| image.coordinator(name) == Some(context.id);

@@ -19,6 +19,7 @@ mod requests;
 mod storage;
 mod table;
 mod tiers;
+mod time_lags;
 mod transactions;
 mod verdict;
 
@@ -29,6 +30,7 @@ use crate::link::Links;
 use crate::partition::PartitionMetrics;
 use crate::partition::broker::Broker;
 use crate::share::Shares;
+use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use strandline_metrics::{Metric, Page, Source};
@@ -42,12 +44,19 @@ pub struct NodeMetrics {
     shares: Weak<Shares>,
     /// Maximum series of each kind: topics, partitions, groups.
     limit: usize,
+    time_lags: time_lags::TimeLags,
 }
 
 impl NodeMetrics {
     pub(crate) fn new(links: &Arc<Links>, shares: &Arc<Shares>, limit: usize) -> Self {
         let broker = Arc::downgrade(&links.broker);
-        NodeMetrics { broker, links: Arc::downgrade(links), shares: Arc::downgrade(shares), limit }
+        NodeMetrics {
+            broker,
+            links: Arc::downgrade(links),
+            shares: Arc::downgrade(shares),
+            limit,
+            time_lags: Default::default(),
+        }
     }
 }
 
@@ -62,6 +71,17 @@ impl Source for NodeMetrics {
         if let Some(links) = self.links.upgrade() {
             links::gather(&links, page);
         }
+    }
+
+    fn gather_from_logs<'a>(&'a self, page: &'a mut Page) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let Some(broker) = self.broker.upgrade() else { return };
+            let image = broker.context().image();
+            self.time_lags.gather(&broker, &image, self.limit, page).await;
+            if let Some(shares) = self.shares.upgrade() {
+                queues::gather_dead_jobs(&image, &shares, self.limit, page).await;
+            }
+        })
     }
 }
 

@@ -3,6 +3,7 @@
 use super::cluster::topic_name;
 use super::table::*;
 use crate::share::Shares;
+use crate::share::dead_jobs::DeadJobCounter;
 use strandline_core::share::{QueueCounters, QueueStatus};
 use strandline_metadata::Image;
 use strandline_metrics::Page;
@@ -41,4 +42,14 @@ pub(super) fn gather(image: &Image, shares: &Shares, limit: usize, page: &mut Pa
         }
     }
     page.add(&OMITTED, &[&"queue"], led.len().saturating_sub(limit));
+}
+
+pub(super) async fn gather_dead_jobs(image: &Image, shares: &Shares, limit: usize, page: &mut Page) {
+    let counter = DeadJobCounter::new(shares, image);
+    let groups: Vec<_> = image.share_groups.keys().take(limit).cloned().collect();
+    for group in groups {
+        if let Some(dead) = counter.count(&group).await {
+            page.add(&QUEUE_DEAD_JOBS, &[&group], dead.count);
+        }
+    }
 }

@@ -123,13 +123,22 @@ table! {
 
     // Groups.
     GROUP_LAG = gauge("strandline_group_lag_records", &["group", "topic"],
-        "Records between the group's committed offsets and the end of the partitions led by this node; sum over all nodes for the group's lag");
+        "Records between the group's committed offsets and the end of the partitions led by this node, without deleted ones; sum over all nodes for the group's lag");
+    GROUP_TIME_LAG = gauge("strandline_group_lag_seconds", &["group", "topic"],
+        "Age of the oldest record that the group has not read in the partitions led by this node; take the \
+        maximum over all nodes for the group's time lag");
+    GROUP_MISSED = gauge("strandline_group_missed_records", &["group", "topic"],
+        "Deleted records after the group's committed offsets in the partitions led by this node; 0 again once \
+        the group commits later offsets");
     GROUP_MEMBERS = gauge("strandline_group_members", &["group"], "Members of a group that this node coordinates");
 
     // Queues.
     QUEUE_RECORDS = gauge("strandline_queue_records", &["group", "topic", "state"],
         "Unfinished records of a share group in the partitions led by this node, by state: available, \
         locked, backoff, delayed, or dead (the dead letter is not written yet)");
+    QUEUE_DEAD_JOBS = gauge("strandline_queue_dead_jobs", &["group"],
+        "Jobs that a share group has given up on and that no redrive has sent again, in the partitions led by \
+        this node; sum over all nodes for the group's figure");
     QUEUE_OLDEST = gauge("strandline_queue_oldest_seconds", &["group", "topic"],
         "Age of the first unfinished record, from its timestamp or its delivery time; the maximum of the \
         partitions led by this node");

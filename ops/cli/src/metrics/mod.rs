@@ -7,6 +7,7 @@ pub use process::ProcessMetrics;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::table::table;
+use futures::future::BoxFuture;
 use serde_json::json;
 use std::sync::{Arc, OnceLock};
 use strandline_metrics::{Metric, Page, Source, markdown};
@@ -33,6 +34,14 @@ impl Source for StartedNode {
         if let Some(node) = self.0.get() {
             node.gather(page);
         }
+    }
+
+    fn gather_from_logs<'a>(&'a self, page: &'a mut Page) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            if let Some(node) = self.0.get() {
+                node.gather_from_logs(page).await;
+            }
+        })
     }
 }
 

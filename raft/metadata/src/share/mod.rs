@@ -23,7 +23,7 @@ use crate::image::Image;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_record::{BrokerId, TopicPartition, crc32c};
+use strandline_record::{BrokerId, TopicPartition};
 
 /// Most open records of a group in one partition.
 pub const MAX_OPEN_RECORDS: usize = 10_000;
@@ -67,13 +67,6 @@ pub struct ShareGroupChange {
     /// Settings for the keys that have no value, if this change creates the group.
     pub defaults: GroupConfigs,
     pub changed_at_ms: i64,
-}
-
-/// Returns the text by which a dead letter without a copy identifies its record. Unlike topic ids and leader
-/// epochs, it is the same in a restored topic and in a mirror.
-pub fn letter_checksum(timestamp_ms: i64, key: Option<&[u8]>, value: Option<&[u8]>) -> String {
-    let [key, value] = [key, value].map(|bytes| crc32c(bytes.unwrap_or_default()));
-    format!("{timestamp_ms}/{:08x}", key.rotate_left(1) ^ value)
 }
 
 impl ShareGroup {
