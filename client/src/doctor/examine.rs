@@ -267,13 +267,13 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
             &DISK_FULL,
             "Make room: shorten the retention of large topics (`strandline topic \
              alter TOPIC --config retention.ms=…`), enlarge the disk, or move replicas away (`strandline cluster drain \
-             {id}`). The node accepts records again automatically",
+             {id}`). The node accepts records again automatically. `strandline topic list --sizes` shows the largest topics",
         )),
         DiskHealth::NearlyFull => Some((
             &DISK_NEARLY_FULL,
             "Make room before it is full: shorten the retention of \
              large topics (`strandline topic alter TOPIC --config retention.ms=…`), enlarge the disk, or spread the \
-             replicas (`strandline cluster rebalance`)",
+             replicas (`strandline cluster rebalance`). `strandline topic list --sizes` shows the largest topics",
         )),
         DiskHealth::Slow => Some((
             &DISK_SLOW,

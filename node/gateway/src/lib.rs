@@ -25,7 +25,9 @@ mod keep_alive;
 mod lanes;
 mod live;
 pub mod metrics;
+mod operation_error;
 mod private_producers;
+pub mod queues;
 mod server;
 mod throttled_connection;
 
@@ -33,6 +35,7 @@ pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
 pub use http::event::ExportedRecord;
 pub use http::preview;
+pub use operation_error::{OperationCause, OperationError};
 #[doc(hidden)]
 pub use private_producers::checks_records;
 pub use server::serve;

@@ -30,7 +30,7 @@ pub struct DeadJobCounter<'a> {
 
 impl<'a> DeadJobCounter<'a> {
     pub fn new(shares: &'a Shares, image: &'a Image) -> Self {
-        let mut writers = BTreeMap::new();
+        let mut writers = BTreeMap::<Arc<str>, usize>::new();
         for group in image.group_configs.keys() {
             if let Some(topic) = image.share_settings(group).dead_letter_topic {
                 *writers.entry(topic).or_default() += 1;

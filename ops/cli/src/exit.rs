@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use strandline_backup::Cause;
 use strandline_client::schemas::code;
 use strandline_client::{Error, ErrorCode, ErrorKind};
+use strandline_gateway::{OperationCause, OperationError};
 use strandline_node::RunError;
 
 /// Exit code of a command. Scripts rely on the numbers, so they never change.
@@ -213,6 +214,18 @@ impl From<strandline_backup::Failure> for Failure {
             Cause::Unreachable => Failure::new(Exit::Unreachable, message),
             Cause::Refused => Failure::new(Exit::Refused, message),
             Cause::Other => Failure::new(Exit::Failure, message),
+        };
+        Failure { hint: hint.or(failure.hint), ..failure }
+    }
+}
+
+impl From<OperationError> for Failure {
+    fn from(OperationError { cause, message, hint }: OperationError) -> Self {
+        let failure = match cause {
+            OperationCause::Cluster(error) => Failure::from(error).with_message(message),
+            OperationCause::Invalid => Failure::usage(message),
+            OperationCause::Refused => Failure::new(Exit::Refused, message),
+            OperationCause::Unfinished => Failure::new(Exit::Failure, message),
         };
         Failure { hint: hint.or(failure.hint), ..failure }
     }

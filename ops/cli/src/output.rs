@@ -106,6 +106,18 @@ pub fn human_ms(ms: f64) -> String {
     }
 }
 
+/// Formats an age in a unit that suits it, up to days.
+pub fn human_age(ms: u64) -> String {
+    let seconds = ms as f64 / 1000.0;
+    match ms / 60_000 {
+        0 if ms == 0 => "0 s".to_owned(),
+        0..2 => human_ms(ms as f64),
+        2..120 => format!("{:.1} min", seconds / 60.0),
+        120..2880 => format!("{:.1} h", seconds / 3600.0),
+        _ => format!("{:.1} d", seconds / 86_400.0),
+    }
+}
+
 /// Formats a timestamp as RFC 3339 in UTC. Negative ones mean "no time" and become `-`.
 pub fn time_of_ms(ms: i64) -> String {
     match jiff::Timestamp::from_millisecond(ms) {

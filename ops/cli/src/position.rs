@@ -19,6 +19,9 @@ impl FromStr for Position {
         let spec = match text {
             "earliest" | "beginning" => OffsetSpec::Earliest,
             "latest" | "end" => OffsetSpec::Latest,
+            _ if text.starts_with(['+', '-']) => {
+                return Err(format!("`{text}` is not a position, because it has a sign; use {HELP}"));
+            }
             _ if text.starts_with('@') => {
                 OffsetSpec::Timestamp(natural(&text[1..]).ok_or_else(|| wrong(text))?)
             }
@@ -33,12 +36,31 @@ impl FromStr for Position {
     }
 }
 
+/// The value of `--to` in a reset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ResetTarget {
+    At(OffsetSpec),
+    /// A number with a sign: so many records after or before the committed offset.
+    Shift(i64),
+}
+
+impl FromStr for ResetTarget {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match text.parse::<i64>() {
+            Ok(records) if text.starts_with(['+', '-']) => Ok(ResetTarget::Shift(records)),
+            _ => text.parse().map(|Position(spec)| ResetTarget::At(spec)),
+        }
+    }
+}
+
 fn wrong(text: &str) -> String {
     format!("`{text}` is not a position; use {HELP}")
 }
 
 fn natural(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|number| *number >= 0)
+    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
 }
 
 /// The time at which a record of this age was written. An age needs a unit.
@@ -63,6 +85,19 @@ fn milliseconds(text: &str) -> Option<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_signed_number_is_relative_or_refused() {
+        assert_eq!("+1".parse(), Ok(ResetTarget::Shift(1)));
+        assert_eq!("-10".parse(), Ok(ResetTarget::Shift(-10)));
+        assert_eq!("1".parse(), Ok(ResetTarget::At(OffsetSpec::Offset(1))));
+        for text in ["+1h", "-1h", "@+1", "+", "+99999999999999999999"] {
+            assert!(text.parse::<ResetTarget>().is_err(), "{text}");
+        }
+        for text in ["+1", "-0"] {
+            assert!(text.parse::<Position>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn positions_are_words_offsets_and_times() {

@@ -25,6 +25,7 @@ mod gateway_data;
 mod gateway_schemas;
 mod http_queues;
 mod identity;
+mod incidents;
 mod ingest;
 mod ingest_analytics;
 mod ingest_archive;

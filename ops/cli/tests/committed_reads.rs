@@ -191,6 +191,14 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     // The doctor also reports the group if its read takes more than a second.
     let passed = async { while abandoned(7).await {} };
     tokio::time::timeout(LIMIT, passed).await.expect("the group is not behind");
+    crate::common::wait_for("no time lag", || cli.json(&["group", "describe", "g"])["lag_ms"] == 0);
+    // A marker and aborted records lie between offset 2 and the next record, which has offset 6.
+    let after_b = [(tp(), OffsetAndMetadata::new(2))].into();
+    client.admin().set_group_offsets("g", after_b).await.unwrap();
+    assert_eq!(
+        cli.json(&["group", "reset", "g", "--topic", "t", "--to", "+1"])["partitions"][0]["offset"],
+        7
+    );
 
     let held = hold(&client).await;
     assert!(abandoned(10).await);

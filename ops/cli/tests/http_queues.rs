@@ -329,6 +329,9 @@ async fn a_worker_needs_read_on_group_and_topic_and_keeps_its_quota() {
         bob.get(QUEUE).expect(200)["configs"].is_null() && admin.get(QUEUE).expect(200)["configs"].is_array()
     );
     bob.accept(job).expect(200);
+    assert!(bob.get(QUEUE).expect(200)["deadJobs"].is_null(), "bob may not describe the dead-letter topic");
+    bob.post(&format!("{QUEUE}/redrive"), json!({})).expect(403);
+    bob.post("/v1/queues", json!({ "topic": "mail", "group": "others" })).expect(403);
 
     let limits = [("consumer_byte_rate".to_owned(), 100_000)].into();
     let quota = Quota { user: Some(QuotaName::Named("bob".to_owned())), client_id: None, limits };

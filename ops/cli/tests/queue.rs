@@ -45,7 +45,9 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
     assert_eq!(receive(cli, "g", 1, "release"), ":b\n");
     let expected = json!({ "available": 1, "locked": 0, "backoff": 1, "delayed": 1, "dead": 0, "lag": 3 });
     assert_eq!(total(cli, "g"), expected);
-    let listed = json!([{ "group": "g", "topics": ["mail"], "members": 0, "total": expected }]);
+    let dead = json!({ "count": 0, "topic": "dlq.g", "upper_bound": false });
+    let listed =
+        json!([{ "group": "g", "topics": ["mail"], "members": 0, "total": expected, "dead_jobs": dead }]);
     assert_eq!(cli.json(&words("queue list")), listed);
     let series = [
         "strandline_queue_records{group=\"g\",topic=\"mail\",state=\"delayed\"} 1\n",

@@ -1,8 +1,8 @@
 //! `GET /v1/live`, the server-sent events behind the dashboard, and the paginated lists of topics, partitions
-//! and groups, which come from [`crate::live`]. A group's lag and the nodes' figures are fetched for each request.
+//! and groups, which come from [`crate::live`]. The nodes' figures are fetched for each request.
 
 use super::access;
-use super::extract::{PathParams, QueryParams, ReadRequest};
+use super::extract::{QueryParams, ReadRequest};
 use super::problem::Problem;
 use super::sorting::{self, GroupSort, TopicSort};
 use crate::app::AppState;
@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
-use strandline_client::{AclOperation, AclResource, CommittedOffset, TopicDescription, TopicPartition};
+use strandline_client::AclOperation;
 use utoipa::{IntoParams, ToSchema};
 
 /// Default and maximum number of entries per page.
@@ -28,8 +28,6 @@ const MOST: usize = 1000;
 /// Sent once per stream: a browser that loses the connection reconnects after this many milliseconds.
 const COME_BACK: &[u8] = b"retry: 1000\n\n";
 const SOON: Duration = Duration::from_secs(1);
-/// Timeout for fetching the high watermarks of a group's partitions.
-const ENDS: Duration = Duration::from_secs(2);
 
 /// Follow the cluster live
 ///
@@ -249,71 +247,6 @@ pub(crate) async fn figures(
         NodeFigures { id, figures: figures.collect() }
     });
     Ok(Json(ClusterFigures { nodes: nodes.collect() }))
-}
-
-/// Committed offsets of a group, and its lag.
-#[derive(Serialize, ToSchema)]
-pub(crate) struct GroupLag {
-    group: String,
-    /// Total lag of the partitions whose high watermark is known.
-    lag: i64,
-    partitions: Vec<PartitionLag>,
-}
-
-#[derive(Serialize, ToSchema)]
-#[serde(rename_all = "camelCase")]
-struct PartitionLag {
-    topic: String,
-    partition: i32,
-    committed: i64,
-    #[schema(required = true)]
-    high_watermark: Option<i64>,
-    #[schema(required = true)]
-    lag: Option<i64>,
-    /// Time of the commit, in milliseconds since 1970.
-    #[schema(required = true)]
-    committed_at: Option<i64>,
-}
-
-/// Show the lag of a group, by partition
-#[utoipa::path(
-    get,
-    path = "/v1/groups/{group}/lag",
-    tag = "groups",
-    params(("group" = String, Path, description = "Name of the group")),
-    responses((status = 200, description = "Committed offsets, high watermarks and lag", body = GroupLag))
-)]
-pub(crate) async fn lag(
-    State(app): State<AppState>,
-    PathParams(group): PathParams<String>,
-    _: ReadRequest,
-) -> Result<Json<GroupLag>, Problem> {
-    super::groups::check_group(&group)?;
-    let admin = app.client().admin();
-    let committed = admin.group_offsets(&group).await?.into_iter().collect();
-    let committed = access::visible(AclResource::Topic, committed, |(tp, _)| tp.topic.to_string()).await?;
-    let mut topics = Vec::new();
-    for (tp, _) in &committed {
-        if topics.last().is_none_or(|last: &TopicDescription| last.name != tp.topic) {
-            topics.push((*app.client().topic(&tp.topic).await?).clone());
-        }
-    }
-    // The caller may lack the permission for this, and gets nothing of it.
-    let brokers = app.own_client.admin().cluster_status().await?.brokers;
-    let ends = admin.high_watermarks(&brokers, &topics, ENDS).await;
-    let row = |(tp, at): &(TopicPartition, CommittedOffset)| {
-        let high_watermark = ends.get(tp).copied();
-        PartitionLag {
-            topic: tp.topic.to_string(),
-            partition: tp.partition,
-            committed: at.position.offset,
-            high_watermark,
-            lag: high_watermark.map(|end| (end - at.position.offset).max(0)),
-            committed_at: (at.commit_time_ms >= 0).then_some(at.commit_time_ms),
-        }
-    };
-    let partitions: Vec<PartitionLag> = committed.iter().map(row).collect();
-    Ok(Json(GroupLag { group, lag: partitions.iter().filter_map(|p| p.lag).sum(), partitions }))
 }
 
 fn size(size: Option<usize>) -> Result<usize, Problem> {

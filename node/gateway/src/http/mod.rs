@@ -19,6 +19,7 @@ mod groups;
 mod health;
 pub(crate) mod idempotency;
 pub(crate) mod instances;
+mod lag;
 mod live;
 pub mod logs;
 mod metrics;
@@ -79,7 +80,7 @@ fn table(extensions: &[Arc<dyn GatewayExtension>]) -> Vec<Route> {
         route!(groups::poll, Rule::Group(Read, Read), Usage::Deliver),
         route!(groups::commit, Rule::Group(Read, Read), Usage::Application),
         route!(groups::leave, Rule::Group(Read, Read), Usage::Application),
-        route!(live::lag, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(lag::lag, Rule::Group(Describe, Describe), Usage::Administration),
         route!(topics::cluster, Rule::Cluster(Describe), Usage::Administration),
         route!(live::topics, Rule::Cluster(Describe), Usage::Administration),
         route!(live::partitions, Rule::Cluster(Describe), Usage::Administration),

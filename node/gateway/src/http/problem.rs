@@ -309,6 +309,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("unknown-topic", "404: the topic does not exist; create it with POST /v1/topics"),
     ("unknown-partition", "404: the topic has no such partition; GET /v1/topics/{topic} lists them"),
     ("unknown-group", "404: the group does not exist"),
+    ("no-dead-letter-topic", "404: the group has no dead-letter topic, so it has nothing to redrive"),
     ("unknown-node", "404: the cluster has no node with this id"),
     ("unknown-schema", "404: the schema of an event does not exist, or the user may not read it"),
     ("unknown-consumer", "404: the consumer was deleted or idle for too long, or belongs to another gateway"),
@@ -331,6 +332,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("rebalanced", "409: the partitions were assigned to other members; poll again"),
     ("rebalance-in-progress", "409: the group is rebalancing; poll, then commit again"),
     ("no-common-assignor", "409: the group is of another type, or its members use other assignors"),
+    ("conflict", "409: the state of the group or its topics does not allow the request; nothing was done"),
     ("job-state", "409: the offset has no unfinished job, or the job's state does not allow the action"),
     ("stale-receipt", "409: the delivery has ended, for example because its lock expired; do not retry"),
     ("queue-full", "409: a partition has too many open records, and none is available; receive again later"),
@@ -371,6 +373,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("timed-out", "503: the request timed out; nothing was written"),
     ("stopping", "503: this gateway is shutting down; use another one"),
     ("storage-full", "507: the disk of a node is full"),
+    ("unfinished", "503: the operation has begun, and did not end in time"),
 ];
 
 #[cfg(test)]

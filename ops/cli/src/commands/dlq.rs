@@ -1,6 +1,6 @@
 //! `strandline dlq`: dead letters, the events that the ingest pipeline could not store.
 
-use super::connect;
+use super::{connect, queue};
 use crate::cli::Global;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, time_of_ms};
@@ -13,7 +13,10 @@ use strandline_ingest::dead_letters::{FoundLetter, Letters, MAX_LETTERS, Selecti
 use strandline_ingest::record::DeadLetter;
 use strandline_ingest::tenant::Tenant;
 
-/// List, show and redrive dead letters of the ingest pipeline
+/// Time after which the note about work queues is left out.
+const QUEUES_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// List, show and redrive dead letters of the ingest pipeline; for those of work queues, see `queue`
 #[derive(Debug, clap::Subcommand)]
 pub enum DlqCommand {
     /// List events that failed and have not been redriven
@@ -68,6 +71,10 @@ pub async fn run(command: DlqCommand, global: &Global, out: Output) -> Result<()
     let (DlqCommand::List { of, .. } | DlqCommand::Show { of, .. } | DlqCommand::Redrive { of, .. }) =
         &command;
     let selection = Selection { tenant: of.tenant.clone(), event: None };
+    let is_about_all = matches!(command, DlqCommand::List { .. } | DlqCommand::Redrive { all: true, .. });
+    if is_about_all && selection.tenant.is_none() {
+        name_queues(&client).await;
+    }
     if let DlqCommand::Redrive { all: true, .. } = command {
         return redrive_all(&client, &selection, global.timeout, out).await;
     }
@@ -87,6 +94,16 @@ pub async fn run(command: DlqCommand, global: &Global, out: Output) -> Result<()
             redrive(&client, &chosen).await?;
             show_redriven(&chosen.iter().map(|letter| letter.key()).collect::<Vec<_>>(), letters.more, out)
         }
+    }
+}
+
+/// Names the queues with dead jobs, also with `--json`: an empty result must not suggest that nothing has failed.
+async fn name_queues(client: &Client) {
+    let admin = client.admin();
+    let notes = tokio::time::timeout(QUEUES_TIMEOUT, queue::dead_job_notes(&admin)).await.unwrap_or_default();
+    if !notes.is_empty() {
+        let text = format!("note: this command covers only the ingest pipeline\n{}", notes.join("\n"));
+        Output { json: false }.remark(&text);
     }
 }
 

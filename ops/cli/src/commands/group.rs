@@ -3,32 +3,43 @@
 use super::watch::count;
 use super::{connect, preview};
 use crate::cli::Global;
-use crate::exit::Failure;
-use crate::output::{Output, grouped, time_of_ms};
-use crate::position::{self, Position};
+use crate::exit::{Exit, Failure};
+use crate::output::{Output, grouped, human_age, time_of_ms};
+use crate::position::{self, ResetTarget};
 use crate::table::{facts, or_dash, table};
 use futures::StreamExt;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
+use std::time::Duration;
 use strandline_client::{
-    Admin, CommittedOffset, Error, ErrorCode, GroupDescription, Isolation, OffsetSpec, TopicPartition, shell,
+    Admin, Backlog, CommittedOffset, Error, ErrorCode, GroupDescription, GroupListing, OffsetSpec,
+    TopicPartition, shell,
 };
-use strandline_gateway::preview::{Reset, delete_group, reset_group};
+use strandline_gateway::preview::{Reset, delete_group, reset_group, shift_group};
 
-/// Number of partitions whose end is looked up at the same time.
-const CONCURRENCY: usize = 32;
+/// Number of groups whose lag is looked up at the same time.
+const CONCURRENCY: usize = 16;
+
+const LIST_HINT: &str = "`strandline group list` shows the groups that exist";
 
 /// Show, reset and delete consumer groups
 #[derive(Debug, clap::Subcommand)]
 pub enum GroupCommand {
     /// List all groups
-    #[command(after_help = "Example:\n    strandline group list")]
-    List,
+    #[command(after_help = "Examples:\n    strandline group list\n    strandline group list --lag")]
+    List {
+        /// Show how far each group is behind, in records and in time, and the records that it has missed
+        #[arg(long)]
+        lag: bool,
+    },
     /// Show the members, committed offsets and lag of a group
     #[command(after_help = "\
 Examples:
     strandline group describe billing
-    strandline group describe billing --json | jq .total_lag")]
+    strandline group describe billing --json | jq .total_lag
+
+The lag counts the unread records, and the time lag is the age of the oldest one. Missed records were deleted \
+before the group had read them; they count until it commits a later offset.")]
     Describe {
         /// Name of the group
         group: String,
@@ -39,6 +50,7 @@ Examples:
     strandline group reset billing --topic orders --to earliest
     strandline group reset billing --topic orders --to latest --dry-run
     strandline group reset billing --topic orders --partition 3 --to 1042
+    strandline group reset billing --topic orders --partition 3 --to +1
     strandline group reset billing --topic orders --to 2026-01-31T12:00:00Z
     strandline group reset billing --topic orders --to latest --create
 
@@ -53,8 +65,10 @@ the group has members: stop them first. Exits with 3 if the group does not exist
         /// Only this partition; may be repeated. All partitions if not given
         #[arg(long = "partition", value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
         partitions: Vec<i32>,
-        #[arg(long, value_name = "WHERE", help = format!("New position: {}", position::HELP))]
-        to: Position,
+        #[arg(long, value_name = "WHERE", allow_hyphen_values = true, help = format!(
+            "New position: +N to skip N records, -N to read N again in each partition, {}", position::HELP
+        ))]
+        to: ResetTarget,
         /// Create the group if it does not exist
         #[arg(long)]
         create: bool,
@@ -74,22 +88,21 @@ the group has members: stop them first. Exits with 3 if the group does not exist
 }
 
 pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<(), Failure> {
-    let admin = connect(global).await?.admin();
+    let client = connect(global).await?;
+    let admin = client.admin();
     match command {
-        GroupCommand::List => {
+        GroupCommand::List { lag: true } => list_with_lag(&admin, global.timeout, out).await,
+        GroupCommand::List { lag: false } => {
             let groups = admin.list_groups().await?;
-            let documents: Vec<Value> = groups
-                .iter()
-                .map(|g| json!({ "group": g.group, "state": g.state, "protocol_type": g.protocol_type }))
-                .collect();
+            let documents: Vec<Value> = groups.iter().map(listing_document).collect();
             out.show(&documents, || {
                 let rows = groups.iter().map(|g| [g.group.clone(), g.state.clone(), g.protocol_type.clone()]);
                 table(["group", "state", "type"], rows)
             })
         }
         GroupCommand::Describe { group } => {
-            let description = admin.describe_group(&group).await?;
-            let progress = progress(&admin, &description).await?;
+            let description = existing(&admin, &group, LIST_HINT).await?;
+            let progress = progress(&admin, &description, global.timeout).await?;
             let pending = pending_offsets(&admin, &group).await?;
             let mut document = document(&description, &progress);
             document["pending_offsets"] = pending.iter().map(Pending::document).collect();
@@ -97,28 +110,70 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
         }
         GroupCommand::Reset { group, topic, partitions, to, create, dry_run } => {
             if !create {
-                must_exist(&admin, &group).await?;
+                existing(&admin, &group, &format!("{LIST_HINT}; --create creates this one")).await?;
             }
+            let named = !partitions.is_empty();
             let partitions = chosen_partitions(&admin, &topic, partitions).await?;
-            let mut reset = reset_group(&admin, &group, &partitions, to.0).await?;
+            let mut reset = match to {
+                ResetTarget::At(spec) => reset_group(&admin, &group, &partitions, spec).await?,
+                ResetTarget::Shift(records) => {
+                    shift_group(&client, &group, &partitions, named, records).await?
+                }
+            };
             if !dry_run {
                 reset.commit(&admin).await?;
             }
-            show_moves(&reset, to.0, out)
+            show_moves(&reset, to, out)
         }
         GroupCommand::Delete { group, dry_run: true } => {
+            existing(&admin, &group, LIST_HINT).await?;
             let names = json!({ "group": group, "deleted": false });
             preview::show(&delete_group(&admin, &group).await?, &format!("delete group {group}"), names, out)
         }
         GroupCommand::Delete { group, dry_run: false } => {
-            admin.delete_group(&group).await?;
+            if let Err(error) = admin.delete_group(&group).await {
+                return Err(explain(&admin, &group, error, LIST_HINT).await);
+            }
             out.show(&json!({ "group": group, "deleted": true }), || format!("deleted group {group}"))
         }
     }
 }
 
+fn listing_document(listed: &GroupListing) -> Value {
+    json!({ "group": listed.group, "state": listed.state, "protocol_type": listed.protocol_type })
+}
+
+async fn list_with_lag(admin: &Admin, timeout: Duration, out: Output) -> Result<(), Failure> {
+    let asked = futures::stream::iter(admin.list_groups().await?).map(|listed| async move {
+        let totals = match totals_of(admin, &listed.group, timeout).await {
+            Ok(totals) => totals,
+            Err(failure) => {
+                out.remark(&format!("a lag is unknown: {}", failure.message));
+                Totals::default()
+            }
+        };
+        (listed, totals)
+    });
+    let groups: Vec<_> = asked.buffered(CONCURRENCY).collect().await;
+    let mut documents = Vec::new();
+    let mut rows = Vec::new();
+    for (listed, totals) in groups {
+        let mut document = listing_document(&listed);
+        totals.add_to(&mut document);
+        documents.push(document);
+        let time_lag = or_dash(totals.lag_ms.map(human_age));
+        rows.push([listed.group, listed.state, or_dash(totals.lag), or_dash(totals.missed), time_lag]);
+    }
+    out.show(&documents, || table(["group", "state", "lag", "missed", "time lag"], rows))
+}
+
+async fn totals_of(admin: &Admin, group: &str, timeout: Duration) -> Result<Totals, Failure> {
+    let description = admin.describe_group(group).await?;
+    Ok(Totals::of(&progress(admin, &description, timeout).await?))
+}
+
 /// Prints the new offsets of a group with the previous ones, which undo the reset.
-fn show_moves(reset: &Reset, to: OffsetSpec, out: Output) -> Result<(), Failure> {
+fn show_moves(reset: &Reset, to: ResetTarget, out: Output) -> Result<(), Failure> {
     let Reset { group, topic, dry_run, skipped, read_again, notes, partitions } = reset;
     let verb = if *dry_run { "would commit" } else { "committed" };
     for p in partitions.iter().filter(|p| moved(to, p.offset)) {
@@ -215,17 +270,24 @@ fn pending_table(pending: &[Pending]) -> String {
     )
 }
 
-/// Fails if the group does not exist, so that a mistyped name does not create one.
-async fn must_exist(admin: &Admin, group: &str) -> Result<(), Failure> {
-    let missing = |error: &Error| error.code() == Some(ErrorCode::GroupNotFound);
+/// Describes a group. Commands call it first, so that a mistyped name does not create one.
+async fn existing(admin: &Admin, group: &str, hint: &str) -> Result<GroupDescription, Failure> {
     match admin.describe_group(group).await {
-        Ok(_) => Ok(()),
-        Err(error) if missing(&error) => {
-            let hint = "`strandline group list` shows the groups that exist; --create creates this one";
-            Err(Failure::from(error).hint(hint))
-        }
-        Err(error) => Err(error.into()),
+        Ok(description) => Ok(description),
+        Err(error) => Err(explain(admin, group, error, hint).await),
     }
+}
+
+/// Converts an error about a group. A missing group gets `hint`, unless a queue has its name.
+async fn explain(admin: &Admin, group: &str, error: Error, hint: &str) -> Failure {
+    if error.code() != Some(ErrorCode::GroupNotFound) {
+        return error.into();
+    }
+    if admin.describe_queue(group).await.is_err() {
+        return Failure::from(error).hint(hint);
+    }
+    let hint = format!("use `strandline queue`, as in `strandline queue describe {}`", shell::operand(group));
+    Failure::new(Exit::NotFound, format!("{group} is a queue, not a consumer group")).hint(hint)
 }
 
 /// Returns the partitions of a topic with these numbers; all of them if there is none.
@@ -250,6 +312,7 @@ pub(super) fn show_reset(
     offsets: &BTreeMap<TopicPartition, i64>,
     out: Output,
 ) -> Result<(), Failure> {
+    let to = ResetTarget::At(to);
     let documents: Vec<Value> = offsets
         .iter()
         .map(|(tp, offset)| {
@@ -270,8 +333,8 @@ pub(super) fn show_reset(
 }
 
 /// Whether the requested offset is outside the partition.
-fn moved(to: OffsetSpec, offset: i64) -> bool {
-    matches!(to, OffsetSpec::Offset(wanted) if wanted != offset)
+fn moved(to: ResetTarget, offset: i64) -> bool {
+    matches!(to, ResetTarget::At(OffsetSpec::Offset(wanted)) if wanted != offset)
 }
 
 /// Progress in a partition that a member owns or that has a committed offset.
@@ -280,19 +343,29 @@ struct Progress {
     committed: Option<i64>,
     commit_time_ms: Option<i64>,
     end: Option<i64>,
+    /// `None` without a committed offset, or if the leader has not responded.
+    backlog: Option<Backlog>,
     owner: Option<String>,
 }
 
 impl Progress {
-    /// Records between the committed offset and the end.
     fn lag(&self) -> Option<i64> {
-        Some((self.end? - self.committed?).max(0))
+        Some(self.backlog?.lag)
+    }
+
+    fn lag_ms(&self) -> Option<u64> {
+        self.backlog?.lag_ms
+    }
+
+    fn missed(&self) -> Option<i64> {
+        self.backlog?.missed
     }
 }
 
 async fn progress(
     admin: &Admin,
     group: &GroupDescription,
+    timeout: Duration,
 ) -> Result<BTreeMap<TopicPartition, Progress>, Failure> {
     let mut progress: BTreeMap<TopicPartition, Progress> = BTreeMap::new();
     let committed: BTreeMap<TopicPartition, CommittedOffset> = admin.group_offsets(&group.group).await?;
@@ -306,27 +379,40 @@ async fn progress(
             progress.entry(tp.clone()).or_default().owner = Some(member.member_id.clone());
         }
     }
-    let topics = admin.list_topics().await?;
-    let led = |tp: &TopicPartition| {
-        let topic = topics.iter().find(|topic| topic.name == tp.topic);
-        topic.is_some_and(|topic| {
-            topic.partitions.iter().any(|p| p.partition == tp.partition && p.leader.is_some())
-        })
-    };
-    // Records that wait behind an open transaction count as lag.
-    let admin = &admin.with_isolation(Isolation::Uncommitted);
-    // Each partition separately, so that one that does not answer leaves the others known.
-    let asked = progress.iter_mut().filter(|(tp, _)| led(tp)).map(|(tp, entry)| async move {
-        let listed = admin.list_offsets([(tp.clone(), OffsetSpec::Latest)]).await;
-        entry.end = listed.ok().and_then(|ends| ends.get(tp)?.offset);
-    });
-    futures::stream::iter(asked).for_each_concurrent(CONCURRENCY, |ask| ask).await;
+    // Without a committed offset, only the end of the partition is wanted.
+    let next_offsets: BTreeMap<TopicPartition, i64> =
+        progress.iter().map(|(tp, entry)| (tp.clone(), entry.committed.unwrap_or(i64::MAX))).collect();
+    for (tp, backlog) in admin.backlogs(&next_offsets, timeout).await {
+        let entry = progress.entry(tp).or_default();
+        entry.end = Some(backlog.high_watermark);
+        entry.backlog = entry.committed.and(Some(backlog));
+    }
     Ok(progress)
 }
 
-/// The lag in all partitions with a committed offset; `None` if the end of one of them is unknown.
-fn total_lag(progress: &BTreeMap<TopicPartition, Progress>) -> Option<i64> {
-    progress.values().filter(|partition| partition.committed.is_some()).map(Progress::lag).sum()
+/// The figures of all partitions with a committed offset. Each is `None` if it is unknown for one of them.
+#[derive(Default)]
+struct Totals {
+    lag: Option<i64>,
+    lag_ms: Option<u64>,
+    missed: Option<i64>,
+}
+
+impl Totals {
+    fn of(progress: &BTreeMap<TopicPartition, Progress>) -> Self {
+        let committed = || progress.values().filter(|partition| partition.committed.is_some());
+        Totals {
+            lag: committed().map(Progress::lag).sum(),
+            lag_ms: committed().try_fold(0, |oldest: u64, partition| Some(oldest.max(partition.lag_ms()?))),
+            missed: committed().map(Progress::missed).sum(),
+        }
+    }
+
+    fn add_to(&self, document: &mut Value) {
+        document["total_lag"] = json!(self.lag);
+        document["lag_ms"] = json!(self.lag_ms);
+        document["total_missed"] = json!(self.missed);
+    }
 }
 
 fn document(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progress>) -> Value {
@@ -351,24 +437,30 @@ fn document(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progre
             json!({
                 "topic": &*tp.topic, "partition": tp.partition, "committed": p.committed,
                 "high_watermark": p.end, "lag": p.lag(), "commit_time_ms": p.commit_time_ms, "member": p.owner,
+                "lag_ms": p.lag_ms(), "missed": p.missed(),
             })
         })
         .collect();
-    json!({
+    let mut document = json!({
         "group": group.group, "state": group.state, "generation": group.generation,
         "protocol_type": group.protocol_type, "protocol": group.protocol, "coordinator": group.coordinator,
-        "total_lag": total_lag(progress), "members": members, "partitions": partitions,
-    })
+        "members": members, "partitions": partitions,
+    });
+    Totals::of(progress).add_to(&mut document);
+    document
 }
 
 fn page(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progress>) -> String {
+    let totals = Totals::of(progress);
     let summary = facts([
         ("group", group.group.clone()),
         ("state", group.state.clone()),
         ("generation", group.generation.to_string()),
         ("assignor", if group.protocol.is_empty() { "-".to_owned() } else { group.protocol.clone() }),
         ("coordinator", format!("node {}", group.coordinator)),
-        ("lag", total_lag(progress).map_or_else(|| "-".to_owned(), |lag| grouped(lag.max(0) as u64))),
+        ("lag", or_dash(totals.lag.map(|lag| grouped(lag.unsigned_abs())))),
+        ("time lag", or_dash(totals.lag_ms.map(human_age))),
+        ("missed", or_dash(totals.missed.map(|missed| grouped(missed.unsigned_abs())))),
     ]);
     let members = group.members.iter().map(|m| {
         [
@@ -388,13 +480,25 @@ fn page(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progress>)
             or_dash(p.lag()),
             p.commit_time_ms.map_or_else(|| "-".to_owned(), time_of_ms),
             or_dash(p.owner.as_ref()),
+            or_dash(p.missed()),
+            or_dash(p.lag_ms().map(human_age)),
         ]
     });
     format!(
         "{summary}\n{}\n\n{}",
         table(["member", "instance", "client", "host", "partitions"], members),
         table(
-            ["topic", "partition", "committed", "high watermark", "lag", "committed at", "member"],
+            [
+                "topic",
+                "partition",
+                "committed",
+                "high watermark",
+                "lag",
+                "committed at",
+                "member",
+                "missed",
+                "time lag"
+            ],
             partitions
         )
     )
@@ -422,10 +526,19 @@ mod tests {
                 partitions: vec![TopicPartition::new("orders", 1)],
             }],
         };
+        let mut backlog = Backlog::default();
+        backlog.lag = 15;
+        backlog.lag_ms = Some(10_800_000);
         let progress = BTreeMap::from([
             (
                 TopicPartition::new("orders", 0),
-                Progress { committed: Some(10), commit_time_ms: Some(0), end: Some(25), owner: None },
+                Progress {
+                    committed: Some(10),
+                    commit_time_ms: Some(0),
+                    end: Some(25),
+                    backlog: Some(backlog),
+                    owner: None,
+                },
             ),
             (
                 TopicPartition::new("orders", 1),
@@ -435,25 +548,30 @@ mod tests {
         let text = page(&group, &progress);
         let rows: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
         assert!(
-            rows.contains(&vec!["orders", "0", "10", "25", "15", "1970-01-01T00:00:00.000Z", "-"]),
+            rows.contains(&vec![
+                "orders",
+                "0",
+                "10",
+                "25",
+                "15",
+                "1970-01-01T00:00:00.000Z",
+                "-",
+                "-",
+                "3.0",
+                "h"
+            ]),
             "{text}"
         );
-        assert!(rows.contains(&vec!["orders", "1", "-", "5", "-", "-", "m-1"]), "{text}");
+        assert!(rows.contains(&vec!["orders", "1", "-", "5", "-", "-", "m-1", "-", "-"]), "{text}");
         assert!(rows.contains(&vec!["m-1", "-", "c", "h", "1"]), "{text}");
         let known = document(&group, &progress);
         assert_eq!((&known["total_lag"], &known["partitions"][1]["lag"]), (&json!(15), &Value::Null));
 
         // Without the end of a partition with a committed offset, the sum is unknown.
         let mut unknown = progress;
-        unknown.get_mut(&TopicPartition::new("orders", 0)).unwrap().end = None;
+        unknown.get_mut(&TopicPartition::new("orders", 0)).unwrap().backlog = None;
         assert_eq!(document(&group, &unknown)["total_lag"], Value::Null);
         let text = page(&group, &unknown);
         assert!(text.lines().any(|line| line.split_whitespace().eq(["lag", "-"])), "{text}");
-    }
-
-    #[test]
-    fn a_committed_offset_past_the_end_has_no_lag() {
-        let progress = Progress { committed: Some(10), end: Some(3), ..Progress::default() };
-        assert_eq!(progress.lag(), Some(0));
     }
 }

@@ -28,7 +28,7 @@ pub(crate) use codecs::codec;
 pub(crate) use listener::Via;
 pub use listener::{Accepted, HttpListener, as_seen_by_caller};
 pub(crate) use login::routes;
-pub(crate) use older_nodes::{may_create, visible};
+pub(crate) use older_nodes::{may, may_create, visible};
 pub use requester::Requester;
 pub(crate) use requester::until_refused;
 pub(super) use rules::in_query;

@@ -22,6 +22,20 @@ pub(crate) async fn may_create(topic: &str) -> Result<(), Problem> {
     caller.check(vec![question]).await.map(drop)
 }
 
+/// Checks permissions that the handler's calls need beyond the rule of its route.
+pub(crate) async fn may(
+    operations: &[AclOperation],
+    resource: AclResource,
+    name: &str,
+) -> Result<(), Problem> {
+    let Some(caller) = unguarded()? else { return Ok(()) };
+    let questions: Vec<_> = operations
+        .iter()
+        .map(|&operation| AccessQuestion { operation, resource, name: name.to_owned() })
+        .collect();
+    caller.check(questions).await.map(drop)
+}
+
 /// Keeps the things whose names the caller may see. They must come from a call of [`App::client()`](crate::App::client()).
 pub(crate) async fn visible<T>(
     resource: AclResource,

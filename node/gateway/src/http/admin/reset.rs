@@ -6,7 +6,7 @@ use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
 use crate::http::groups::check_group;
 use crate::http::preview::usage::partitions;
-use crate::http::preview::{Reset, reset_group};
+use crate::http::preview::{Reset, reset_group, shift_group};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
@@ -28,7 +28,8 @@ struct ResetRequest {
     dry_run: bool,
 }
 
-/// The new position: `"earliest"`, `"latest"`, `{"timestamp":MILLISECONDS}` or `{"offset":NUMBER}`.
+/// The new position: `"earliest"`, `"latest"`, `{"timestamp":MILLISECONDS}`, `{"offset":NUMBER}` or
+/// `{"shift":RECORDS}`.
 #[derive(Clone, Copy, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 enum ResetTarget {
@@ -38,6 +39,9 @@ enum ResetTarget {
     Timestamp(i64),
     /// This offset; the nearer end of a partition that does not have it.
     Offset(i64),
+    /// So many records after the committed offset, or before it if negative. To skip records in several partitions,
+    /// name them in `partitions`.
+    Shift(i64),
 }
 
 /// Reset the offsets of a group that has no members
@@ -58,13 +62,10 @@ pub(super) async fn reset(
 ) -> Result<Json<Reset>, Problem> {
     check_group(&group)?;
     let ResetRequest { topic, partitions: wanted, to, dry_run } = request.json()?;
-    let to = match to {
-        ResetTarget::Earliest => OffsetSpec::Earliest,
-        ResetTarget::Latest => OffsetSpec::Latest,
-        ResetTarget::Timestamp(ms @ 0..) => OffsetSpec::Timestamp(ms),
-        ResetTarget::Offset(offset @ 0..) => OffsetSpec::Offset(offset),
-        _ => return Err(Problem::invalid("a timestamp or an offset must not be negative")),
-    };
+    if matches!(to, ResetTarget::Timestamp(..0) | ResetTarget::Offset(..0)) {
+        return Err(Problem::invalid("a timestamp or an offset must not be negative"));
+    }
+    let named = wanted.is_some();
     check_topic_name(&topic)?;
     access::topic(&topic).await?;
     let admin = app.client().admin();
@@ -80,7 +81,18 @@ pub(super) async fn reset(
         wanted.sort_unstable();
         chosen.retain(|tp| wanted.binary_search(&tp.partition).is_ok());
     }
-    let mut reset = reset_group(&admin, &group, &chosen, to).await?;
+    let mut reset = match to {
+        ResetTarget::Earliest => reset_group(&admin, &group, &chosen, OffsetSpec::Earliest).await?,
+        ResetTarget::Latest => reset_group(&admin, &group, &chosen, OffsetSpec::Latest).await?,
+        ResetTarget::Timestamp(ms) => reset_group(&admin, &group, &chosen, OffsetSpec::Timestamp(ms)).await?,
+        ResetTarget::Offset(offset) => {
+            reset_group(&admin, &group, &chosen, OffsetSpec::Offset(offset)).await?
+        }
+        ResetTarget::Shift(records) => {
+            let client = app.client().with_read_limits(app.decompression.limits.clone());
+            shift_group(&client, &group, &chosen, named, records).await?
+        }
+    };
     if !(dry_run || params.dry_run) {
         reset.commit(&admin).await?;
     }

@@ -7,11 +7,13 @@ mod compaction;
 mod groups;
 mod notes;
 mod settings;
-pub(super) mod usage;
+mod shift;
+pub(crate) mod usage;
 
 pub use groups::{PartitionReset, Reset, delete_group, move_group, reset_group};
 pub use notes::notes;
 pub use settings::{SettingChange, change_settings};
+pub use shift::shift_group;
 pub use usage::{Offsets, TopicReader};
 
 use futures::future::{BoxFuture, join_all};

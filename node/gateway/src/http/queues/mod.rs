@@ -1,7 +1,9 @@
 //! Work queues over HTTP. The gateway keeps no state for them, so every gateway takes every receipt.
 
 mod acknowledge;
+mod create;
 mod receive;
+mod redrive;
 mod settle;
 pub(super) mod status;
 
@@ -11,7 +13,7 @@ use super::problem::Problem;
 use crate::app::App;
 use crate::route;
 use serde::Deserialize;
-use strandline_client::AclOperation::{Describe, Read};
+use strandline_client::AclOperation::{Describe, DescribeConfigs, Read, Write};
 use utoipa::IntoParams;
 
 /// Most records in a response, and most acknowledgements in a request.
@@ -20,10 +22,12 @@ const MAX_RECORDS: usize = 1_000;
 pub(super) fn routes() -> Vec<Route> {
     vec![
         route!(status::list, Rule::LoggedIn, Usage::Administration),
+        route!(create::create, Rule::LoggedIn, Usage::Administration),
         route!(status::describe, Rule::Group(Describe, Describe), Usage::Administration),
         route!(receive::receive, Rule::Group(Read, Read), Usage::Deliver),
         route!(acknowledge::acknowledge, Rule::Group(Read, Read), Usage::Application),
         route!(settle::settle, Rule::Group(Read, Read), Usage::Administration),
+        route!(redrive::redrive, Rule::Group(DescribeConfigs, Write), Usage::Administration),
     ]
 }
 

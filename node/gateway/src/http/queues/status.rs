@@ -5,6 +5,7 @@ use crate::app::{App, AppState};
 use crate::http::access;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
+use crate::queues::without_redrives;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -35,11 +36,28 @@ pub(crate) struct QueueList {
 }
 
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(crate) struct QueueSummary {
     topic: String,
     pub(crate) group: String,
     #[schema(required = true)]
     pub(crate) status: Option<QueueFigures>,
+    /// Null if a leader has not reported them, or if the caller may not describe the dead-letter topic.
+    #[schema(required = true)]
+    dead_jobs: Option<DeadJobs>,
+}
+
+/// The jobs that a group has given up on, and that no redrive has sent again.
+#[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+struct DeadJobs {
+    /// Number of jobs in all topics of the group.
+    count: u64,
+    /// The dead-letter topic. Without one, dead jobs are dropped, and each leader counts from its election on.
+    #[schema(required = true)]
+    topic: Option<String>,
+    /// Whether `count` may include letters of other groups with the same dead-letter topic.
+    upper_bound: bool,
 }
 
 /// Numbers of unfinished records. Null in their place means that a leader has not reported them.
@@ -50,7 +68,7 @@ pub(crate) struct QueueFigures {
     locked: u64,
     backoff: u64,
     delayed: u64,
-    /// Dead records whose letters are not written yet.
+    /// Dead records whose letters are not written yet. `deadJobs` counts all failed jobs.
     dead: u64,
     /// All of them.
     pub(crate) lag: u64,
@@ -63,13 +81,19 @@ pub(crate) struct QueueFigures {
     letters_problem: Option<String>,
     /// The figures come from saved progress alone, as in a mirror, and `delayed` is unknown.
     estimate: bool,
+    /// Records that were deleted while unfinished, since the election of their leaders.
+    missed: u64,
 }
 
 #[derive(Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct QueueDetail {
     /// Sums of all partitions; null if a leader has not reported.
     #[schema(required = true)]
     status: Option<QueueFigures>,
+    /// Null if a leader has not reported them, or if the caller may not describe the dead-letter topic.
+    #[schema(required = true)]
+    dead_jobs: Option<DeadJobs>,
     partitions: Vec<PartitionOfQueue>,
     /// Kafka's share consumers. Workers that use the SDK or HTTP are not members.
     members: Vec<MemberOfQueue>,
@@ -182,9 +206,14 @@ pub(crate) async fn find(
 ) -> Result<QueueList, Problem> {
     let admin = app.client().admin();
     let mut queues = Vec::new();
-    for listed in admin.list_queues().await? {
+    for listed in without_redrives(admin.list_queues().await?) {
         let topics = listed.topics.into_iter().filter(|topic| wanted(topic, &listed.group));
-        queues.extend(topics.map(|topic| QueueSummary { topic, group: listed.group.clone(), status: None }));
+        queues.extend(topics.map(|topic| QueueSummary {
+            topic,
+            group: listed.group.clone(),
+            status: None,
+            dead_jobs: None,
+        }));
     }
     let queues = access::visible(AclResource::Group, queues, |queue| queue.group.clone()).await?;
     let mut queues = access::visible(AclResource::Topic, queues, |queue| queue.topic.clone()).await?;
@@ -195,8 +224,9 @@ pub(crate) async fn find(
     let described = admin.describe_queues(&groups).await?;
     let described: BTreeMap<_, _> = described.iter().flatten().map(|one| (&one.group, one)).collect();
     for queue in &mut queues {
-        queue.status =
-            described.get(&queue.group).and_then(|group| figures(&partitions(group, &queue.topic)));
+        let Some(group) = described.get(&queue.group) else { continue };
+        queue.status = figures(&partitions(group, &queue.topic));
+        queue.dead_jobs = dead_jobs(group).await?;
     }
     Ok(QueueList { total, queues })
 }
@@ -218,6 +248,7 @@ pub(super) async fn describe(
     queue.check(&app).await?;
     let configs = settings(&app, &queue.group).await?;
     let mut group = app.client().admin().describe_queue(&queue.group).await?;
+    let dead_jobs = dead_jobs(&group).await?;
     group.members.retain(|member| member.topics.contains(&queue.topic));
     let read = partitions(&group, &queue.topic);
     if read.is_empty() && group.members.is_empty() {
@@ -240,7 +271,17 @@ pub(super) async fn describe(
         client_id: member.client_id,
         client_host: member.client_host,
     });
-    Ok(Json(QueueDetail { status, partitions, members: members.collect(), configs }))
+    Ok(Json(QueueDetail { status, dead_jobs, partitions, members: members.collect(), configs }))
+}
+
+async fn dead_jobs(group: &QueueDescription) -> Result<Option<DeadJobs>, Problem> {
+    let Some(dead) = &group.dead_jobs else { return Ok(None) };
+    if let Some(topic) = &dead.topic
+        && access::visible(AclResource::Topic, vec![topic.clone()], String::clone).await?.is_empty()
+    {
+        return Ok(None);
+    }
+    Ok(Some(DeadJobs { count: dead.count, topic: dead.topic.clone(), upper_bound: dead.is_upper_bound }))
 }
 
 async fn settings(app: &App, group: &str) -> Result<Option<Vec<SettingOfQueue>>, Problem> {
@@ -278,5 +319,6 @@ fn figures(partitions: &[&QueuePartition]) -> Option<QueueFigures> {
         blocked: all.iter().any(|status| status.blocking_offset.is_some()),
         letters_problem: all.iter().find_map(|status| status.letters_problem.clone()),
         estimate: all.iter().any(|status| status.is_estimate),
+        missed: sum(|status| status.missed),
     })
 }

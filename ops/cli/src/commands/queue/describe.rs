@@ -1,31 +1,39 @@
 //! `strandline queue list` and `describe`. Figures that depend on a silent leader are unknown, not 0.
 
-use super::{DEAD_LETTER_TOPIC, existing, redrive};
+use super::existing;
+use super::name::{QueueName, check_reads};
+use crate::commands::watch::count;
 use crate::exit::Failure;
-use crate::output::{Output, human_ms};
+use crate::output::{Output, human_age, human_ms};
 use crate::table::{list, or_dash, table};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
-use strandline_client::Admin;
-use strandline_client::queue::{GroupConfig, QueueHold, QueueJob, QueueMember, QueuePartition};
+use strandline_client::queue::{DeadJobs, GroupConfig, QueueHold, QueueJob, QueueMember, QueuePartition};
+use strandline_client::{Admin, shell};
+use strandline_gateway::queues::without_redrives;
 
 const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dead"];
 const NO_TOPIC: &str = "the group reads no topic that this user may see. If its topic was deleted and created \
                         again, jobs count from the next worker or `strandline queue create TOPIC GROUP` on";
+const DEAD_UNKNOWN: &str = "the number of dead jobs is unknown: a leader does not report it, or this user may not \
+                            describe the dead-letter topic";
 const ESTIMATE: &str =
     "some figures come from saved progress, as in a mirror; their delayed records are unknown";
 
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
-    let queues = admin.list_queues().await?;
+    let queues = without_redrives(admin.list_queues().await?);
     let groups: Vec<String> = queues.iter().map(|queue| queue.group.clone()).collect();
     let mut documents = Vec::new();
     let mut rows = Vec::new();
     for (queue, described) in queues.into_iter().zip(admin.describe_queues(&groups).await?) {
         let total = described.as_ref().map_or(Value::Null, |described| total(&described.partitions));
+        let dead_jobs = described.as_ref().ok().and_then(|described| described.dead_jobs.clone());
+        let dead = or_dash(dead_jobs.as_ref().map(dead_cell));
         let partitions = described.map(|described| described.partitions).unwrap_or_default();
-        let [available, locked, backoff, delayed, dead] = cells(&partitions);
+        let [available, locked, backoff, delayed, _] = cells(&partitions);
         documents.push(json!({
             "group": queue.group, "topics": queue.topics, "members": queue.members, "total": total,
+            "dead_jobs": dead_jobs.as_ref().map(dead_document),
         }));
         rows.push([queue.group, list(queue.topics), available, locked, backoff, delayed, dead]);
     }
@@ -34,8 +42,26 @@ pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
     })
 }
 
-pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure> {
-    let queue = existing(admin, group).await?;
+/// Returns a line for each queue with dead jobs that can be sent again, as far as the user may know.
+pub async fn dead_job_notes(admin: &Admin) -> Vec<String> {
+    let queues = admin.list_queues().await.unwrap_or_default();
+    let groups: Vec<String> = queues.into_iter().map(|queue| queue.group).collect();
+    let mut notes = Vec::new();
+    for queue in admin.describe_queues(&groups).await.unwrap_or_default().into_iter().flatten() {
+        if let Some(dead) = queue.dead_jobs.filter(|dead| dead.letters > 0) {
+            notes.push(dead_note(&queue.group, &dead));
+        }
+    }
+    notes
+}
+
+pub async fn show(admin: &Admin, name: &QueueName, out: Output) -> Result<(), Failure> {
+    let (topic, group) = name.parts()?;
+    let mut queue = existing(admin, group).await?;
+    if let Some(topic) = topic {
+        check_reads(&queue, topic)?;
+        queue.partitions.retain(|it| *it.partition.topic == *topic);
+    }
     let configs = match admin.group_configs(group).await {
         Err(error) if error.is_access_denied() => {
             out.remark(&format!("the settings are left out: {error}"));
@@ -47,15 +73,8 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
     let mut rows = Vec::new();
     let mut notes = BTreeSet::new();
     let mut jobs = Vec::new();
-    let letters = configs.iter().find(|it| it.name == DEAD_LETTER_TOPIC).and_then(|it| it.value.as_deref());
-    let mut waiting = None;
-    if let Some(topic) = letters {
-        waiting = redrive::count_waiting(admin, group, topic).await;
-        let note = |count: u64| {
-            format!("dead letters in {topic} that `strandline queue redrive` has not sent: {count}")
-        };
-        notes.extend(waiting.filter(|count| *count > 0).map(note));
-    }
+    let dead_jobs = queue.dead_jobs.as_ref();
+    let waiting = dead_jobs.filter(|dead| dead.topic.is_some()).map(|dead| dead.letters);
     if queue.partitions.is_empty() {
         notes.insert(NO_TOPIC.to_owned());
     }
@@ -67,7 +86,7 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         let topic = tp.topic.to_string();
         let number = tp.partition.to_string();
         let start = it.start_offset.to_string();
-        let oldest = or_dash(status.oldest_age_ms.map(|ms| human_ms(ms as f64)));
+        let oldest = or_dash(status.oldest_age_ms.map(human_age));
         rows.push([topic, number, start, available, locked, backoff, delayed, dead, oldest]);
         partitions.push(json!({
             "topic": &*tp.topic, "partition": tp.partition, "leader": it.leader,
@@ -75,7 +94,14 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
             "blocking_offset": status.blocking_offset, "letters_problem": status.letters_problem,
             "holds": Value::from_iter(status.holds.iter().map(hold_document)),
             "estimate": status.is_estimate, "jobs": Value::from_iter(status.jobs.iter().map(job_document)),
+            "missed": it.status.as_ref().map(|status| status.missed),
         }));
+        if status.missed > 0 {
+            notes.insert(format!(
+                "missed in {tp}: {}, deleted while unfinished",
+                count(status.missed as usize, "job")
+            ));
+        }
         notes.extend(
             status.holds.iter().map(|it| format!("{tp} holds back {}: {}", it.records, it.explanation)),
         );
@@ -102,14 +128,15 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
     let config = |it: &GroupConfig| json!({ "name": it.name, "value": it.value, "default": it.is_default });
     let document = json!({
         "group": group, "total": total(&queue.partitions), "partitions": partitions,
-        "dead_letters": waiting,
+        "dead_letters": waiting, "dead_jobs": dead_jobs.map(dead_document),
         "members": Value::from_iter(queue.members.iter().map(member)),
         "configs": Value::from_iter(configs.iter().map(config)),
     });
     out.show(&document, || {
         let header =
-            ["topic", "partition", "start", "available", "locked", "backoff", "delayed", "dead", "oldest"];
+            ["topic", "partition", "start", "available", "locked", "backoff", "delayed", "dying", "oldest"];
         let mut parts = vec![table(header, rows)];
+        parts.push(dead_jobs.map_or_else(|| DEAD_UNKNOWN.to_owned(), |dead| dead_note(group, dead)));
         parts.extend(notes);
         if !jobs.is_empty() {
             parts.push(table(["partition", "offset", "state", "deliveries", "remaining", "member"], jobs));
@@ -124,6 +151,28 @@ pub async fn show(admin: &Admin, group: &str, out: Output) -> Result<(), Failure
         parts.push(table(["key", "value", "source"], configs.into_iter().map(row)));
         parts.join("\n\n")
     })
+}
+
+fn dead_cell(dead: &DeadJobs) -> String {
+    if dead.is_upper_bound { format!("<={}", dead.count) } else { dead.count.to_string() }
+}
+
+fn dead_document(dead: &DeadJobs) -> Value {
+    json!({ "count": dead.count, "topic": dead.topic, "upper_bound": dead.is_upper_bound })
+}
+
+/// Says how many jobs of a group are dead, and how to send them again.
+fn dead_note(group: &str, dead: &DeadJobs) -> String {
+    let bound = if dead.is_upper_bound { "up to " } else { "" };
+    let jobs = count(dead.count as usize, "dead job");
+    match &dead.topic {
+        None => format!("queue {group} has no dead-letter topic; its present leaders have dropped {jobs}"),
+        Some(_) if dead.count == 0 => format!("queue {group} has no dead jobs"),
+        Some(topic) => format!(
+            "queue {group} has {bound}{jobs}; `strandline queue redrive {}` sends the letters in {topic} again",
+            shell::operand(group)
+        ),
+    }
 }
 
 fn hold_document(it: &QueueHold) -> Value {

@@ -1,17 +1,16 @@
 //! `strandline queue receive`. A record is accepted or rejected only after it was written to the output.
 
 use super::existing;
+use super::name::{QueueName, check_reads, one_topic};
 use crate::cli::parse_time;
 use crate::commands::consume::writer::{Writer, standard_output};
-use crate::exit::{Exit, Failure};
+use crate::exit::Failure;
 use crate::output::Output;
 use crate::record_format::{self, RecordFormat};
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_client::queue::{Outcome, Receipt, ReceiveOptions};
-
-/// Maximum number of records that are locked by one request.
-pub(super) const RECORDS_AT_ONCE: usize = 500;
+use strandline_client::queue::{Outcome, ReceiveOptions};
+use strandline_gateway::queues::{RECORDS_AT_ONCE, acknowledge};
 
 /// Take records from a queue as a worker does, and write them to standard output
 #[derive(Debug, clap::Args)]
@@ -23,10 +22,8 @@ Examples:
 
 Exits with 0 also if no record arrives. After an interruption, records come again when their locks expire.")]
 pub struct ReceiveArgs {
-    /// Name of the topic
-    topic: String,
-    /// Name of the group
-    group: String,
+    #[command(flatten)]
+    name: QueueName,
     /// Stop after this many records
     #[arg(long, value_name = "N", default_value = "1")]
     max_messages: usize,
@@ -68,16 +65,13 @@ pub async fn run(args: ReceiveArgs, client: &Client, out: Output) -> Result<(), 
         (Decision::Release, None) => Outcome::Release,
         (Decision::Return, None) => Outcome::Return,
     };
-    let topic = &args.topic;
-    let group = &args.group;
+    let (topic, group) = args.name.parts()?;
     let mut writer = Writer::with_format(args.format.as_ref(), "%v", out, standard_output()?)?;
+    let queue = existing(&client.admin(), group).await?;
+    let topic = one_topic(topic, &queue)?;
     // A wrong topic would stay in the group, and all its records would count as unfinished.
-    let read = existing(&client.admin(), group).await?.partitions;
-    if !read.is_empty() && read.iter().all(|it| *it.partition.topic != **topic) {
-        let hint = "`strandline queue list` shows its topics; `strandline queue create TOPIC GROUP` adds one";
-        return Err(
-            Failure::new(Exit::NotFound, format!("group {group} does not read topic {topic}")).hint(hint)
-        );
+    if !queue.partitions.is_empty() {
+        check_reads(&queue, topic)?;
     }
     // Records that go back are held until the end, or this run would get them again. It then waits only for
     // the first ones, so that their locks do not expire.
@@ -106,25 +100,9 @@ pub async fn run(args: ReceiveArgs, client: &Client, out: Output) -> Result<(), 
     };
     let written = written.await;
     let outcome = if written.is_ok() { outcome } else { Outcome::Return };
-    written.and(acknowledge(client, topic, group, held, &outcome).await)?;
+    written.and(acknowledge(client, topic, group, held, &outcome).await.map_err(Failure::from))?;
     if left == args.max_messages {
         out.remark(&format!("no record is available for group {group}"));
     }
     Ok(())
-}
-
-/// Gives all receipts the same outcome. Fails unless each of them counts.
-pub(super) async fn acknowledge(
-    client: &Client,
-    topic: &str,
-    group: &str,
-    receipts: Vec<Receipt>,
-    outcome: &Outcome,
-) -> Result<(), Failure> {
-    let outcomes = receipts.into_iter().map(|receipt| (receipt, outcome.clone())).collect();
-    let mut errors = client.acknowledge(topic, group, outcomes).await.into_iter().filter_map(Result::err);
-    let Some(first) = errors.next() else { return Ok(()) };
-    let what =
-        format!("{} records of topic {topic} are not acknowledged and may come again", errors.count() + 1);
-    Err(Failure::from(first).context(what))
 }

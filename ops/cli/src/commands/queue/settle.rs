@@ -1,19 +1,19 @@
 //! `strandline queue accept`, `reject` and `run`: an operator's decision about one job.
 
 use super::describe::{job_document, job_state};
-use super::{DEAD_LETTER_TOPIC, existing, own_settings};
+use super::existing;
+use super::name::{QueueName, one_topic};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::json;
 use strandline_client::queue::JobAction;
 use strandline_client::{Admin, TopicPartition};
+use strandline_gateway::queues::{dead_letter_topic, own_settings};
 
 #[derive(Debug, clap::Args)]
 pub struct JobArgs {
-    /// Name of the topic
-    topic: String,
-    /// Name of the group
-    group: String,
+    #[command(flatten)]
+    name: QueueName,
     /// Partition of the job
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
     partition: i32,
@@ -26,9 +26,12 @@ pub struct JobArgs {
 }
 
 pub async fn run(args: JobArgs, action: JobAction, admin: &Admin, out: Output) -> Result<(), Failure> {
-    let JobArgs { topic, group, partition, offset, dry_run } = args;
-    let tp = TopicPartition::new(topic.as_str(), partition);
-    if existing(admin, &group).await?.partitions.iter().all(|it| it.partition != tp) {
+    let JobArgs { name, partition, offset, dry_run } = args;
+    let (topic, group) = name.parts()?;
+    let queue = existing(admin, group).await?;
+    let topic = one_topic(topic, &queue)?;
+    let tp = TopicPartition::new(topic, partition);
+    if queue.partitions.iter().all(|it| it.partition != tp) {
         let hint = "`strandline queue describe GROUP` shows its partitions";
         return Err(Failure::new(Exit::NotFound, format!("group {group} does not read {tp}")).hint(hint));
     }
@@ -38,9 +41,9 @@ pub async fn run(args: JobArgs, action: JobAction, admin: &Admin, out: Output) -
         _ => ("run", "made available"),
     };
     let job = if dry_run {
-        admin.preview_settle_job(&group, &tp, offset, action).await?
+        admin.preview_settle_job(group, &tp, offset, action).await?
     } else {
-        admin.settle_job(&group, &tp, offset, action).await?
+        admin.settle_job(group, &tp, offset, action).await?
     };
     let document = json!({
         "topic": topic, "group": group, "partition": partition, "offset": offset, "action": verb,
@@ -54,8 +57,8 @@ pub async fn run(args: JobArgs, action: JobAction, admin: &Admin, out: Output) -
         out.remark("this does not stop the worker that has the job");
     }
     if verb == "reject"
-        && let Ok(settings) = own_settings(admin, &group).await
-        && settings.get(DEAD_LETTER_TOPIC).is_none_or(String::is_empty)
+        && let Ok(settings) = own_settings(admin, group).await
+        && dead_letter_topic(&settings).is_none()
     {
         out.remark(&format!("group {group} has no dead-letter topic, so the job gets no letter"));
     }

@@ -5,6 +5,7 @@ mod describe;
 mod elect;
 mod purge;
 mod reassign;
+mod sizes;
 mod tiers;
 
 use super::watch::{Watch, count, until_signal};
@@ -47,12 +48,17 @@ Exits with 6 if the topic exists, unless --if-not-exists is given.")]
         #[arg(long, visible_alias = "dry-run")]
         validate_only: bool,
     },
-    /// List all topics
+    /// List all topics, or show which of them fill the disks
     #[command(after_help = "\
 Examples:
     strandline topic list
+    strandline topic list --sizes
     strandline topic list --json | jq -r '.[].name'")]
-    List,
+    List {
+        /// Show the bytes of each topic on the disks of all nodes and of each node, the largest first
+        #[arg(long)]
+        sizes: bool,
+    },
     /// Show partitions, leaders, in-sync replicas, offsets and configuration of a topic
     #[command(after_help = "\
 Examples:
@@ -189,7 +195,7 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
     let admin = client.admin();
     if !matches!(
         command,
-        TopicCommand::List
+        TopicCommand::List { .. }
             | TopicCommand::Describe { .. }
             | TopicCommand::Alter { dry_run: true, .. }
             | TopicCommand::Delete { dry_run: true, .. }
@@ -214,7 +220,8 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             }
             create(&admin, &name, topic, &named, if_not_exists, validate_only, out).await
         }
-        TopicCommand::List => describe::show_all(&admin, out).await,
+        TopicCommand::List { sizes: true } => sizes::show(&admin, out).await,
+        TopicCommand::List { sizes: false } => describe::show_all(&admin, out).await,
         TopicCommand::Describe { name, no_offsets, defaults } => {
             describe::show(&name, no_offsets, defaults, &admin, out).await
         }

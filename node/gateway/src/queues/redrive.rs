@@ -1,0 +1,312 @@
+//! A redrive sends the records of dead letters to their topics again.
+//!
+//! It is a worker of its own share group on the dead-letter topic. It accepts a letter only after
+//! the record is in its topic, and gives all others back. Its locks keep two runs from sending one letter.
+//!
+//! Any writer of the dead-letter topic can make up a letter, so its headers alone do not choose a topic.
+
+use super::{RECORDS_AT_ONCE, acknowledge, begin, owned};
+use crate::OperationError;
+use crate::preview::usage::partitions;
+use futures::future::BoxFuture;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use strandline_client::letters::{HEADER_PREFIX, letter_checksum, redrive_group};
+use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
+use strandline_client::{
+    Client, Compression, ConsumerRecord, DeliveryHandle, Error, ErrorCode, ErrorKind, Isolation, OffsetSpec,
+    Producer, ReadOptions, Reason, Record, TopicDescription, TopicPartition,
+};
+
+/// Partition and offset of a letter.
+pub type LetterPosition = (i32, i64);
+
+/// The letters to send.
+#[derive(Debug)]
+pub struct RedrivePlan {
+    /// The group whose jobs have died.
+    pub group: String,
+    /// The topic with its letters.
+    pub dead_letter_topic: String,
+    /// The topics to which records may go.
+    pub targets: Vec<TopicDescription>,
+    /// Name of a header that gets the letter's id, for topics that drop duplicates.
+    pub id_header: Option<String>,
+    /// Time for the start, and for the delivery of each record.
+    pub timeout: Duration,
+}
+
+/// The result of a redrive that has begun.
+#[derive(Debug)]
+pub struct RedriveReport {
+    /// Number of records that were sent, by topic.
+    pub sent: BTreeMap<String, u64>,
+    /// Records of the dead-letter topic that are no letters of this group.
+    pub of_other_groups: u64,
+    /// The letters that stay, with the reasons.
+    pub not_sent: BTreeMap<LetterPosition, String>,
+    /// Number of letters that were not tried.
+    pub not_reached: u64,
+    /// The error that has ended the run.
+    pub error: Option<OperationError>,
+}
+
+/// Sends the letters that no earlier run has sent. `must_stop` is asked between two batches, so a stop repeats
+/// nothing. If the future is dropped instead, its letters stay locked for five minutes.
+pub fn run<'a>(
+    client: &'a Client,
+    plan: &'a RedrivePlan,
+    must_stop: &'a mut (dyn FnMut() -> bool + Send),
+) -> BoxFuture<'a, Result<RedriveReport, OperationError>> {
+    Box::pin(async move {
+        let admin = client.admin();
+        let topic = &plan.dead_letter_topic;
+        let memory = redrive_group(&plan.group);
+        let partitions = partitions(&admin.describe_topic(topic).await?);
+        let defaults = owned(&[
+            ("share.auto.offset.reset", "earliest"),
+            ("share.delivery.count.limit", "1000"),
+            ("share.partition.max.record.locks", "10000"),
+            ("share.record.lock.duration.ms", "300000"),
+        ]);
+        admin.create_queue(&memory, defaults).await?;
+        let waiting = begin(client, topic, &memory, plan.timeout).await?;
+        let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await?;
+        let builder = || client.producer().auto_create_topics(false).delivery_timeout(plan.timeout);
+        let mut redrive = Redrive {
+            plan,
+            client,
+            producer: builder().build()?,
+            compressing: builder().compression(Compression::Gzip).build()?,
+            memory,
+            ends,
+            sent: BTreeMap::new(),
+            foreign: 0,
+            not_sent: BTreeMap::new(),
+            held: BTreeMap::new(),
+        };
+        let ended = redrive.send_all(must_stop).await;
+        let Redrive { memory, sent, foreign, not_sent, held, .. } = redrive;
+        let returned =
+            acknowledge(client, topic, &memory, held.into_values().collect(), &Outcome::Return).await;
+        let not_reached =
+            waiting.saturating_sub(sent.values().sum::<u64>() + foreign + not_sent.len() as u64);
+        Ok(RedriveReport {
+            sent,
+            of_other_groups: foreign,
+            not_sent,
+            not_reached,
+            error: ended.and(returned).err(),
+        })
+    })
+}
+
+struct Redrive<'a> {
+    plan: &'a RedrivePlan,
+    client: &'a Client,
+    producer: Producer,
+    /// For records that fit their topic only when compressed. Every client can read gzip.
+    compressing: Producer,
+    /// The share group that remembers the letters that were sent.
+    memory: String,
+    /// The ends of the topic at the start. A record that dies again must not go round for ever.
+    ends: BTreeMap<TopicPartition, i64>,
+    /// Number of records by topic.
+    sent: BTreeMap<String, u64>,
+    /// Records of the topic that are no letters of this group.
+    foreign: u64,
+    not_sent: BTreeMap<LetterPosition, String>,
+    /// Letters that are given back at the end.
+    held: BTreeMap<LetterPosition, Receipt>,
+}
+
+/// Reason why a letter was not sent.
+enum Obstacle {
+    /// Other letters may succeed.
+    Letter(String),
+    /// The run ends, because each further letter could take as long to fail.
+    Cluster(Error),
+}
+
+impl From<Error> for Obstacle {
+    fn from(error: Error) -> Self {
+        if error.may_have_happened() || matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::Connection) {
+            return Obstacle::Cluster(error);
+        }
+        Obstacle::Letter(error.to_string())
+    }
+}
+
+impl Redrive<'_> {
+    /// Sends letters until none is available, or until `must_stop`.
+    async fn send_all(&mut self, must_stop: &mut (dyn FnMut() -> bool + Send)) -> Result<(), OperationError> {
+        let options = ReceiveOptions::default().max_records(RECORDS_AT_ONCE);
+        loop {
+            match self.client.receive(&self.plan.dead_letter_topic, &self.memory, options).await {
+                Err(error) if error.reason() == Some(Reason::QueueFull) => return Ok(()),
+                Ok(letters) if letters.is_empty() => return Ok(()),
+                letters => self.send_batch(letters?).await?,
+            }
+            if must_stop() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn send_batch(&mut self, letters: Vec<LockedRecord>) -> Result<(), OperationError> {
+        let mut started = Vec::new();
+        let mut finished = Vec::new();
+        let mut ended = Ok(());
+        for LockedRecord { record: letter, receipt, .. } in letters {
+            let place = (letter.partition, letter.offset);
+            let is_again = self.held.insert(place, receipt).is_some();
+            let is_new = self.ends.get(&letter.topic_partition()).is_none_or(|end| letter.offset >= *end);
+            if is_again || is_new || matches!(started.last(), Some((_, Err(Obstacle::Cluster(_))))) {
+                continue;
+            }
+            if header(&letter, "group") == Some(self.plan.group.as_str()) {
+                let sending = self.start(&letter).await;
+                started.push((place, sending));
+            } else {
+                self.foreign += 1;
+                finished.extend(self.held.remove(&place));
+            }
+        }
+        for (place, sending) in started {
+            match async { self.finish(sending?).await }.await {
+                Ok(topic) => {
+                    *self.sent.entry(topic).or_default() += 1;
+                    finished.extend(self.held.remove(&place));
+                }
+                Err(Obstacle::Letter(why)) => drop(self.not_sent.insert(place, why)),
+                Err(Obstacle::Cluster(error)) => {
+                    self.not_sent.insert(place, error.to_string());
+                    if ended.is_ok() || error.may_have_happened() {
+                        ended = Err(OperationError::from(error));
+                    }
+                }
+            }
+        }
+        acknowledge(self.client, &self.plan.dead_letter_topic, &self.memory, finished, &Outcome::Accept)
+            .await
+            .and(ended)
+    }
+
+    /// Gives a letter's record to the producer.
+    async fn start(&self, letter: &ConsumerRecord) -> Result<Sending, Obstacle> {
+        let unfit = || Obstacle::Letter("its headers do not name a record".to_owned());
+        let (tp, offset) = source(letter).ok_or_else(unfit)?;
+        let unknown = || {
+            Obstacle::Letter(format!(
+                "it names topic {:?}, which is missing, hidden from this user, or not among the group's topics \
+                 that were chosen; `strandline queue redrive TOPIC GROUP` chooses one",
+                tp.topic
+            ))
+        };
+        let topic = self.plan.targets.iter().find(|topic| topic.name == tp.topic).ok_or_else(unknown)?;
+        let id = header(letter, "id");
+        let mut copy = letter.clone();
+        // Kafka's letters have no id, and do not say whether they have a copy.
+        let is_bare = id.is_none() && letter.key.is_none() && letter.value.is_none();
+        if let Some(why) = header(letter, "no.copy").or(is_bare.then_some("no key and no value")) {
+            let gone =
+                || Obstacle::Letter(format!("it has no copy ({why}), and {tp} no longer has the record"));
+            copy = self.read(&tp, offset).await?.ok_or_else(gone)?;
+            // The offset has another record if the topic was created again, or after an unclean election.
+            let expected = format!("{}/{}/{offset}/{}/", topic.id.0, tp.partition, copy.leader_epoch);
+            let checksum = letter_checksum(copy.timestamp_ms, copy.key.as_deref(), copy.value.as_deref());
+            if id.is_none_or(|id| !id.starts_with(&expected))
+                && header(letter, "checksum") != Some(checksum.as_str())
+            {
+                return Err(Obstacle::Letter(format!(
+                    "it has no copy ({why}), and offset {offset} of {tp} may have another record by now; look at it \
+                     with `strandline consume`"
+                )));
+            }
+        }
+        let mut record = Record::to(tp.topic).partition(tp.partition % topic.partitions.len() as i32);
+        if let Some(name) = self.plan.id_header.clone() {
+            let place = || format!("{}/{}/{}", letter.topic, letter.partition, letter.offset);
+            record = record.header(name, id.map_or_else(place, str::to_owned));
+        }
+        record = copy.key.into_iter().fold(record, Record::key);
+        record = copy.value.into_iter().fold(record, Record::value);
+        record = copy
+            .headers
+            .into_iter()
+            .filter(|it| !it.key.starts_with(HEADER_PREFIX.as_bytes()))
+            .fold(record, Record::with_header);
+        Ok(Sending { handle: self.producer.send(record.clone()).await?, record })
+    }
+
+    /// Waits until a record is in its topic, and returns the topic's name.
+    async fn finish(&self, sending: Sending) -> Result<String, Obstacle> {
+        let delivery = match sending.handle.await {
+            // The fault may be that of another record in the batch.
+            Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
+                self.producer.send(sending.record).await?.await?
+            }
+            Err(error) if is_too_large(&error) && !error.may_have_happened() => {
+                self.compressing.send(sending.record).await?.await?
+            }
+            delivery => delivery?,
+        };
+        if delivery.key_deduplicated() && !self.compares_ids(&delivery.topic).await? {
+            return Err(Obstacle::Letter(format!(
+                "topic {} drops the record as a duplicate; wait for its dedup.window.ms, or use \
+                 --id-header NAME with dedup.key=header:NAME",
+                delivery.topic
+            )));
+        }
+        Ok(delivery.topic.to_string())
+    }
+
+    /// Whether a topic's `dedup.key` is the letter's id. Only then is a duplicate the same job, from a run that
+    /// was killed.
+    async fn compares_ids(&self, topic: &str) -> Result<bool, Error> {
+        let Some(name) = &self.plan.id_header else { return Ok(false) };
+        let configs = self.client.admin().topic_configs(topic).await?;
+        Ok(configs
+            .iter()
+            .any(|it| it.name == "dedup.key" && it.value.strip_prefix("header:") == Some(name.as_str())))
+    }
+
+    /// Reads the record at an offset, if the log still has it.
+    async fn read(&self, tp: &TopicPartition, offset: i64) -> Result<Option<ConsumerRecord>, Error> {
+        let one = ReadOptions { max_records: 1, max_bytes: 1, max_wait: Duration::ZERO };
+        match self
+            .client
+            .with_isolation(Isolation::Uncommitted)
+            .read(tp, OffsetSpec::Offset(offset), one)
+            .await
+        {
+            Err(error) if matches!(error.kind(), ErrorKind::OffsetOutOfRange { .. }) => Ok(None),
+            page => Ok(page?.records.iter().find(|it| it.offset == offset).map(ConsumerRecord::detached)),
+        }
+    }
+}
+
+/// A record that the producer has taken.
+struct Sending {
+    handle: DeliveryHandle,
+    record: Record,
+}
+
+fn is_too_large(error: &Error) -> bool {
+    *error.kind() == ErrorKind::RecordTooLarge || error.code() == Some(ErrorCode::RecordTooLarge)
+}
+
+/// Returns the partition and the offset of a letter's dead record.
+pub fn source(letter: &ConsumerRecord) -> Option<(TopicPartition, i64)> {
+    let tp = TopicPartition::new(header(letter, "topic")?, header(letter, "partition")?.parse().ok()?);
+    Some((tp, header(letter, "offset")?.parse().ok()?))
+}
+
+/// Returns one of a letter's own headers.
+pub fn header<'a>(letter: &'a ConsumerRecord, name: &str) -> Option<&'a str> {
+    let found = letter
+        .headers
+        .iter()
+        .find(|header| header.key.strip_prefix(HEADER_PREFIX.as_bytes()) == Some(name.as_bytes()))?;
+    std::str::from_utf8(found.value.as_deref()?).ok()
+}
