@@ -10,6 +10,7 @@ use axum::response::{Html, IntoResponse};
 use axum::routing::get;
 use bytes::Bytes;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, OnceLock};
 use utoipa::OpenApi;
@@ -110,9 +111,18 @@ async fn docs(Extension(documentation): Extension<Arc<Documentation>>) -> Html<B
 
 const STYLE: &str = "\
 :root{color-scheme:light dark}body{font:16px/1.5 system-ui,sans-serif;max-width:60rem;margin:2rem auto;padding:0 1rem}\
-h2{margin-top:2.5rem;border-top:1px solid #8886;padding-top:1rem}code,pre{font:14px/1.45 ui-monospace,monospace}\
+h2{margin:2.5rem 0 .5rem}code,pre{font:14px/1.45 ui-monospace,monospace}\
 pre{background:#8881;padding:.75rem;overflow:auto}table{border-collapse:collapse}\
-td,th{text-align:left;vertical-align:top;padding:.2rem .8rem .2rem 0}.m{font-weight:700}";
+td,th{text-align:left;vertical-align:top;padding:.2rem .8rem .2rem 0}.m{font-weight:700}\
+html{scroll-padding-top:5rem}nav{position:sticky;top:0;display:flex;gap:1rem;padding:.6rem 0;overflow-x:auto;\
+white-space:nowrap;background:Canvas;border-bottom:1px solid #8886}a{color:light-dark(#0b7285,#3bb7cc)}\
+nav a{text-decoration:none}details{border-bottom:1px solid #8883}details>div{padding:0 1rem 1rem;overflow-x:auto}\
+summary{padding:.3rem 0;cursor:pointer;overflow-wrap:anywhere}summary code{margin-right:.6rem}\
+.m{display:inline-block;min-width:3.3rem}h2+table{overflow-wrap:anywhere}h2+table td:first-child{width:30%}";
+
+/// The tags of the first sections, in the order in which a new user needs them. The others follow by name.
+const FIRST_TAGS: [&str; 8] =
+    ["events", "topics", "groups", "queues", "schemas", "ingest", "cluster", "access"];
 
 const EXAMPLES: &str = r#"curl -d '{"key":"user1","value":{"action":"login"}}' localhost:8080/produce
 curl 'localhost:8080/consume?partition=0&offset=0'
@@ -124,20 +134,26 @@ fn page<'a>(api: &Value, problems: impl Iterator<Item = &'a (&'a str, &'a str)>)
     let mut html = String::new();
     let title = escaped(text(&api["info"]["title"]));
     let about = prose(text(&api["info"]["description"]));
+    let sections = sections(api);
     // Writing to a string does not fail.
     let _ = write!(
         html,
         "<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content='width=device-width'>\
-         <title>{title}</title><style>{STYLE}</style><h1>{title}</h1><p>{about}</p>\
-         <p>OpenAPI document: <a href=/openapi.json>openapi.json</a></p><pre>{}</pre>",
+         <title>{title}</title><style>{STYLE}</style><nav aria-label=Index><a href=./>← Dashboard</a>"
+    );
+    for (tag, _) in &sections {
+        let _ = write!(html, "<a href='#section-{tag}'>{}</a>", heading(tag));
+    }
+    let _ = write!(
+        html,
+        "<a href=#problem-types>Problems</a></nav><h1>{title}</h1><p>{about}</p>\
+         <p>OpenAPI document: <a href=openapi.json>openapi.json</a></p><pre>{}</pre>",
         escaped(EXAMPLES)
     );
-    for (path, operations) in members(&api["paths"]) {
-        for (method, operation) in members(operations) {
-            operation_html(&mut html, api, path, method, operation);
-        }
+    for (tag, operations) in &sections {
+        let _ = write!(html, "<h2 id='section-{tag}'>{}</h2>{operations}", heading(tag));
     }
-    html.push_str("<h2>Problem types</h2><table>");
+    html.push_str("<h2 id=problem-types>Problem types</h2><table>");
     for (kind, what) in problems {
         let _ = write!(html, "<tr id='{kind}'><td><code>{kind}</code><td>{}", prose(what));
     }
@@ -145,10 +161,31 @@ fn page<'a>(api: &Value, problems: impl Iterator<Item = &'a (&'a str, &'a str)>)
     html
 }
 
+/// Returns each tag with its rendered operations, in the order of the page.
+fn sections(api: &Value) -> Vec<(&str, String)> {
+    let mut by_tag: BTreeMap<&str, String> = BTreeMap::new();
+    for (path, operations) in members(&api["paths"]) {
+        for (method, operation) in members(operations) {
+            let tag = operation["tags"][0].as_str().unwrap_or("other");
+            operation_html(by_tag.entry(tag).or_default(), api, path, method, operation);
+        }
+    }
+    let mut sections: Vec<_> = by_tag.into_iter().collect();
+    sections
+        .sort_by_key(|(tag, _)| FIRST_TAGS.iter().position(|first| first == tag).unwrap_or(FIRST_TAGS.len()));
+    sections
+}
+
+fn heading(tag: &str) -> String {
+    let (first, rest) = tag.split_at_checked(1).unwrap_or(("", tag));
+    format!("{}{rest}", first.to_uppercase())
+}
+
+/// Renders one line of the index, which opens to the description of the operation.
 fn operation_html(html: &mut String, api: &Value, path: &str, method: &str, operation: &Value) {
     let _ = write!(
         html,
-        "<h2><code><span class=m>{}</span> {}</code></h2><p>{}</p><p>{}</p>",
+        "<details><summary><code><span class=m>{}</span> {}</code> {}</summary><div><p>{}</p>",
         method.to_uppercase(),
         escaped(path),
         prose(text(&operation["summary"])),
@@ -184,6 +221,7 @@ fn operation_html(html: &mut String, api: &Value, path: &str, method: &str, oper
     }
     html.push_str("</table>");
     shape_html(html, api, &operation["responses"]["200"]["content"]["application/json"]["schema"]);
+    html.push_str("</div></details>");
 }
 
 /// Renders a table of an object's members; nothing for other types.
@@ -279,6 +317,8 @@ mod tests {
             }
         }
         assert!(operations >= 66, "{operations}");
+        assert_eq!(page.matches("<summary>").count(), operations, "each has a line in the index");
+        assert!(page.contains("<a href=./>← Dashboard</a><a href='#section-events'>Events</a>"));
         for said in [
             r#"<code>valueEncoding</code><td>one of "json", "text", "base64", optional"#,
             "<code>replicationFactor</code>",
