@@ -69,6 +69,8 @@ pub struct Host {
     pub extensions: Vec<Arc<dyn GatewayExtension>>,
     /// The node in this process, if there is one.
     pub node: Option<Arc<dyn OwnNode>>,
+    /// Whether to sample the cluster's traffic while no dashboard is open, so that its charts begin with a history.
+    pub keeps_history: bool,
 }
 
 /// The node in the same process as a gateway.

@@ -99,6 +99,9 @@ async fn serve_all(
 ) -> Result<(), ServeError> {
     let header_timeout = config.request_timeout;
     let app = App::new(config, client, host)?;
+    if app.host.keeps_history {
+        app.live.keep_history();
+    }
     let stop = CancellationToken::new();
     let extensions = app.host.extensions.iter().cloned();
     let running: Vec<_> = extensions.map(|extension| tokio::spawn(extension.run(stop.clone()))).collect();

@@ -25,6 +25,8 @@ use utoipa::{IntoParams, ToSchema};
 /// Default and maximum number of entries per page.
 const DEFAULT_SIZE: usize = 50;
 const MOST: usize = 1000;
+/// Maximum number of prefixes that a list of topics leaves out.
+const MAX_EXCLUDED: usize = 20;
 /// Sent once per stream: a browser that loses the connection reconnects after this many milliseconds.
 const COME_BACK: &[u8] = b"retry: 1000\n\n";
 const SOON: Duration = Duration::from_secs(1);
@@ -101,6 +103,9 @@ list!(
         /// Only topics whose name contains this text.
         #[serde(default)]
         search: String,
+        /// Leaves out the topics whose name begins with one of these prefixes, which are separated by commas.
+        #[serde(default)]
+        exclude: String,
         /// The member by which to sort; the name by default.
         #[serde(default)]
         #[param(inline)]
@@ -111,7 +116,7 @@ list!(
     }
 );
 
-/// List topics with their rates, one page at a time
+/// List topics with their sizes and rates, one page at a time
 #[utoipa::path(
     get,
     path = "/v1/cluster/topics",
@@ -125,7 +130,14 @@ pub(crate) async fn topics(
     _: ReadRequest,
 ) -> Result<Json<TopicsPage>, Problem> {
     let size = size(params.size)?;
-    let (topics, total) = query(&app, |cluster| cluster.topics(&params.search, 0, usize::MAX)).await?;
+    let excluded: Vec<&str> =
+        params.exclude.split(',').map(str::trim).filter(|prefix| !prefix.is_empty()).collect();
+    if excluded.len() > MAX_EXCLUDED {
+        return Err(Problem::invalid(format!("exclude may have at most {MAX_EXCLUDED} prefixes")));
+    }
+    let (mut topics, _) = query(&app, |cluster| cluster.topics(&params.search, 0, usize::MAX)).await?;
+    topics.retain(|topic| !excluded.iter().any(|prefix| topic.name.starts_with(*prefix)));
+    let total = topics.len();
     let topics =
         sorting::page(topics, |a, b| params.sort.compare(a, b), params.descending, params.page, size);
     Ok(Json(TopicsPage { total, page: params.page, topics }))
@@ -204,7 +216,8 @@ pub(crate) async fn groups(
     _: ReadRequest,
 ) -> Result<Json<GroupsPage>, Problem> {
     let size = size(params.size)?;
-    let (groups, total) = query(&app, |cluster| cluster.groups(&params.search, 0, usize::MAX)).await?;
+    let (groups, total) =
+        query(&app, |cluster| cluster.traffic.groups(&params.search, 0, usize::MAX)).await?;
     let groups =
         sorting::page(groups, |a, b| params.sort.compare(a, b), params.descending, params.page, size);
     app.live.prioritize(&groups);
@@ -253,7 +266,8 @@ fn size(size: Option<usize>) -> Result<usize, Problem> {
     super::consume::at_most("size", size.unwrap_or(DEFAULT_SIZE), MOST)
 }
 
-async fn query<T>(app: &AppState, read: impl Fn(&ClusterView) -> T) -> Result<T, Problem> {
+/// Reads the live view, or fails if no node has responded yet.
+pub(super) async fn query<T>(app: &AppState, read: impl Fn(&ClusterView) -> T) -> Result<T, Problem> {
     app.live.query(read).await.ok_or_else(|| {
         Problem::new(StatusCode::SERVICE_UNAVAILABLE, "cluster-unreachable", "no node has responded yet")
             .hint("try again in a moment")

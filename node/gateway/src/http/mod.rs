@@ -17,6 +17,7 @@ pub(crate) mod event;
 pub mod extract;
 mod groups;
 mod health;
+mod history;
 pub(crate) mod idempotency;
 pub(crate) mod instances;
 mod lag;
@@ -85,6 +86,8 @@ fn table(extensions: &[Arc<dyn GatewayExtension>]) -> Vec<Route> {
         route!(live::topics, Rule::Cluster(Describe), Usage::Administration),
         route!(live::partitions, Rule::Cluster(Describe), Usage::Administration),
         route!(live::groups, Rule::Cluster(Describe), Usage::Administration),
+        route!(history::topic, Rule::Cluster(Describe), Usage::Administration),
+        route!(history::group, Rule::Cluster(Describe), Usage::Administration),
         route!(live::figures, Rule::Cluster(Describe), Usage::Administration),
         route!(live::stream, Rule::Cluster(Describe), Usage::Administration),
         route!(metrics::metrics, Rule::Cluster(Describe), Usage::Administration),

@@ -18,6 +18,11 @@ pub(crate) enum TopicSort {
     End,
     Rate,
     Depth,
+    Records,
+    Bytes,
+    DiskBytes,
+    BytesIn,
+    BytesOut,
 }
 
 impl TopicSort {
@@ -30,6 +35,11 @@ impl TopicSort {
             TopicSort::End => a.end.cmp(&b.end),
             TopicSort::Rate => a.rate.total_cmp(&b.rate),
             TopicSort::Depth => a.depth.cmp(&b.depth),
+            TopicSort::Records => a.records.cmp(&b.records),
+            TopicSort::Bytes => a.bytes.cmp(&b.bytes),
+            TopicSort::DiskBytes => a.disk_bytes.cmp(&b.disk_bytes),
+            TopicSort::BytesIn => a.bytes_in.total_cmp(&b.bytes_in),
+            TopicSort::BytesOut => a.bytes_out.total_cmp(&b.bytes_out),
         }
     }
 }
@@ -44,6 +54,7 @@ pub(crate) enum GroupSort {
     Partitions,
     Rate,
     Lag,
+    Missed,
 }
 
 impl GroupSort {
@@ -54,6 +65,7 @@ impl GroupSort {
             GroupSort::Partitions => a.partitions.cmp(&b.partitions),
             GroupSort::Rate => a.rate.total_cmp(&b.rate),
             GroupSort::Lag => a.lag.cmp(&b.lag),
+            GroupSort::Missed => a.missed.cmp(&b.missed),
         }
     }
 }

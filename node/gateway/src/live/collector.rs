@@ -3,8 +3,9 @@
 
 use super::Live;
 use super::cluster_view::{ClusterView, NodeError};
-use super::committed::{Offsets, PollSchedule};
-use crate::metrics::Counts;
+use super::committed::PollSchedule;
+use super::readings::{self, CONCURRENCY, DETAIL_TIMEOUT};
+use super::traffic::Traffic;
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,18 +17,12 @@ const NODE_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of such a query. A node counts as silent after two timeouts in a row.
 const NODE_TIMEOUT: Duration = Duration::from_millis(300);
 const TICK: Duration = Duration::from_secs(1);
-/// Timeout for topics, high watermarks and committed offsets.
-const DETAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between two diagnoses of a cluster that does not change, and the timeout of one.
 const DIAGNOSIS_INTERVAL: Duration = Duration::from_secs(10);
 const DIAGNOSIS_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of groups, the first ones by name. If there are more than [`GROUPS_PER_SECOND`], each is
-/// queried only every few seconds.
-const MAX_GROUPS: usize = 20_000;
-/// Number of groups whose committed offsets are fetched per second.
+/// Number of groups whose committed offsets are fetched per second. If there are more, each is queried only every
+/// few seconds.
 pub(super) const GROUPS_PER_SECOND: usize = 200;
-/// Maximum number of concurrent queries.
-const CONCURRENCY: usize = 16;
 
 /// Runs until there are no viewers or the gateway stops.
 pub(super) async fn collect(running: super::Running) {
@@ -37,9 +32,9 @@ pub(super) async fn collect(running: super::Running) {
         biased;
         () = live.stop.cancelled() => {}
         () = poll_nodes(&live) => {}
-        () = poll_high_watermarks(&live) => {}
+        () = poll_extents(&live) => {}
         () = poll_groups(&live) => {}
-        () = poll_writes(&live) => {}
+        () = poll_reports(&live) => {}
         () = diagnose(&live) => {}
         () = tick(&live) => {}
     }
@@ -49,21 +44,11 @@ pub(super) async fn collect(running: super::Running) {
 /// Publishes a tick every second. The only loop that ends when there are no viewers.
 async fn tick(live: &Live) {
     let mut times = every(TICK);
-    let mut last = Instant::now();
     while !live.stop_if_idle() {
-        let now = times.tick().await;
-        let elapsed = now.saturating_duration_since(std::mem::replace(&mut last, now));
-        let reading =
-            live.meters.reading(live.extensions.iter().find_map(|extension| extension.write_latency()));
-        let now_ms = live.client.now_ms();
-        let view = live.extensions.iter().find_map(|extension| extension.reader());
-        live.update(|cluster| {
-            if let Some((name, next)) = &view {
-                let offsets = cluster.by_topic_name(next);
-                cluster.update_offsets(name, offsets);
-            }
-            cluster.tick(now_ms, elapsed, reading).map(|json| ("tick", json)).into_iter().collect()
-        });
+        times.tick().await;
+        if let Some(tick) = readings::end_period(live) {
+            live.update(|cluster| vec![("tick", cluster.apply_tick(tick))]);
+        }
     }
 }
 
@@ -151,85 +136,33 @@ async fn diagnose(live: &Live) {
     }
 }
 
-async fn poll_high_watermarks(live: &Live) {
-    let admin = live.client.admin();
+async fn poll_extents(live: &Live) {
     live.wait_until(|run| run.cluster.knows_topics()).await;
     let mut times = every(TICK);
     loop {
         times.tick().await;
         let Some((brokers, topics)) = read(live, ClusterView::layout) else { return };
-        let ends = admin.high_watermarks(&brokers, &topics, DETAIL_TIMEOUT).await;
-        live.update(|cluster| {
-            cluster.update_high_watermarks(ends);
-            Vec::new()
-        });
+        readings::read_extents(live, &brokers, &topics).await;
         live.mark_received(|received| received.ends = true);
     }
 }
 
-async fn poll_writes(live: &Live) {
-    let admin = live.client.admin();
+async fn poll_reports(live: &Live) {
     let mut times = every(TICK);
     loop {
         times.tick().await;
-        let nodes = tokio::time::timeout(DETAIL_TIMEOUT, admin.describe_nodes()).await;
-        let nodes = nodes.ok().and_then(Result::ok).unwrap_or_default();
-        let reported = nodes.into_iter().filter_map(|node| {
-            let report = node.report?;
-            Some((
-                node.id,
-                [&report.kafka_produce_micros, &report.grpc_produce_micros].map(Counts::from_micros),
-            ))
-        });
-        let reported = reported.collect();
-        live.update(|cluster| {
-            cluster.writes.update(reported);
-            Vec::new()
-        });
+        tokio::join!(readings::read_writes(live), readings::read_bytes(live));
     }
 }
 
 async fn poll_groups(live: &Live) {
-    let admin = live.client.admin();
     let mut times = every(TICK);
     let mut schedule = PollSchedule::default();
     loop {
         times.tick().await;
-        let Ok(Ok(groups)) = tokio::time::timeout(DETAIL_TIMEOUT, admin.list_groups()).await else {
-            continue;
-        };
-        let left_out = groups.len() > MAX_GROUPS;
-        let looked_at = groups.into_iter().take(MAX_GROUPS).map(|g| (g.group, g.state));
-        let mut states: BTreeMap<String, String> = looked_at.collect();
-        let urgent = live.shared.lock().run.as_mut().map(|run| run.cluster.take_urgent());
-        let names = schedule.next(&states, &urgent.unwrap_or_default(), GROUPS_PER_SECOND);
-        if let Some((name, _)) = live.extensions.iter().find_map(|extension| extension.reader()) {
-            states.insert(name.to_owned(), "View".to_owned());
-        }
-        live.update(|cluster| {
-            cluster.update_readers(states, left_out);
-            Vec::new()
-        });
-        let deadline = Instant::now() + DETAIL_TIMEOUT;
-        let mut answers = stream::iter(names)
-            .map(|group| {
-                let admin = &admin;
-                async move {
-                    let committed = tokio::time::timeout_at(deadline, admin.group_offsets(&group)).await;
-                    // If a group does not answer, its offsets remain as they were.
-                    Some((group, committed.ok()?.ok()?))
-                }
-            })
-            .buffer_unordered(CONCURRENCY);
-        while let Some(answer) = answers.next().await {
-            let Some((group, committed)) = answer else { continue };
-            let offsets: Offsets =
-                committed.into_iter().map(|(partition, c)| (partition, c.position.offset)).collect();
-            live.update(|cluster| {
-                cluster.update_offsets(&group, offsets);
-                Vec::new()
-            });
-        }
+        let Some(states) = readings::read_groups(live).await else { continue };
+        let urgent = live.with_traffic(Traffic::take_urgent);
+        readings::read_offsets(live, schedule.next(&states, &urgent, GROUPS_PER_SECOND)).await;
         live.mark_received(|received| received.groups = true);
     }
 }

@@ -1,11 +1,24 @@
 //! Readers of the cluster, their progress and their lag. Pure.
 
-use super::documents::{GroupSummary, rounded};
+use super::documents::{GroupProgress, GroupSummary, rounded};
+use super::rate::CommitRate;
+use super::series::Series;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_client::TopicPartition;
+use strandline_client::{LogExtent, TopicPartition};
+use tokio::time::Instant;
 
 /// Next offsets by partition.
 pub(super) type Offsets = BTreeMap<TopicPartition, i64>;
+/// Offsets and sizes of logs by partition.
+pub(super) type Extents = BTreeMap<TopicPartition, LogExtent>;
+
+/// All committed offsets of a reader.
+#[derive(Debug)]
+pub(super) struct Commits {
+    pub(super) offsets: Offsets,
+    /// The time of the newest commit; -1 if unknown.
+    pub(super) wall_ms: i64,
+}
 
 /// A reader with its committed offsets.
 #[derive(Debug, Default)]
@@ -14,74 +27,64 @@ pub(super) struct Reader {
     pub(super) offsets: Offsets,
     /// Whether its offsets were fetched at least once.
     pub(super) is_fetched: bool,
-    /// Records processed since the last tick.
-    processed: u64,
-    /// Whether its offsets were updated since the last tick.
-    updated: bool,
-    /// Seconds since the last tick with an update.
-    seconds: f64,
-    /// Records processed per second between the last two updates.
-    pub(super) rate: f64,
-    /// Lag at the last tick, when its first offsets arrived, or when the view became complete.
-    pub(super) lag: i64,
+    rate: CommitRate,
+    /// The figures at the last tick, when its first offsets arrived, or when the view became complete.
+    pub(super) progress: GroupProgress,
+    missed: i64,
+    pub(super) series: Series<GroupProgress>,
 }
 
 impl Reader {
     /// Updates the offsets. In a partition without an earlier offset, the new one is a starting point and
     /// does not count as processed records.
-    pub(super) fn update(&mut self, offsets: Offsets) {
-        for (partition, offset) in &offsets {
+    pub(super) fn update(&mut self, now: Instant, commits: Commits) {
+        let mut processed = 0_u64;
+        for (partition, offset) in &commits.offsets {
             if let Some(before) = self.offsets.get(partition) {
-                self.processed += u64::try_from(offset - before).unwrap_or(0);
+                processed = processed.saturating_add(u64::try_from(offset - before).unwrap_or(0));
             }
         }
-        self.offsets = offsets;
-        self.is_fetched = true;
-        self.updated = true;
-    }
-
-    /// Ends the tick and returns the number of records processed in it.
-    pub(super) fn tick(&mut self, ends: &Offsets, seconds: f64) -> u64 {
-        let processed = std::mem::take(&mut self.processed);
-        self.seconds += seconds;
-        // A reader that is queried only every few seconds would otherwise seem to stop in between.
-        if std::mem::take(&mut self.updated) {
-            self.rate = processed as f64 / std::mem::take(&mut self.seconds);
+        if !commits.offsets.is_empty() {
+            self.rate.add(now, commits.wall_ms, processed);
         }
-        self.update_lag(ends);
-        processed
+        self.offsets = commits.offsets;
+        self.is_fetched = true;
     }
 
-    pub(super) fn update_lag(&mut self, ends: &Offsets) {
-        self.lag = self.offsets.iter().filter_map(|(partition, next)| lag(ends, partition, *next)).sum();
+    /// Computes the rate, the lag and the missed records. Partitions whose log is unknown are left out.
+    pub(super) fn measure(&mut self, now: Instant, extents: &Extents) {
+        self.progress = GroupProgress { rate: rounded(self.rate.per_second(now)), lag: 0 };
+        self.missed = 0;
+        for (partition, next) in &self.offsets {
+            let Some(extent) = extents.get(partition) else { continue };
+            self.progress.lag += extent.lag(*next);
+            self.missed += extent.missed(*next);
+        }
     }
 
     pub(super) fn summary(&self, group: &str) -> GroupSummary {
         GroupSummary {
             group: group.to_owned(),
             state: self.state.clone(),
-            lag: self.lag,
+            lag: self.progress.lag,
+            missed: self.missed,
             partitions: self.offsets.len(),
-            rate: rounded(self.rate),
+            rate: self.progress.rate,
             pending: !self.is_fetched,
         }
     }
 }
 
-/// Number of records between `next` and the high watermark; `None` if that is unknown.
-fn lag(ends: &Offsets, partition: &TopicPartition, next: i64) -> Option<i64> {
-    ends.get(partition).map(|end| (end - next).max(0))
-}
-
 /// The largest lag in each partition that has a reader, and the name of that reader.
 pub(super) fn depths<'a>(
-    ends: &Offsets,
+    extents: &Extents,
     readers: &'a BTreeMap<String, Reader>,
 ) -> BTreeMap<TopicPartition, (i64, &'a str)> {
     let mut depths: BTreeMap<TopicPartition, (i64, &str)> = BTreeMap::new();
     for (name, reader) in readers {
         for (partition, next) in &reader.offsets {
-            let Some(lag) = lag(ends, partition, *next) else { continue };
+            let Some(extent) = extents.get(partition) else { continue };
+            let lag = extent.lag(*next);
             match depths.get_mut(partition) {
                 Some(deepest) if deepest.0 >= lag => {}
                 Some(deepest) => *deepest = (lag, name),
@@ -148,21 +151,5 @@ mod tests {
         }
         assert_eq!(schedule.next(&BTreeMap::new(), &BTreeSet::new(), 10), Vec::<String>::new());
         assert!(schedule.last.is_empty(), "deleted groups are removed");
-    }
-
-    #[test]
-    fn the_rate_of_a_reader_is_measured_between_two_updates() {
-        let at = |offset| Offsets::from([(TopicPartition::new("t", 0), offset)]);
-        let mut reader = Reader::default();
-        let ends = at(100);
-        reader.update(at(0));
-        reader.tick(&ends, 1.0);
-        for _ in 0..3 {
-            reader.tick(&ends, 1.0);
-        }
-        reader.update(at(40));
-        assert_eq!((reader.tick(&ends, 1.0), reader.rate, reader.lag), (40, 10.0, 60));
-        reader.tick(&ends, 1.0);
-        assert_eq!(reader.rate, 10.0);
     }
 }

@@ -214,6 +214,10 @@ pub(super) struct Point {
     /// Records processed per second by groups and by this gateway's ingest pipeline.
     #[serde(rename = "out")]
     pub(super) events_out: f64,
+    /// Bytes of record batches that the nodes receive from producers per second.
+    pub(super) bytes_in: f64,
+    /// Bytes of record batches that the nodes send to consumers per second.
+    pub(super) bytes_out: f64,
     /// Figures of this gateway, per second: requests, errors (5xx), refusals (429), records written and read.
     pub(super) requests: f64,
     pub(super) errors: f64,
@@ -262,11 +266,13 @@ pub(crate) struct GroupSummary {
     pub(crate) group: String,
     /// As in `GET /v1/groups`, or `View` for the event store of this gateway, which keeps its offsets itself.
     pub(crate) state: String,
-    /// Number of records between the committed offsets and the high watermarks of all its partitions.
+    /// Number of records after the committed offsets that still exist, in all its partitions.
     pub(crate) lag: i64,
+    /// Number of records after the committed offsets that have been deleted.
+    pub(crate) missed: i64,
     /// Number of partitions with a committed offset.
     pub(crate) partitions: usize,
-    /// Records a second, of the last one.
+    /// Records per second between its latest commits.
     pub(crate) rate: f64,
     /// Whether the offsets were not fetched yet. If so, `lag`, `partitions` and `rate` are unknown and read 0.
     pub(crate) pending: bool,
@@ -283,11 +289,63 @@ pub(crate) struct TopicSummary {
     pub(crate) leaderless: usize,
     /// Sum of the high watermarks.
     pub(crate) end: i64,
-    /// Records a second, of the last one.
+    /// Offsets between the start and the end of all partitions; null if a leader has not reported.
+    #[schema(required = true)]
+    pub(crate) records: Option<i64>,
+    /// Size of one replica of each partition.
+    #[schema(required = true)]
+    pub(crate) bytes: Option<u64>,
+    /// Size of all replicas on the nodes that respond.
+    #[schema(required = true)]
+    pub(crate) disk_bytes: Option<u64>,
+    /// Records written per second, over the last five seconds.
     pub(crate) rate: f64,
+    /// Bytes received from producers per second.
+    pub(crate) bytes_in: f64,
+    /// Bytes sent to consumers per second.
+    pub(crate) bytes_out: f64,
     /// Sum of the queues of its partitions; missing if the topic has no reader.
     #[schema(required = true)]
     pub(crate) depth: Option<i64>,
+}
+
+/// The traffic of a topic.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct TopicRates {
+    /// Records written per second.
+    pub(crate) rate: f64,
+    /// Bytes received from producers per second.
+    pub(crate) bytes_in: f64,
+    /// Bytes sent to consumers per second.
+    pub(crate) bytes_out: f64,
+}
+
+/// One point of a topic's charts.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct TopicPoint {
+    /// Milliseconds since 1970.
+    pub(crate) t: i64,
+    #[serde(flatten)]
+    pub(crate) rates: TopicRates,
+}
+
+/// The rate and the lag of a group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, ToSchema)]
+pub(crate) struct GroupProgress {
+    /// Records per second between its latest commits.
+    pub(crate) rate: f64,
+    /// Number of records after the committed offsets that still exist.
+    pub(crate) lag: i64,
+}
+
+/// One point of a group's charts.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct GroupPoint {
+    /// Milliseconds since 1970.
+    pub(crate) t: i64,
+    #[serde(flatten)]
+    pub(crate) progress: GroupProgress,
 }
 
 /// A partition in a list.

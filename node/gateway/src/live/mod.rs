@@ -9,8 +9,8 @@
 //! ```
 //!
 //! One collector serves all viewers of a gateway. It starts with the first viewer and ends [`LINGER`] after
-//! the last one left, together with its data: a gateway without viewers sends no queries and uses no memory
-//! for this.
+//! the last one left. Only its [`Traffic`] remains, which the [`sampler`] continues with far fewer queries until the
+//! next viewer comes.
 //!
 //! Invariants: a viewer has a position instead of a queue; if it falls behind the start of the ring, it gets
 //! a new snapshot. The messages of a run are numbered without gaps. A snapshot with all messages after it
@@ -23,16 +23,22 @@ mod documents;
 mod events;
 mod health;
 mod meters;
+mod rate;
+mod readings;
 mod ring;
+mod sampler;
+mod series;
+mod traffic;
 mod writes;
 
 pub(crate) use cluster_view::{ClusterView, PartitionFilter};
-pub(crate) use documents::{GroupSummary, Messages, PartitionRow, TopicSummary};
+pub(crate) use documents::{GroupPoint, GroupSummary, Messages, PartitionRow, TopicPoint, TopicSummary};
 pub(crate) use meters::Meters;
 
 use crate::extension::GatewayExtension;
 use crate::http::access::Via;
 use bytes::Bytes;
+use committed::Commits;
 use parking_lot::Mutex;
 use ring::{Position, Ring};
 use std::sync::Arc;
@@ -41,6 +47,7 @@ use strandline_client::Client;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use traffic::Traffic;
 
 /// Maximum number of open streams per gateway.
 pub(crate) const MAX_VIEWERS: usize = 64;
@@ -67,6 +74,17 @@ struct Shared {
     run: Option<Run>,
     /// Time at which data was last requested.
     last_request: Option<Instant>,
+    /// The figures between two runs. During a run, its view has them.
+    unwatched: Traffic,
+}
+
+impl Shared {
+    /// Discards the run's data, except for the traffic.
+    fn end_run(&mut self) {
+        if let Some(run) = self.run.take() {
+            self.unwatched = run.cluster.traffic;
+        }
+    }
 }
 
 /// Data of the running collector.
@@ -88,7 +106,7 @@ struct Received {
     all: bool,
 }
 
-/// Guard of a collector task. Dropping it discards the run's data, however the task ends.
+/// Guard of a collector task. Dropping it ends the run, however the task ends.
 #[derive(Debug)]
 struct Running {
     live: Arc<Live>,
@@ -99,7 +117,7 @@ impl Drop for Running {
     fn drop(&mut self) {
         let mut shared = self.live.shared.lock();
         if shared.run.as_ref().is_some_and(|run| run.ring.run() == self.run) {
-            shared.run = None;
+            shared.end_run();
         }
     }
 }
@@ -137,12 +155,27 @@ impl Live {
 
     /// Makes the collector fetch the offsets of these groups next, unless it already has them.
     pub(crate) fn prioritize(&self, shown: &[GroupSummary]) {
-        if let Some(run) = &mut self.shared.lock().run {
-            run.cluster.mark_urgent(shown);
-        }
+        self.with_traffic(|traffic| traffic.mark_urgent(shown));
     }
 
-    /// Ends the streams and the collector.
+    /// Starts to sample the traffic while there are no viewers.
+    pub(crate) fn keep_history(self: &Arc<Self>) {
+        tokio::spawn(sampler::run(self.clone()));
+    }
+
+    fn is_collecting(&self) -> bool {
+        self.shared.lock().run.is_some()
+    }
+
+    fn with_traffic<T>(&self, change: impl FnOnce(&mut Traffic) -> T) -> T {
+        let mut shared = self.shared.lock();
+        if let Some(run) = &mut shared.run {
+            return change(&mut run.cluster.traffic);
+        }
+        change(&mut shared.unwatched)
+    }
+
+    /// Ends the streams, the collector and the sampler.
     pub(crate) fn stop(&self) {
         self.stop.cancel();
     }
@@ -154,24 +187,20 @@ impl Live {
         if shared.run.is_none() && !self.stop.is_cancelled() {
             let ring = Ring::new(self.client.fork_seed());
             let running = Running { live: self.clone(), run: ring.run() };
-            shared.run = Some(Run {
-                ring,
-                cluster: ClusterView::default(),
-                nodes_polled: false,
-                received: Received::default(),
-            });
+            let cluster = ClusterView::new(std::mem::take(&mut shared.unwatched));
+            shared.run = Some(Run { ring, cluster, nodes_polled: false, received: Received::default() });
             tokio::spawn(collector::collect(running));
         }
     }
 
-    /// Whether the collector must stop because there are no viewers. Discards its data, so the next viewer
+    /// Whether the collector must stop because there are no viewers. Ends its run, so the next viewer
     /// starts a new run.
     fn stop_if_idle(&self) -> bool {
         let mut shared = self.shared.lock();
         let idle = self.viewers.available_permits() == MAX_VIEWERS
             && shared.last_request.is_none_or(|last_request| last_request.elapsed() >= LINGER);
         if idle || self.stop.is_cancelled() {
-            shared.run = None;
+            shared.end_run();
             return true;
         }
         false
@@ -207,10 +236,11 @@ impl Live {
             what(&mut run.received);
             if run.received.ends && run.received.groups && !run.received.all {
                 if let Some((name, next)) = &reader {
-                    let offsets = run.cluster.by_topic_name(next);
-                    run.cluster.update_offsets(name, offsets);
+                    let offsets = run.cluster.traffic.by_topic_name(next);
+                    let commits = Commits { offsets, wall_ms: self.client.now_ms() };
+                    run.cluster.traffic.update_offsets(Instant::now(), name, commits);
                 }
-                run.cluster.update_lag();
+                run.cluster.traffic.measure_readers(Instant::now());
                 run.received.all = true;
             }
         }

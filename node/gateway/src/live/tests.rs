@@ -10,7 +10,7 @@ use axum::response::Response;
 use futures::FutureExt;
 use http_body_util::BodyExt;
 use serde_json::Value;
-use strandline_client::TopicPartition;
+use strandline_client::{LogExtent, TopicPartition};
 use tower::ServiceExt;
 
 fn app() -> Arc<App> {
@@ -120,10 +120,11 @@ async fn the_collector_stops_some_time_after_the_last_viewer_left() {
     tokio::time::sleep(LINGER / 2).await;
     assert!(runs());
     tokio::time::sleep(LINGER).await;
-    assert!(!runs(), "its data was discarded");
+    assert!(!runs(), "the collector has stopped");
     let mut stream = Stream::open(&app, Some(&first.id)).await;
     let again = stream.next().await.unwrap();
     assert_eq!(again.event, "snapshot");
+    assert!(again.data["history"].as_array().unwrap().len() > 100, "the history outlives a run");
     assert_ne!(again.id.split_once('-').unwrap().0, first.id.split_once('-').unwrap().0, "this is a new run");
 }
 
@@ -184,14 +185,14 @@ async fn lists_are_served_even_if_the_cluster_is_unreachable() {
 async fn the_first_list_has_the_lag_and_does_not_wait_for_a_tick() {
     // The test never yields, so the collector does not run and no time passes.
     let app = app();
-    let mut list = std::pin::pin!(app.live.query(|cluster| cluster.groups("", 0, 10)));
+    let mut list = std::pin::pin!(app.live.query(|cluster| cluster.traffic.groups("", 0, 10)));
     assert!(list.as_mut().now_or_never().is_none());
-    let at = |offset: i64| committed::Offsets::from([(TopicPartition::new("t", 0), offset)]);
-    app.live.update(|cluster| {
-        cluster.update_readers([("g".to_owned(), "Empty".to_owned())].into(), false);
-        cluster.update_offsets("g", at(40));
-        cluster.update_high_watermarks(at(100));
-        Vec::new()
+    let partition = TopicPartition::new("t", 0);
+    app.live.with_traffic(|traffic| {
+        traffic.update_readers([("g".to_owned(), "Empty".to_owned())].into(), false);
+        let commits = Commits { offsets: [(partition.clone(), 40)].into(), wall_ms: 0 };
+        traffic.update_offsets(Instant::now(), "g", commits);
+        traffic.update_extents(Instant::now(), [(partition, LogExtent::new(0, 100))].into());
     });
     app.live.mark_nodes_polled();
     app.live.mark_received(|received| received.groups = true);

@@ -67,6 +67,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
             adopt: Some(otlp::adopt),
             extensions: extensions(&gateway, ingest, &client, |_| false)?,
             node: None,
+            keeps_history: true,
         };
         tracing::info!(%address, bootstrap = %global.bootstrap, "serving HTTP");
         strandline_gateway::serve(gateway, listener, client, host, stopped(signals))

@@ -140,6 +140,7 @@ async fn with_gateway(
         adopt: Some(otlp::adopt),
         extensions: extensions(&gateway, ingest, &client, lacks_topic)?,
         node: Some(Arc::new(own_node)),
+        keeps_history: true,
     };
     let (served, last_answer) = tokio::sync::oneshot::channel();
     let serving = tokio::spawn(async move {

@@ -96,8 +96,11 @@ pub(super) async fn list(
     }
     let stable_ends = ends(&admin, Isolation::Committed, &partitions).await;
     let high_watermarks = ends(&admin, Isolation::Uncommitted, &partitions).await;
-    let readers =
-        app.live.query(|cluster| cluster.readers_of(&partitions, MAX_GROUPS)).await.unwrap_or_default();
+    let readers = app
+        .live
+        .query(|cluster| cluster.traffic.readers_of(&partitions, MAX_GROUPS))
+        .await
+        .unwrap_or_default();
     let now_ms = app.own_client.now_ms();
     let partition = |tp: &TopicPartition| TransactionPartition {
         topic: tp.topic.to_string(),

@@ -7,29 +7,18 @@
 //!
 //! Invariant: metadata never becomes older ([`NodeView::metadata_index`]).
 
-use super::committed::{Offsets, Reader, depths};
-use super::documents::{
-    Change, Cluster, GroupSummary, Node, PartitionRow, Point, Queue, Snapshot, Tick, TopicSummary, rounded,
-};
+use super::documents::{Change, Cluster, Node, PartitionRow, Snapshot, Tick, TopicSummary};
 use super::events::{Event, EventKind, of_topics};
 use super::health;
-use super::meters::Reading;
-use super::writes::Writes;
-use crate::extension::NextOffsets;
+use super::traffic::Traffic;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 use strandline_client::{
     Broker, Diagnosis, NodeView, PartitionDescription, TopicDescription, TopicPartition,
 };
 
-/// Number of events and of seconds kept for new viewers.
+/// Number of events kept for new viewers.
 const MAX_EVENTS: usize = 100;
-const MAX_POINTS: usize = 300;
-/// Length of the lists in a tick.
-const LISTED: usize = 10;
-/// Number of groups that may be fetched out of turn: half a round, so that the others still advance.
-const MAX_URGENT: usize = super::collector::GROUPS_PER_SECOND / 2;
 /// Number of consecutive timeouts after which a node counts as silent. One that refuses the connection is
 /// silent immediately.
 const MAX_TIMEOUTS: u32 = 2;
@@ -68,18 +57,8 @@ pub(crate) struct ClusterView {
     under_replicated: usize,
     leaderless: usize,
     version: u64,
-    ends: Offsets,
-    /// Records written since the last tick, and rate per second in the last tick, by topic.
-    events_in: BTreeMap<Arc<str>, u64>,
-    rates: BTreeMap<Arc<str>, f64>,
-    readers: BTreeMap<String, Reader>,
-    /// Groups that a list has shown before their offsets were fetched.
-    urgent: BTreeSet<String>,
-    left_out: bool,
-    meters: Option<Reading>,
-    pub(super) writes: Writes,
+    pub(crate) traffic: Traffic,
     tick: Option<Tick>,
-    history: VecDeque<Point>,
     events: VecDeque<Event>,
 }
 
@@ -93,6 +72,11 @@ pub(crate) struct PartitionFilter {
 }
 
 impl ClusterView {
+    /// A view that knows no metadata yet, and continues these figures.
+    pub(super) fn new(traffic: Traffic) -> ClusterView {
+        ClusterView { traffic, ..ClusterView::default() }
+    }
+
     /// Addresses of the known nodes.
     pub(super) fn addresses(&self) -> BTreeMap<u64, String> {
         let reachable = self.brokers.values().filter(|broker| !broker.grpc.is_empty());
@@ -183,17 +167,12 @@ impl ClusterView {
         let before = self.summary();
         let mut events = Vec::new();
         self.metadata(&view, &mut events);
+        self.traffic.update_topics(&view.topics);
         let topics: BTreeMap<_, _> =
             view.topics.into_iter().map(|topic| (topic.name.clone(), topic)).collect();
         if self.topics_index.is_some() {
             events.extend(of_topics(&self.topics, &topics));
         }
-        self.ends.retain(|tp, _| {
-            let old = self.topics.get(&tp.topic);
-            let new = topics.get(&tp.topic);
-            old.zip(new).is_some_and(|(old, new)| old.id == new.id)
-        });
-        self.rates.retain(|topic, _| topics.contains_key(topic));
         self.topics_index = Some(view.metadata_index);
         let changed = self.topics != topics || self.intended != intended;
         self.topics = topics;
@@ -258,111 +237,9 @@ impl ClusterView {
         Some(json(&Change { cluster, events: &new }))
     }
 
-    /// Applies high watermarks. Partitions that are missing keep theirs.
-    pub(super) fn update_high_watermarks(&mut self, ends: Offsets) {
-        for (partition, end) in ends {
-            if let Some(before) = self.ends.insert(partition.clone(), end) {
-                let grown = u64::try_from(end - before).unwrap_or(0);
-                *self.events_in.entry(partition.topic).or_default() += grown;
-            }
-        }
-    }
-
-    /// Sets the list of all readers with their state. `left_out` tells that there are more.
-    pub(super) fn update_readers(&mut self, states: BTreeMap<String, String>, left_out: bool) {
-        self.readers.retain(|name, _| states.contains_key(name));
-        for (name, state) in states {
-            self.readers.entry(name).or_default().state = state;
-        }
-        self.left_out = left_out;
-    }
-
-    /// Sets the committed offsets of a reader.
-    pub(super) fn update_offsets(&mut self, name: &str, offsets: Offsets) {
-        if let Some(reader) = self.readers.get_mut(name) {
-            let is_first = !reader.is_fetched;
-            reader.update(offsets);
-            if is_first {
-                reader.update_lag(&self.ends);
-            }
-        }
-    }
-
-    /// Marks the pending ones of these groups to be fetched next.
-    pub(super) fn mark_urgent(&mut self, shown: &[GroupSummary]) {
-        let room = MAX_URGENT - self.urgent.len();
-        self.urgent.extend(shown.iter().filter(|row| row.pending).take(room).map(|row| row.group.clone()));
-    }
-
-    pub(super) fn take_urgent(&mut self) -> BTreeSet<String> {
-        std::mem::take(&mut self.urgent)
-    }
-
-    /// Computes the lag of all readers between two ticks.
-    pub(super) fn update_lag(&mut self) {
-        for reader in self.readers.values_mut() {
-            reader.update_lag(&self.ends);
-        }
-    }
-
-    /// Converts offsets by topic id to offsets by topic name.
-    pub(super) fn by_topic_name(&self, next: &NextOffsets) -> Offsets {
-        let topic = |id: &[u8; 16]| self.topics.values().find(|topic| topic.id.0.as_bytes() == id);
-        let named = next.iter().filter_map(|((id, partition), offset)| {
-            Some((TopicPartition { topic: topic(id)?.name.clone(), partition: *partition }, *offset))
-        });
-        named.collect()
-    }
-
-    /// Ends a period of about a second and returns its message; `None` for the first call.
-    pub(super) fn tick(&mut self, now_ms: i64, elapsed: Duration, reading: Reading) -> Option<Vec<u8>> {
-        let before = self.meters.replace(reading.clone())?;
-        let seconds = elapsed.as_secs_f64().max(0.001);
-        let rate = |count: u64| rounded(count as f64 / seconds);
-        let events_in = std::mem::take(&mut self.events_in);
-        let events_out = self.readers.values_mut().map(|reader| reader.tick(&self.ends, seconds)).sum();
-        let depths = depths(&self.ends, &self.readers);
-        let mut deepest: Vec<_> = depths.iter().filter(|(_, (depth, _))| *depth > 0).collect();
-        deepest.sort_by_key(|(_, (depth, _))| std::cmp::Reverse(*depth));
-        let queue = |(tp, (depth, slowest)): &(&TopicPartition, &(i64, &str))| Queue {
-            topic: tp.topic.to_string(),
-            partition: tp.partition,
-            depth: *depth,
-            slowest: (*slowest).to_owned(),
-        };
-        let [kafka, grpc] = self.writes.take();
-        let point = Point {
-            t: now_ms,
-            events_in: rate(events_in.values().sum()),
-            events_out: rate(events_out),
-            requests: rate(reading.requests.saturating_sub(before.requests)),
-            errors: rate(reading.errors.saturating_sub(before.errors)),
-            refused: rate(reading.refused.saturating_sub(before.refused)),
-            http_in: rate(reading.http_in.saturating_sub(before.http_in)),
-            http_out: rate(reading.http_out.saturating_sub(before.http_out)),
-            writes: kafka.plus(&grpc).percentiles(),
-            kafka: kafka.percentiles(),
-            grpc: grpc.percentiles(),
-            produce: reading.produce.since(&before.produce).percentiles(),
-            ingest: reading.ingest.since(&before.ingest).percentiles(),
-            depth: depths.values().map(|(depth, _)| depth).sum(),
-            lag: self.readers.values().map(|reader| reader.lag).sum(),
-        };
-        let mut groups: Vec<_> = self.readers.iter().collect();
-        groups.sort_by_key(|(_, reader)| std::cmp::Reverse(reader.lag));
-        groups.truncate(LISTED);
-        let tick = Tick {
-            deepest: deepest.iter().take(LISTED).map(queue).collect(),
-            groups: groups.into_iter().map(|(name, reader)| reader.summary(name)).collect(),
-            group_count: self.readers.len(),
-            groups_pending: self.readers.values().filter(|reader| !reader.is_fetched).count(),
-            groups_left_out: self.left_out,
-            point,
-        };
-        self.rates = events_in.into_iter().map(|(topic, count)| (topic, rate(count))).collect();
-        self.history.push_back(tick.point.clone());
-        self.history.drain(..self.history.len().saturating_sub(MAX_POINTS));
-        Some(json(self.tick.insert(tick)))
+    /// Keeps the latest figures for new viewers, and returns their message.
+    pub(super) fn apply_tick(&mut self, tick: Tick) -> Vec<u8> {
+        json(self.tick.insert(tick))
     }
 
     /// The complete state, for new viewers.
@@ -371,7 +248,7 @@ impl ClusterView {
             cluster: self.summary(),
             events: &self.events,
             tick: self.tick.as_ref(),
-            history: &self.history,
+            history: self.traffic.history(),
         })
     }
 
@@ -445,39 +322,16 @@ impl ClusterView {
         whole.count() < intended_replicas(&self.intended, topic, partition)
     }
 
-    /// Up to `most` readers with a committed offset in each of these partitions.
-    pub(crate) fn readers_of(
-        &self,
-        partitions: &BTreeSet<TopicPartition>,
-        most: usize,
-    ) -> BTreeMap<TopicPartition, Vec<String>> {
-        let mut found: BTreeMap<TopicPartition, Vec<String>> = BTreeMap::new();
-        for (name, reader) in &self.readers {
-            for tp in reader.offsets.keys().filter(|tp| partitions.contains(*tp)) {
-                let names = found.entry(tp.clone()).or_default();
-                if names.len() < most {
-                    names.push(name.clone());
-                }
-            }
-        }
-        found
-    }
-
-    /// One page of the readers whose name contains `search`, ordered by name, and their total number.
-    pub(crate) fn groups(&self, search: &str, page: usize, size: usize) -> (Vec<GroupSummary>, usize) {
-        let found = || self.readers.iter().filter(|(name, _)| name.contains(search));
-        let shown = found().skip(page.saturating_mul(size)).take(size);
-        (shown.map(|(name, reader)| reader.summary(name)).collect(), found().count())
-    }
-
     /// One page of the topics whose name contains `search`, ordered by name, and their total number.
     pub(crate) fn topics(&self, search: &str, page: usize, size: usize) -> (Vec<TopicSummary>, usize) {
-        let depths = depths(&self.ends, &self.readers);
+        let depths = self.traffic.depths();
+        let extents = self.traffic.extents();
         let found = || self.topics.values().filter(|topic| topic.name.contains(search));
         let summary = |topic: &TopicDescription| {
             let partition = |p: i32| TopicPartition { topic: topic.name.clone(), partition: p };
             let numbers = || (0..).take(topic.partitions.len()).map(partition);
             let depth = numbers().filter_map(|tp| Some(depths.get(&tp)?.0));
+            let rates = self.traffic.rates(&topic.name);
             TopicSummary {
                 name: topic.name.to_string(),
                 partitions: topic.partitions.len(),
@@ -487,8 +341,13 @@ impl ClusterView {
                     .map_or(0, |p| intended_replicas(&self.intended, topic, p)),
                 under_replicated: topic.partitions.iter().filter(|p| self.lacks_replicas(topic, p)).count(),
                 leaderless: topic.partitions.iter().filter(|p| p.leader.is_none()).count(),
-                end: numbers().filter_map(|tp| self.ends.get(&tp)).sum(),
-                rate: self.rates.get(&topic.name).copied().unwrap_or(0.0),
+                end: numbers().filter_map(|tp| Some(extents.get(&tp)?.end)).sum(),
+                records: numbers().map(|tp| extents.get(&tp).map(|extent| extent.records())).sum(),
+                bytes: numbers().map(|tp| extents.get(&tp).and_then(|extent| extent.size_bytes)).sum(),
+                disk_bytes: self.traffic.disk_bytes(&topic.name),
+                rate: rates.rate,
+                bytes_in: rates.bytes_in,
+                bytes_out: rates.bytes_out,
                 depth: depth.reduce(|all, one| all + one),
             }
         };
@@ -503,7 +362,8 @@ impl ClusterView {
         page: usize,
         size: usize,
     ) -> (Vec<PartitionRow>, usize) {
-        let depths = depths(&self.ends, &self.readers);
+        let depths = self.traffic.depths();
+        let extents = self.traffic.extents();
         let topics =
             self.topics.values().filter(|t| filter.topic.as_deref().is_none_or(|name| name == &*t.name));
         let all = topics.flat_map(|t| t.partitions.iter().map(move |p| (t, p)));
@@ -525,7 +385,7 @@ impl ClusterView {
                 leader_epoch: p.leader_epoch,
                 replicas: p.replicas.clone(),
                 isr: p.isr.clone(),
-                high_watermark: self.ends.get(&tp).copied(),
+                high_watermark: extents.get(&tp).map(|extent| extent.end),
                 depth: depth.map(|(depth, _)| *depth),
                 slowest: depth.map(|(_, name)| (*name).to_owned()),
             }

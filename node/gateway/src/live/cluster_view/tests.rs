@@ -1,9 +1,9 @@
 use super::*;
-use crate::live::committed::PollSchedule;
+use crate::live::meters::Reading;
+use crate::live::traffic::MAX_POINTS;
 use serde_json::Value;
-use strandline_client::{PartitionDescription, TopicId};
-
-const SECOND: Duration = Duration::from_secs(1);
+use strandline_client::{LogExtent, PartitionDescription, TopicId};
+use tokio::time::Instant;
 
 fn broker(id: u64) -> Broker {
     Broker {
@@ -180,99 +180,30 @@ fn the_failure_of_a_node_with_a_thousand_partitions_is_a_small_message() {
 }
 
 #[test]
-fn a_tick_contains_rates_queues_and_lag() {
-    let mut cluster = started(3);
-    cluster
-        .update_readers([("slow".into(), "Stable".into()), ("fast".into(), "Stable".into())].into(), false);
-    cluster.update_high_watermarks([(tp(0), 100), (tp(1), 50)].into());
-    cluster.update_offsets("slow", [(tp(0), 10), (tp(1), 50)].into());
-    cluster.update_offsets("fast", [(tp(0), 90)].into());
-    assert_eq!(
-        cluster.tick(1_000, Duration::ZERO, Reading::default()),
-        None,
-        "no tick without an earlier reading"
-    );
-
-    cluster.update_high_watermarks([(tp(0), 300), (tp(2), 1_000)].into());
-    cluster.update_offsets("slow", [(tp(0), 30), (tp(1), 50)].into());
-    cluster.update_offsets("fast", [(tp(0), 290)].into());
-    let reading = Reading { requests: 10, refused: 4, http_in: 6, ..Reading::default() };
-    let tick = value(cluster.tick(3_000, 2 * SECOND, reading));
-    assert_eq!(tick["in"], 100.0, "200 in two seconds; partition 2 was not known before: {tick}");
-    assert_eq!(tick["out"], 110.0);
-    assert_eq!(
-        (&tick["requests"], &tick["refused"], &tick["httpIn"]),
-        (&5.0.into(), &2.0.into(), &3.0.into())
-    );
-    assert_eq!((&tick["depth"], &tick["lag"]), (&270.into(), &280.into()), "the slowest reader counts");
-    assert_eq!(
-        tick["deepest"][0],
-        serde_json::json!({"topic":"t","partition":0,"depth":270,"slowest":"slow"})
-    );
-    assert_eq!(tick["groups"][0]["group"], "slow");
-    let (topics, _) = cluster.topics("", 0, 10);
-    assert_eq!((topics[0].end, topics[0].rate, topics[0].depth), (1_350, 100.0, Some(270)));
-
-    // A commit of a smaller offset does not count as negative work, and a reader that is gone has no lag.
-    cluster.update_offsets("slow", [(tp(0), 0)].into());
-    cluster.update_readers([("slow".into(), "Empty".into())].into(), false);
-    let tick = value(cluster.tick(4_000, SECOND, Reading::default()));
-    assert_eq!((&tick["out"], &tick["lag"], &tick["groupCount"]), (&0.0.into(), &300.into(), &1.into()));
-}
-
-#[test]
-fn a_group_is_pending_until_its_offsets_arrive_and_then_has_its_lag_at_once() {
-    let mut cluster = started(1);
-    cluster.update_high_watermarks([(tp(0), 100)].into());
-    cluster.update_readers(["a", "b", "c"].map(|name| (name.to_owned(), "Empty".to_owned())).into(), false);
-    cluster.update_offsets("a", [(tp(0), 40)].into());
-    cluster.update_offsets("b", Offsets::new());
-    let rows: Vec<_> = cluster.groups("", 0, 3).0.iter().map(|row| (row.pending, row.lag)).collect();
-    assert_eq!(rows, [(false, 60), (false, 0), (true, 0)]);
-    cluster.tick(0, SECOND, Reading::default());
-    assert_eq!(value(cluster.tick(1_000, SECOND, Reading::default()))["groupsPending"], 1);
-}
-
-#[test]
-fn pending_groups_that_were_shown_are_fetched_first() {
-    let mut cluster = started(1);
-    let states: BTreeMap<_, _> = (0..1000).map(|n| (format!("g{n:03}"), "Empty".to_owned())).collect();
-    cluster.update_readers(states.clone(), false);
-    cluster.update_offsets("g998", Offsets::new());
-    let (groups, _) = cluster.groups("", 0, 1000);
-    cluster.mark_urgent(&groups[997..]);
-    assert_eq!(PollSchedule::default().next(&states, &cluster.take_urgent(), 3), ["g997", "g999", "g000"]);
-    cluster.mark_urgent(&groups);
-    cluster.mark_urgent(&groups[500..]);
-    assert_eq!(cluster.take_urgent().len(), MAX_URGENT);
-}
-
-#[test]
 fn history_and_events_are_bounded() {
     let mut cluster = started(1);
     for second in 0..2_000 {
-        cluster.tick(second * 1000, SECOND, Reading::default());
+        cluster.traffic.tick(Instant::now(), second * 1000, Reading::default());
         let mut answers = all(1);
         if second % 2 == 0 {
             answers.insert(2, refused());
         }
         cluster.apply_node_views(second * 1000, answers, Vec::new());
     }
-    assert_eq!((cluster.history.len(), cluster.events.len()), (MAX_POINTS, MAX_EVENTS));
+    assert_eq!((cluster.traffic.history().len(), cluster.events.len()), (MAX_POINTS, MAX_EVENTS));
     assert!(cluster.snapshot().len() < 64 << 10, "{} bytes", cluster.snapshot().len());
 }
 
 #[test]
 fn a_recreated_topic_starts_with_new_figures() {
     let mut cluster = started(1);
-    cluster.update_high_watermarks([(tp(0), 100)].into());
+    cluster.traffic.update_extents(Instant::now(), [(tp(0), LogExtent::new(0, 100))].into());
+    assert_eq!(cluster.topics("", 0, 1).0[0].end, 100);
     let mut again = topic("t", 1);
     again.id = TopicId(uuid(7));
     let change = value(cluster.apply_topics(5, at(2, vec![again]), BTreeMap::new()));
     assert_eq!(kinds(&change), ["topic \"replaced\""]);
-    cluster.update_high_watermarks([(tp(0), 3)].into());
-    cluster.tick(0, SECOND, Reading::default());
-    assert_eq!(value(cluster.tick(1_000, SECOND, Reading::default()))["in"], 0.0);
+    assert_eq!(cluster.topics("", 0, 1).0[0].end, 0);
 }
 
 fn uuid(byte: u8) -> uuid::Uuid {

@@ -202,7 +202,9 @@ async fn the_right_of_a_tenant_opens_no_shared_topic_and_no_figures() {
         http("GET", &format!("/consume?topic={topic}"), "").expect(403);
         http("POST", &format!("/produce?topic={topic}"), r#"{"value":1}"#).expect(403);
     }
-    for part in ["", "/topics", "/partitions", "/groups", "/figures"] {
+    for part in
+        ["", "/topics", "/partitions", "/groups", "/figures", "/topics/t/history", "/groups/g/history"]
+    {
         http("GET", &format!("/v1/cluster{part}"), "").expect(403);
     }
     for path in

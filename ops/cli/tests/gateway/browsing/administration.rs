@@ -39,6 +39,19 @@ fn lists_are_sorted_before_they_are_cut_into_pages() {
     assert_eq!(names("topics", "name", "sort=partitions&size=2"), json!(["s-c", "s-a"]));
     assert_eq!(names("topics", "name", "sort=end&descending=true&size=2&page=1"), json!(["s-b"]));
     site.get("/v1/cluster/topics?sort=colour").expect(400);
+    assert_eq!(names("topics", "name", "sort=diskBytes&size=1"), json!(["s-b"]));
+    assert_eq!(names("topics", "name", "sort=records&exclude=s-a,other."), json!(["s-b", "s-c"]));
+
+    site.send("DELETE", "/v1/topics/s-c/records", &json!({})).expect(200);
+    wait_for("the purge to end the lag", || {
+        let history = site.get("/v1/cluster/groups/s-c/history").expect(200);
+        history["points"].as_array().and_then(|points| points.last()).is_some_and(|point| point["lag"] == 0)
+    });
+    assert_eq!(names("groups", "missed", ""), json!([0, 0, 9]));
+    wait_for("the traffic in bytes", || {
+        site.write("s-a", [json!({ "value": 1 })]);
+        names("topics", "bytesIn", "")[0].as_f64() > Some(0.0)
+    });
 }
 
 #[test]
