@@ -103,6 +103,15 @@ impl ClusterTime {
     }
 }
 
+/// A recent jump of the whole cluster's time, which may have been a mistake.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ClockJump {
+    /// The cluster's time right after the jump.
+    pub to_ms: i64,
+    /// The present time if the clocks had not jumped. `None` if the earlier time was in doubt too.
+    pub without_ms: Option<i64>,
+}
+
 /// A node's wall clock, compared with the cluster's.
 #[derive(Debug, Default)]
 pub struct NodeClock {
@@ -115,6 +124,12 @@ pub struct NodeClock {
     settled_ms: u64,
     /// Whether the only reason for that pause is a start long after the newest append.
     was_long_away: bool,
+    /// The cluster's time right after its last jump.
+    jumped_to_ms: Option<i64>,
+    /// The last time that was not in doubt. Its monotonic time includes `slept_ms`.
+    last_known: Option<ClusterTime>,
+    /// Total time for which the machine was suspended, while its monotonic clock stood still.
+    slept_ms: u64,
     /// Start of the present problem, and whether it has been reported.
     problem: Option<(u64, bool)>,
 }
@@ -129,6 +144,11 @@ impl NodeClock {
         NodeClock { past_ms, ..NodeClock::default() }
     }
 
+    /// Notes the total time for which the machine has been suspended. Call it before each [`NodeClock::update`].
+    pub fn set_slept(&mut self, total_ms: u64) {
+        self.slept_ms = total_ms;
+    }
+
     /// Handles the cluster time in the controller's reply to a heartbeat. `now_ms` is monotonic. Returns what
     /// the operator should be told, if anything.
     pub fn update(&mut self, cluster_ms: Option<i64>, wall_ms: i64, now_ms: u64) -> Option<ClockNotice> {
@@ -139,6 +159,7 @@ impl NodeClock {
             && differ(time_ms, expected_ms)
         {
             (self.settled_ms, self.was_long_away) = (now_ms + SETTLE_MS, false);
+            self.jumped_to_ms = Some(time_ms);
             return Some(ClockNotice::Jumped { by_ms: time_ms.saturating_sub(expected_ms) });
         }
         if let (None, Some(past_ms)) = (before, self.past_ms) {
@@ -151,6 +172,10 @@ impl NodeClock {
             if since_ms > LONG_AWAY_MS {
                 (self.settled_ms, self.was_long_away) = (now_ms + START_SETTLE_MS, true);
             }
+        }
+        // The first reply after a sleep may still have the old time, from which this node's clock then differs.
+        if now_ms >= self.settled_ms && !differ(wall_ms, time_ms) {
+            self.last_known = Some(ClusterTime { time_ms, at_ms: now_ms + self.slept_ms });
         }
         let off =
             differ(wall_ms, time_ms).then(|| ClockNotice::Off { by_ms: wall_ms.saturating_sub(time_ms) });
@@ -194,11 +219,23 @@ impl NodeClock {
     }
 
     /// The time by which queues deliver: like [`NodeClock::known_ms`], but without the pause after a start if
-    /// it is soon after `proven_ms`, an earlier result of [`NodeClock::proven_ms`] on any node.
+    /// it is soon after `proven_ms`, an earlier result of [`NodeClock::proven_ms`] on any node. There is no
+    /// pause either after a jump that the machine's sleep explains, or that was undone.
     pub fn delivery_ms(&self, proven_ms: i64, wall_ms: i64, now_ms: u64) -> Option<i64> {
         let time_ms = self.time_ms(wall_ms, now_ms);
+        let without_jump_ms = self.recent_jump(now_ms).and_then(|jump| jump.without_ms);
+        if without_jump_ms.is_some_and(|expected_ms| !differ(time_ms, expected_ms)) {
+            return Some(time_ms);
+        }
         let fits = (-TOLERANCE_MS..=LONG_AWAY_MS).contains(&time_ms.saturating_sub(proven_ms));
         self.known_ms(wall_ms, now_ms).or((self.was_long_away && fits).then_some(time_ms))
+    }
+
+    /// Returns the last jump of the cluster's time, as long as an operator may still correct it.
+    pub fn recent_jump(&self, now_ms: u64) -> Option<ClockJump> {
+        let to_ms = self.jumped_to_ms.filter(|_| now_ms < self.settled_ms)?;
+        let without_ms = self.last_known.map(|known| known.now(now_ms + self.slept_ms));
+        Some(ClockJump { to_ms, without_ms })
     }
 
     /// The known time, once the clocks have had time to be set. A node without records believes any time at
@@ -349,5 +386,33 @@ mod tests {
         let later = SETTLE_MS as i64;
         assert_eq!(clock.update(Some(jumped + later), jumped + later, SETTLE_MS), None);
         assert_eq!(clock.trusted_ms(jumped + later, SETTLE_MS), Some(jumped + later));
+    }
+
+    #[test]
+    fn deliveries_go_on_after_each_sleep_of_the_machine() {
+        let mut clock = NodeClock::default();
+        clock.update(Some(NOW), NOW, 0);
+        for days in 1..=2 {
+            let awake_ms = NOW + days * DAY;
+            clock.set_slept((days * DAY) as u64);
+            // The controller has not heard the new time from a majority yet.
+            clock.update(Some(awake_ms - DAY), awake_ms, 0);
+            clock.update(Some(awake_ms), awake_ms, 0);
+            assert_eq!(clock.delivery_ms(0, awake_ms, 0), Some(awake_ms));
+            assert_eq!(clock.trusted_ms(awake_ms, 0), None, "deletion still waits");
+        }
+    }
+
+    #[test]
+    fn a_jump_without_a_sleep_is_in_doubt_until_it_is_undone() {
+        let mut clock = NodeClock::default();
+        clock.set_slept(DAY as u64);
+        clock.update(Some(NOW), NOW, 0);
+        clock.update(Some(NOW + DAY), NOW + DAY, 0);
+        assert_eq!(clock.delivery_ms(NOW, NOW + DAY, 0), None, "the sleep was earlier");
+        assert_eq!(clock.recent_jump(5), Some(ClockJump { to_ms: NOW + DAY, without_ms: Some(NOW + 5) }));
+        assert_eq!(clock.recent_jump(SETTLE_MS), None);
+        clock.update(Some(NOW + 9), NOW + 9, 9);
+        assert_eq!(clock.delivery_ms(NOW, NOW + 9, 9), Some(NOW + 9));
     }
 }

@@ -2,6 +2,7 @@
 
 use proptest::prelude::*;
 use std::collections::BTreeSet;
+use strandline_core::clock::ClockJump;
 use strandline_core::share::{Lock, Now, Outcome, Receipt, RecordFacts, Rules, SharePartition, Stale};
 use strandline_metadata::share::{Due, SharePosition, ShareProgress, ShareSave};
 use strandline_record::{LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
@@ -38,7 +39,13 @@ impl Leader {
     fn new(rules: Rules, log: Vec<RecordFacts>) -> Self {
         let agreed = ShareProgress::new(&SharePosition::at(Offset(0)), 1, 0);
         let core = SharePartition::new(rules, 1, agreed.cursor, &mut agreed.open(), Offset(0));
-        Leader { core, agreed, log, now: Now { monotonic_ms: 0, wall_ms: 0, is_confirmed: true }, serial: 0 }
+        Leader {
+            core,
+            agreed,
+            log,
+            now: Now { monotonic_ms: 0, wall_ms: 0, is_confirmed: true, jump: None },
+            serial: 0,
+        }
     }
 
     fn end(&self) -> Offset {
@@ -55,7 +62,33 @@ impl Leader {
     fn pass(&mut self, ms: u64) {
         self.now.monotonic_ms += ms;
         self.now.wall_ms += ms as i64;
+        if let Some(ClockJump { without_ms: Some(without_ms), .. }) = &mut self.now.jump {
+            *without_ms += ms as i64;
+        }
         self.core.tick(self.now);
+    }
+
+    /// Sets all clocks forward, or back if negative.
+    fn jump(&mut self, by_ms: i64) {
+        let without_ms = self.now.jump.map_or(Some(self.now.wall_ms), |jump| jump.without_ms);
+        self.now.wall_ms += by_ms;
+        self.now.is_confirmed = false;
+        self.now.jump = Some(ClockJump { to_ms: self.now.wall_ms, without_ms });
+    }
+
+    fn send_delayed(&mut self, delay_ms: i64) {
+        let timestamp_ms = self.now.wall_ms;
+        self.log.push(RecordFacts { key: None, timestamp_ms, deliver_at_ms: Some(timestamp_ms + delay_ms) });
+    }
+
+    /// Accepts the available records, and returns their offsets.
+    fn work(&mut self) -> Vec<i64> {
+        let receipts = self.fetch(9);
+        for receipt in &receipts {
+            self.answer(*receipt, Outcome::Accept).unwrap();
+        }
+        self.save();
+        offsets(&receipts)
     }
 
     fn save(&mut self) {
@@ -85,6 +118,9 @@ impl Leader {
             core.scanned(all.iter().copied().take(2).collect(), all.len() as u64, lowest);
         }
         core.admit(&mut records(), end, most);
+        for (offset, facts) in records().filter(|(_, facts)| self.now.may_follow_jump(*facts)) {
+            core.note_after_jump(offset, facts);
+        }
         core.admit_due(most, self.now);
         while let Some(offset) = core.unread() {
             core.read(offset, self.log[offset.0 as usize]);
@@ -154,6 +190,54 @@ fn a_clock_that_is_not_confirmed_dates_no_backoff() {
     assert_eq!(leader.fetch(1), []);
     leader.pass(101);
     assert_eq!(offsets(&leader.fetch(1)), [0]);
+}
+
+#[test]
+fn across_a_jump_of_all_clocks_each_delay_counts_from_the_sending() {
+    let mut leader = Leader::new(RULES, Vec::new());
+    leader.send_delayed(5_000);
+    leader.jump(600_000);
+    leader.send_delayed(1_000);
+    leader.pass(999);
+    assert_eq!(leader.fetch(9), []);
+    leader.pass(1);
+    assert_eq!(leader.work(), [1]);
+    leader.fail_over();
+    leader.pass(3_999);
+    assert_eq!(leader.fetch(9), []);
+    leader.pass(1);
+    assert_eq!(leader.work(), [0]);
+    leader.pass(600_000);
+    assert_eq!(leader.fetch(9), [], "the cursor does not admit the newer record again");
+    leader.save();
+    assert_eq!(leader.agreed.open().count(), 0);
+}
+
+#[test]
+fn a_further_jump_shortens_neither_a_delay_nor_a_backoff() {
+    let mut leader = Leader::new(RULES, keyed(&[1]));
+    leader.jump(600_000);
+    leader.send_delayed(1_000);
+    let receipt = leader.fetch(9)[0];
+    leader.answer(receipt, Outcome::Release { delay_ms: Some(100) }).unwrap();
+    leader.save();
+    leader.jump(600_000);
+    assert_eq!(leader.fetch(9), []);
+    leader.pass(101);
+    assert_eq!(leader.work(), [0]);
+}
+
+#[test]
+fn delays_go_on_after_the_clocks_were_set_back() {
+    let mut leader = Leader::new(RULES, Vec::new());
+    leader.pass(900_000);
+    leader.send_delayed(0);
+    assert_eq!(leader.work(), [0]);
+    leader.jump(-600_000);
+    leader.send_delayed(1_000);
+    assert_eq!(leader.fetch(9), []);
+    leader.pass(1_000);
+    assert_eq!(leader.work(), [1]);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::Env;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::clock::{ClockNotice, NodeClock};
+use strandline_core::clock::{ClockJump, ClockNotice, NodeClock};
 use strandline_core::pauses::Pauses;
 use strandline_storage::Store;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
@@ -59,6 +59,11 @@ impl Clock {
         self.state.lock().delivery_ms(proven_ms, self.env.wall_clock_ms(), self.now_ms())
     }
 
+    /// See [`NodeClock::recent_jump`].
+    pub fn recent_jump(&self) -> Option<ClockJump> {
+        self.state.lock().recent_jump(self.now_ms())
+    }
+
     /// See [`NodeClock::proven_ms`].
     pub fn proven_ms(&self) -> Option<i64> {
         self.state.lock().proven_ms(self.env.wall_clock_ms(), self.now_ms())
@@ -85,11 +90,13 @@ impl Clock {
     /// Compares the wall clock with the cluster's time, as received from the controller (`None`: there is
     /// none), and tells the store if the time is unknown or has jumped.
     pub fn compare(&self, cluster_ms: Option<i64>, store: &Store) -> Option<ClockNotice> {
+        let slept_ms = self.env.slept_ms();
         let wall_ms = self.env.wall_clock_ms();
         let now_ms = self.now_ms();
         let (was_known, notice) = {
             let mut clock = self.state.lock();
             let was_known = clock.known_ms(wall_ms, now_ms).is_some();
+            clock.set_slept(slept_ms);
             let notice = clock.update(cluster_ms, wall_ms, now_ms);
             if clock.known_ms(wall_ms, now_ms).is_none() {
                 // Under the lock, so that no append is dated with the time to which the clocks have jumped.

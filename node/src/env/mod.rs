@@ -59,6 +59,10 @@ pub trait Env: Send + Sync + Debug + 'static {
     fn reset_at_close(&self, _remote: Arc<str>) {}
     /// Milliseconds since 1970. May jump: it only stamps things and never decides about safety.
     fn wall_clock_ms(&self) -> i64;
+    /// Total time for which the machine has been suspended, in milliseconds; 0 if unknown.
+    fn slept_ms(&self) -> u64 {
+        0
+    }
     /// Name of the machine, for messages; empty if unknown.
     fn host(&self) -> String {
         String::new()
@@ -217,6 +221,16 @@ impl Env for RealEnv {
         since.as_millis() as i64
     }
 
+    #[cfg(target_os = "linux")]
+    fn slept_ms(&self) -> u64 {
+        system_clock_ms(libc::CLOCK_BOOTTIME).saturating_sub(system_clock_ms(libc::CLOCK_MONOTONIC))
+    }
+
+    #[cfg(target_os = "macos")]
+    fn slept_ms(&self) -> u64 {
+        system_clock_ms(libc::CLOCK_MONOTONIC_RAW).saturating_sub(system_clock_ms(libc::CLOCK_UPTIME_RAW))
+    }
+
     fn reset_at_close(&self, remote: Arc<str>) {
         resets::order(remote);
     }
@@ -276,6 +290,15 @@ impl Env for RealEnv {
     fn die(&self, what: &str, error: &io::Error) {
         end_process(what, error)
     }
+}
+
+/// Reads a clock of the operating system. Returns 0 if the system lacks it.
+#[cfg(any(target_os = "linux", target_os = "macos"))]
+fn system_clock_ms(clock: libc::clockid_t) -> u64 {
+    let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
+    // SAFETY: the call only writes to `time`.
+    unsafe { libc::clock_gettime(clock, &raw mut time) };
+    time.tv_sec as u64 * 1000 + time.tv_nsec as u64 / 1_000_000
 }
 
 #[allow(clippy::disallowed_methods, reason = "this is the real seam")]

@@ -87,7 +87,9 @@ impl Common {
         let clock = &self.context.clock;
         let known_ms = clock.delivery_ms(self.proven_ms.load(Ordering::Relaxed));
         let wall_ms = known_ms.unwrap_or_else(|| clock.wall_ms());
-        Now { monotonic_ms: clock.now_ms(), wall_ms, is_confirmed: known_ms.is_some() }
+        let is_confirmed = known_ms.is_some();
+        let jump = if is_confirmed { None } else { clock.recent_jump() };
+        Now { monotonic_ms: clock.now_ms(), wall_ms, is_confirmed, jump }
     }
 
     /// Whether the cluster has reached [`LASTING_QUEUES_SINCE`].

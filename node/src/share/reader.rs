@@ -137,9 +137,21 @@ impl<'a> Reader<'a> {
         let ahead =
             most.saturating_mul(RECORD_BYTES).max(self.read_bytes).clamp(READ_BYTES.start, READ_BYTES.end);
         let batch = self.batch(next, ahead, self.needs_content).await?;
-        let mut records = batch.records(next).map(|record| (record.offset, self.facts(&record)));
+        let records = batch.records(next).map(|record| (record.offset, self.facts(&record)));
         let end = queue.change(|core, now| {
-            core.admit(&mut records, batch.header.next_offset().min(self.visible.end), most);
+            let mut after_jump = Vec::new();
+            core.admit(
+                &mut records.inspect(|&(offset, facts)| {
+                    if now.may_follow_jump(facts) && queue.common.is_lasting() {
+                        after_jump.push((offset, facts));
+                    }
+                }),
+                batch.header.next_offset().min(self.visible.end),
+                most,
+            );
+            for (offset, facts) in after_jump {
+                core.note_after_jump(offset, facts);
+            }
             core.tick(now);
             core.next_offset()
         });

@@ -1,13 +1,13 @@
 //! A [work queue](crate::workload::queues) replaces the usual clients, and I43 to I48 judge. After the faults
 //! its groups must finish all jobs, and a single waiting worker must get new ones promptly. In some runs,
-//! jobs first wait without any worker for longer than committed offsets are kept.
+//! jobs first wait without any worker for longer than committed offsets are kept. Some runs end with a jump of all
+//! clocks.
 //!
 //! Beside a link, [`crate::linked`] runs the queue instead.
 
 use super::Condition;
 use super::common::{before_faults, draw_ms};
 use super::shell::{SETTLING, Shell, calmly, read_logs, run_calm, settle};
-use crate::clock::WallClock;
 use crate::harness::Harness;
 use crate::history::queues::{Job, Protocol};
 use crate::invariants::Violation;
@@ -32,6 +32,7 @@ const WORKERS: [(&str, Protocol); 4] = [
     ("worker-kafka", Protocol::Kafka),
     ("worker-http", Protocol::Http),
 ];
+const JUDGE: &str = "queue-judge";
 const LAST_WORKER: &str = "worker-last";
 pub(crate) const WAIT: Duration = Duration::from_secs(2);
 /// So long that a new request does not make up for a missing wake-up.
@@ -44,6 +45,10 @@ const LAST_DELAY: Duration = Duration::from_millis(500);
 pub(crate) const DRAIN: Duration = Duration::from_secs(30);
 /// The share of runs with an idle time.
 const IDLE_SHARE: f64 = 0.33;
+/// The share of runs with a jump of all clocks, among those with delays and right clocks.
+const JUMP_SHARE: f64 = 0.5;
+/// Longer than the rest of a run, and shorter than that jump.
+const LONG_DELAY: Duration = Duration::from_secs(500);
 /// Longer than the session of a member and the shortest retention of offsets together.
 const IDLE: Duration = Duration::from_secs(75);
 pub(crate) const SHORT_SESSION_MS: &str = "6000";
@@ -150,19 +155,42 @@ fn check(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     WORKERS.iter().for_each(|(name, _)| harness.world.crash_client(name));
     harness.world.crash_client(GATEWAY);
     harness.world.restart_client(GATEWAY);
-    let shell = Shell::open(harness, "queue-judge");
+    let shell = Shell::open(harness, JUDGE);
     if has_idle_time(seed) {
         idle(harness, &shell, &workers.plan)?;
     }
     let (_, protocol) = WORKERS.choose(&mut seed.fork("last").rng()).expect("there are workers");
     harness.world.add_client(LAST_WORKER, Workers { wait: LAST_WAIT, ..workers.clone() }.program(*protocol));
     harness.run_for(Duration::from_secs(1))?;
-    deliver_promptly(harness, &shell, &oracle, workers.plan.has_delays && oracle.clock_error().is_zero())?;
+    let delays = workers.plan.has_delays && oracle.clock_error().is_zero();
+    deliver_promptly(harness, &shell, &oracle, delays)?;
     drain(harness, &workers.plan, &oracle)?;
 
-    harness.world.crash_client(LAST_WORKER);
     oracle.check_logs(&read_logs(harness, &shell)?).map_err(Failure::Safety)?;
+    let mut rng = seed.fork("jump").rng();
+    if delays && rng.random_bool(JUMP_SHARE) {
+        jump_all_clocks(harness, &shell, &oracle, rng.random_range(600_000..3_000_000))?;
+    }
+    harness.world.crash_client(LAST_WORKER);
     settle(harness)
+}
+
+/// Sets the clocks of the nodes and the producer forward, as in a virtual machine whose host has slept. New jobs must
+/// come after their delay. An older one must wait, because the nodes cannot tell the jump from a mistake.
+fn jump_all_clocks(
+    harness: &mut Harness<'_>,
+    shell: &Shell,
+    oracle: &QueueOracle,
+    by_ms: i64,
+) -> Result<(), Failure> {
+    send_jobs(harness, shell, Some(LONG_DELAY))?;
+    let now_us = harness.world.now_us();
+    for id in harness.world.node_ids() {
+        harness.jump_clock(id, by_ms);
+    }
+    harness.world.client(JUDGE).clock().jump(now_us, by_ms);
+    oracle.all_clocks_jumped(now_us, by_ms);
+    deliver_promptly(harness, shell, oracle, true)
 }
 
 /// Leaves a job in each partition, and lets [`IDLE`] pass.
@@ -227,7 +255,7 @@ fn deliver_promptly(
 fn send_jobs(harness: &mut Harness<'_>, shell: &Shell, delay: Option<Duration>) -> Result<Vec<Job>, Failure> {
     let recorder = harness.world.recorder().clone();
     calmly(harness, "jobs cannot be sent", |harness| {
-        let now_ms = WallClock::default().read_ms(recorder.now_us());
+        let now_ms = harness.world.client(JUDGE).clock().read_ms(recorder.now_us());
         let mut due_ms = delay.map(|delay| now_ms + delay.as_millis() as i64);
         let jobs = Vec::from_iter(partitions().map(|tp| Job {
             attempt: recorder.new_attempt(),
@@ -236,7 +264,7 @@ fn send_jobs(harness: &mut Harness<'_>, shell: &Shell, delay: Option<Duration>) 
             deliver_at_ms: due_ms.take(),
             transaction: None,
         }));
-        let journal = Journal::new(&recorder, "queue-judge");
+        let journal = Journal::new(&recorder, JUDGE);
         run_calm(harness, shell, async move |client| {
             producer::send(client, journal, jobs.clone()).await.map(|()| jobs)
         })

@@ -11,6 +11,7 @@ use super::{Check, named};
 use crate::clock::{EPOCH_MS, WallClock};
 use crate::observe::ImageView;
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 named!("I48-timely-jobs");
@@ -20,7 +21,7 @@ const OPEN_MAX: i64 = 10_000;
 /// A clock that is further ahead differs by more than a minute from all others, despite their drift.
 const BELIEVED_MS: i64 = 70_000;
 
-/// The wall clocks of the nodes, of which at most one jumps.
+/// The wall clocks of the nodes, of which at most one jumps, or all together.
 #[derive(Debug)]
 pub struct Clocks {
     clocks: Vec<WallClock>,
@@ -28,11 +29,23 @@ pub struct Clocks {
     ahead_ms: i64,
     /// The largest error so far.
     pub error_ms: u64,
+    /// The times that a jump of all clocks has skipped.
+    skipped_ms: Range<i64>,
 }
 
 impl Clocks {
     pub fn new(clocks: Vec<WallClock>) -> Clocks {
-        Clocks { clocks, ahead_ms: 0, error_ms: 0 }
+        Clocks { clocks, ahead_ms: 0, error_ms: 0, skipped_ms: 0..0 }
+    }
+
+    pub fn all_jumped(&mut self, now_us: u64, by_ms: i64) {
+        self.skipped_ms = true_ms(now_us)..true_ms(now_us) + by_ms;
+    }
+
+    /// Converts the time of a job, which its producer may have computed after the jump, into true time.
+    fn without_jump(&self, due_ms: i64) -> i64 {
+        let Range { start, end } = self.skipped_ms;
+        if due_ms >= end { due_ms - (end - start) } else { due_ms }
     }
 
     pub fn read(&mut self, now_us: u64) {
@@ -51,7 +64,8 @@ fn true_ms(now_us: u64) -> i64 {
 
 pub fn check_due(one: &DeliveryState, clocks: &Clocks) -> Check {
     let latest_ms = true_ms(one.during_us.end + SLACK_US) + clocks.ahead_ms;
-    if let Some(due_ms) = one.job.deliver_at_ms.filter(|due_ms| *due_ms > latest_ms) {
+    let due_ms = one.job.deliver_at_ms.map(|due_ms| clocks.without_jump(due_ms));
+    if let Some(due_ms) = due_ms.filter(|due_ms| *due_ms > latest_ms) {
         return violated(format!("{one} was delivered at least {} ms before its time", due_ms - latest_ms));
     }
     Ok(())

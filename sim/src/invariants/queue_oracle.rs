@@ -49,6 +49,11 @@ impl QueueOracle {
         ledger.groups.iter().all(|group| ledger.of_job(group.name, job).next().is_some())
     }
 
+    /// Notes that the clocks of all nodes and of the producer were set forward, beyond the times of all earlier jobs.
+    pub fn all_clocks_jumped(&self, now_us: u64, by_ms: i64) {
+        self.clocks.borrow_mut().all_jumped(now_us, by_ms);
+    }
+
     /// The largest error that the clock of a node has had.
     pub fn clock_error(&self) -> Duration {
         Duration::from_millis(self.clocks.borrow().error_ms)

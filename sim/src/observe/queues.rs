@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_metadata::Image;
+use strandline_metadata::share::OpenState;
 
 /// The progress of one group in one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -31,7 +32,8 @@ impl ProgressView {
 
 pub(super) fn view_of(image: &Image) -> BTreeMap<(Arc<str>, Tp), ProgressView> {
     let views = image.progress.iter().filter_map(|(group, tp, progress)| {
-        let open = progress.open().map(|(at, state)| (at.start.0..at.end.0, state.deliveries.into()));
+        let unfinished = progress.open().filter(|(_, state)| **state != OpenState::FINISHED_EARLY);
+        let open = unfinished.map(|(at, state)| (at.start.0..at.end.0, state.count().into()));
         let next = progress.cursor.next.0;
         let has_delayed = progress.cursor.delayed_from.is_some();
         Some(((group.clone(), named(image, tp)?), ProgressView { next, open: open.collect(), has_delayed }))

@@ -80,8 +80,7 @@ impl SharePartition {
         let most = most.min(self.room());
         let mut admitted = 0;
         while admitted < most
-            && let Some(due) =
-                self.delayed.first().filter(|due| now.is_confirmed && due.time_ms <= now.wall_ms)
+            && let Some(due) = self.delayed.first().filter(|due| now.has_passed(due.time_ms))
         {
             self.cursor.due = due;
             self.delayed.remove_first(&mut self.cursor.delayed_from);
@@ -93,6 +92,7 @@ impl SharePartition {
             }
             admitted += 1;
         }
+        admitted += self.admit_after_jump(most - admitted, now);
         self.tick(now);
         admitted
     }

@@ -8,7 +8,7 @@
 //!
 //! Invariants
 //! - A record has been admitted if its offset is below `next`, and it has no time or its time and offset are
-//!   at most `due`, or an operator has opened it early. An admitted record without an entry is finished.
+//!   at most `due`, or it was opened early. An admitted record without an entry is finished.
 //! - Nothing is rolled back. The end of a delivery takes effect for other workers only when its save is
 //!   agreed.
 //! - With ordering, only the first entry of a key is available, and only while no entry of that key is
@@ -17,6 +17,7 @@
 //! `ops/docs/internals/design/queues.md` has the reasons.
 
 mod admission;
+mod after_jump;
 mod delayed;
 mod holders;
 mod locks;
@@ -33,7 +34,7 @@ use delayed::Delayed;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use strandline_metadata::share::{OpenState, SavedLock, ShareCursor};
+use strandline_metadata::share::{Due, OpenState, SavedLock, ShareCursor};
 use strandline_record::Offset;
 
 /// Longest sleep before the wall clock is read again, because it may jump or become confirmed.
@@ -58,8 +59,10 @@ pub struct SharePartition {
     dead: BTreeSet<Offset>,
     order: Order,
     delayed: Delayed,
-    /// The delayed records that an operator has opened, until the cursor `due` reaches them.
+    /// The delayed records that were opened by an operator or after a jump, until the cursor `due` reaches them.
     early: BTreeSet<Offset>,
+    /// The delayed records that may have been sent after a jump of the clocks, with their timestamps.
+    after_jump: BTreeMap<Due, i64>,
     /// The members from which an operator has taken a record, until they acknowledge it.
     overruled: BTreeMap<Offset, Arc<str>>,
     /// Records below this offset cannot be read now, and do not hold back the others.
@@ -180,6 +183,7 @@ impl SharePartition {
             dead: BTreeSet::new(),
             order: Order::default(),
             early: BTreeSet::new(),
+            after_jump: BTreeMap::new(),
             overruled: BTreeMap::new(),
             readable_from: Offset::ZERO,
             locked: BTreeSet::new(),
@@ -421,10 +425,9 @@ impl SharePartition {
         for offset in ended.map(|(offset, _)| *offset).collect::<Vec<_>>() {
             self.set_stage(offset, Stage::Idle, None);
         }
-        while let Some(&(time_ms, offset)) = self.waiting.first()
-            && now.is_confirmed
-            && time_ms <= now.wall_ms
-        {
+        let passed = self.waiting.iter().take_while(|(time_ms, _)| now.has_passed(*time_ms));
+        let dated = passed.map(|(_, offset)| *offset).filter(|offset| !self.undated.contains_key(offset));
+        for offset in dated.collect::<Vec<_>>() {
             self.set_stage(offset, Stage::Idle, None);
         }
     }

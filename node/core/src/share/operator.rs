@@ -6,7 +6,7 @@ use strandline_metadata::share::{Due, OpenState};
 use strandline_record::Offset;
 
 /// Most records that are opened before their time. Each takes a place in the open list until then.
-const EARLY_MAX: usize = 5_000;
+pub(super) const EARLY_MAX: usize = 5_000;
 /// Most records that are remembered as taken from a member.
 const OVERRULED_MAX: usize = 1_000;
 

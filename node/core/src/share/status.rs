@@ -71,7 +71,7 @@ impl SharePartition {
     /// Counts the records below `end`. Visits every entry.
     pub fn status(&self, end: Offset, now: Now) -> QueueStatus {
         let delayed = self.delayed.count().saturating_sub(self.early.len() as u64);
-        let overdue = if now.is_confirmed { self.delayed.due_by(now.wall_ms).min(delayed) } else { 0 };
+        let overdue = now.passed_ms().map_or(0, |passed_ms| self.delayed.due_by(passed_ms).min(delayed));
         let mut status = QueueStatus {
             available: self.unread_count(end) + overdue,
             delayed: delayed - overdue,
@@ -171,7 +171,12 @@ impl SharePartition {
         }
         let overdue = self.delayed.due_by(now.wall_ms);
         if !now.is_confirmed {
-            add(HoldCause::Clock, overdue, self.delayed.first().map(|due| due.offset));
+            for due in self.delayed.upcoming().take_while(|due| due.time_ms <= now.wall_ms) {
+                let goes_ahead = self.early.contains(&due.offset) || self.may_go_ahead(due);
+                if !goes_ahead && !now.has_passed(due.time_ms) {
+                    add(HoldCause::Clock, 1, Some(due.offset));
+                }
+            }
         }
         let outside = self.unread_count(self.end) + overdue;
         add(HoldCause::OpenLimit, outside, self.blocking_offset());

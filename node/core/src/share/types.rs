@@ -1,5 +1,6 @@
 //! The inputs and results of a [`SharePartition`](super::SharePartition).
 
+use crate::clock::ClockJump;
 use std::ops::Range;
 use std::sync::Arc;
 use strandline_metadata::share::{OpenState, ShareCursor};
@@ -38,8 +39,24 @@ pub struct Now {
     pub monotonic_ms: u64,
     /// Milliseconds since 1970.
     pub wall_ms: i64,
-    /// Whether the cluster confirms `wall_ms`. Otherwise no saved time counts as past.
+    /// Whether the cluster confirms `wall_ms`.
     pub is_confirmed: bool,
+    /// The jump of the clocks because of which `wall_ms` is not confirmed.
+    pub jump: Option<ClockJump>,
+}
+
+impl Now {
+    /// Returns the latest time that has certainly passed: after a jump, by the old clocks and by the new ones.
+    pub(super) fn passed_ms(self) -> Option<i64> {
+        if self.is_confirmed {
+            return Some(self.wall_ms);
+        }
+        Some(self.jump?.without_ms?.min(self.wall_ms))
+    }
+
+    pub(super) fn has_passed(self, time_ms: i64) -> bool {
+        self.passed_ms().is_some_and(|passed_ms| time_ms <= passed_ms)
+    }
 }
 
 /// The properties of a record that only the log has.
