@@ -246,7 +246,8 @@ fn quotas_hold_for_clients_without_a_login() {
         // The streams are older than the quota.
         let limits = ["producer_byte_rate", "consumer_byte_rate"].map(|key| (key.to_owned(), RATE as u64));
         let quota = Quota { default_user: true, limits: limits.into(), ..Default::default() };
-        let changed = client.alter_quota(AlterQuotaRequest { quota: Some(quota) }).await.unwrap();
+        let changed =
+            client.alter_quota(AlterQuotaRequest { quota: Some(quota), remove: Vec::new() }).await.unwrap();
         assert_eq!(changed.into_inner().error, None);
 
         let began = Instant::now();

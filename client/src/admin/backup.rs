@@ -4,7 +4,7 @@
 
 use super::Admin;
 use crate::call::{Effect, Via};
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::isolation::{Aborted, readable_end};
 use crate::metadata::TopicDescription;
 use crate::read::out_of_range;
@@ -45,6 +45,54 @@ pub struct Quota {
     pub client_id: Option<QuotaName>,
     /// `producer_byte_rate` and `consumer_byte_rate`, in bytes per second on each node.
     pub limits: BTreeMap<String, u64>,
+}
+
+impl Quota {
+    /// Key of the limit for writes.
+    pub const PRODUCER_BYTE_RATE: &'static str = "producer_byte_rate";
+    /// Key of the limit for reads.
+    pub const CONSUMER_BYTE_RATE: &'static str = "consumer_byte_rate";
+
+    /// Names the clients to which the quota applies, such as `user alice with any client id`.
+    pub fn owner(&self) -> String {
+        let mut parts = Vec::new();
+        for (kind, name) in [("user", &self.user), ("client id", &self.client_id)] {
+            match name {
+                Some(QuotaName::Default) => parts.push(format!("any {kind}")),
+                Some(QuotaName::Named(name)) => parts.push(format!("{kind} {name}")),
+                None => {}
+            }
+        }
+        parts.join(" with ")
+    }
+
+    /// Whether both quotas name the same user and client id.
+    pub fn has_same_owner(&self, other: &Quota) -> bool {
+        self.user == other.user && self.client_id == other.client_id
+    }
+
+    /// Checks for names that the cluster accepts, but that are probably mistakes, such as the patterns of ACLs.
+    ///
+    /// # Errors
+    /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) with the right spelling.
+    pub fn check_names(&self) -> Result<()> {
+        for (kind, name) in [("user", &self.user), ("client id", &self.client_id)] {
+            if let Some(QuotaName::Named(name)) = name
+                && (name.is_empty() || name.ends_with('*') || name == "<default>")
+            {
+                return Err(Error::invalid(format!(
+                    "a quota needs the exact name of a {kind}, not {name:?}; the quota of the default {kind} applies to \
+                     each one without its own"
+                )));
+            }
+        }
+        if let Some(QuotaName::Named(name)) = &self.user
+            && let Some(plain) = name.strip_prefix("User:")
+        {
+            return Err(Error::invalid(format!("a quota names its user without `User:`; write {plain}")));
+        }
+        Ok(())
+    }
 }
 
 /// Appends the records of a backup to new topics, at the offsets that they had. Created by
@@ -129,6 +177,33 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if there is neither a user nor a client id, or if a limit is unknown or 0.
     pub async fn set_quota(&self, quota: &Quota) -> Result<()> {
+        self.alter_quota(quota, &[]).await
+    }
+
+    /// Sets the limits that a quota names, and removes the others of the same user and client id. Without limits, it
+    /// removes the quota.
+    ///
+    /// # Errors
+    /// As for [`set_quota`](Self::set_quota), and `REJECTED` if the node's release cannot remove a limit.
+    pub async fn replace_quota(&self, quota: &Quota) -> Result<()> {
+        let mut sent = quota.clone();
+        let mut remove = Vec::new();
+        for key in [Quota::PRODUCER_BYTE_RATE, Quota::CONSUMER_BYTE_RATE] {
+            if !quota.limits.contains_key(key) {
+                // An older node would ignore the removal and report success. It refuses this limit instead.
+                sent.limits.insert(key.to_owned(), 0);
+                remove.push(key.to_owned());
+            }
+        }
+        match self.alter_quota(&sent, &remove).await {
+            Err(error) if remove.iter().any(|key| error.message().contains(&format!("{key} must be"))) => {
+                Err(error.context("the node's release cannot remove a limit; upgrade all nodes first"))
+            }
+            outcome => outcome,
+        }
+    }
+
+    async fn alter_quota(&self, quota: &Quota, remove: &[String]) -> Result<()> {
         let split = |name: &Option<QuotaName>| match name {
             None => (None, false),
             Some(QuotaName::Default) => (None, true),
@@ -141,7 +216,10 @@ impl Admin {
         self.client
             .inner
             .call("set a quota".to_owned(), Via::Any, Effect::Idempotent, |mut wire, _| {
-                wire.alter_quota(v1::AlterQuotaRequest { quota: Some(quota.clone()) })
+                wire.alter_quota(v1::AlterQuotaRequest {
+                    quota: Some(quota.clone()),
+                    remove: remove.to_vec(),
+                })
             })
             .await
             .map(drop)

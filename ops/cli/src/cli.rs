@@ -3,7 +3,7 @@
 use crate::client_settings::LoginArgs;
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
-    link, produce, queue, schema, serve, topic, txn, user,
+    link, produce, queue, quota, schema, serve, topic, txn, user,
 };
 use crate::exit;
 use clap::{ArgAction, Args, Parser, Subcommand};
@@ -108,6 +108,8 @@ pub enum Command {
     #[command(subcommand)]
     Acl(acl::AclCommand),
     #[command(subcommand)]
+    Quota(quota::QuotaCommand),
+    #[command(subcommand)]
     Bench(bench::BenchCommand),
     #[command(subcommand)]
     Cert(cert::CertCommand),
@@ -139,6 +141,7 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("mirror", family::<link::mirror::MirrorCommand>),
     ("user", family::<user::UserCommand>),
     ("acl", family::<acl::AclCommand>),
+    ("quota", family::<quota::QuotaCommand>),
     ("bench", family::<bench::BenchCommand>),
     ("cert", family::<cert::CertCommand>),
     ("config", family::<config::ConfigCommand>),

@@ -718,6 +718,8 @@ pub struct DescribeQuotasResponse {
 pub struct AlterQuotaRequest {
     #[prost(message, optional, tag = "1")]
     pub quota: ::core::option::Option<Quota>,
+    #[prost(string, repeated, tag = "2")]
+    pub remove: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FindCoordinatorRequest {

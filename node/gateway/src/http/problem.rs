@@ -311,6 +311,7 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("unknown-group", "404: the group does not exist"),
     ("no-dead-letter-topic", "404: the group has no dead-letter topic, so it has nothing to redrive"),
     ("unknown-node", "404: the cluster has no node with this id"),
+    ("unknown-quota", "404: this user or client id has no quota of its own"),
     ("unknown-schema", "404: the schema of an event does not exist, or the user may not read it"),
     ("unknown-consumer", "404: the consumer was deleted or idle for too long, or belongs to another gateway"),
     ("body-too-slow", "408: the request body did not arrive in time; nothing was done"),

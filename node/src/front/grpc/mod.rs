@@ -338,7 +338,7 @@ impl Strandline for GrpcFront {
 
     async fn alter_quota(&self, request: Request<AlterQuotaRequest>) -> Answer<AdminResponse> {
         let (caller, request) = split(request);
-        self.done(restore::set_quota(&caller, request.quota.unwrap_or_default()).await)
+        self.done(restore::alter_quota(&caller, request).await)
     }
 
     async fn find_coordinator(

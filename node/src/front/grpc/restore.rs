@@ -5,6 +5,7 @@ use super::produce::{MAX_THROTTLE, timeout_of};
 use crate::error::ServeError;
 use crate::partition::ProduceCall;
 use crate::service::{Caller, Service};
+use std::collections::BTreeMap;
 use strandline_metadata::AclOperation;
 use strandline_metadata::quotas::{QuotaEntity, QuotaName};
 use strandline_record::{Offset, ProducerId};
@@ -71,12 +72,20 @@ pub async fn list_quotas(service: &Service) -> Result<v1::DescribeQuotasResponse
     Ok(v1::DescribeQuotasResponse { error: None, quotas: quotas.collect() })
 }
 
-pub async fn set_quota(caller: &Caller, quota: v1::Quota) -> Result<(), ServeError> {
+pub async fn alter_quota(caller: &Caller, request: v1::AlterQuotaRequest) -> Result<(), ServeError> {
+    let quota = request.quota.unwrap_or_default();
     let entity = QuotaEntity {
         user: name(quota.user, quota.default_user),
         client_id: name(quota.client_id, quota.default_client_id),
     };
-    let changes = quota.limits.into_iter().map(|(key, limit)| (key.into(), Some(limit))).collect();
+    let mut changes = BTreeMap::new();
+    for (key, limit) in quota.limits {
+        changes.insert(key.into(), Some(limit));
+    }
+    // A removal overrides the limit that the SDK sends with it for older nodes.
+    for key in request.remove {
+        changes.insert(key.into(), None);
+    }
     caller.alter_quotas(entity, changes, false).await
 }
 

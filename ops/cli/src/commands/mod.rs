@@ -21,6 +21,7 @@ pub mod link;
 pub mod preview;
 pub mod produce;
 pub mod queue;
+pub mod quota;
 pub mod reference;
 pub mod schema;
 pub mod serve;
@@ -88,6 +89,7 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Mirror(command) => run_on_threads(1, Box::pin(link::mirror::run(command, &global, out))),
         Command::User(command) => run_on_one_thread(Box::pin(user::run(command, &global, out))),
         Command::Acl(command) => run_on_one_thread(Box::pin(acl::run(command, &global, out))),
+        Command::Quota(command) => run_on_one_thread(Box::pin(quota::run(command, &global, out))),
         Command::Bench(command) => run_on_threads(
             command.threads().unwrap_or(DATA_THREADS),
             Box::pin(bench::run(command, &global, out)),

@@ -3,6 +3,7 @@
 use super::{ADMIN_PASSWORD, Secured, doors};
 use crate::common::{Node, NodeFlags, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
+use serde_json::json;
 use std::time::{Duration, Instant};
 use strandline_client::{Client, Quota, QuotaName, Record, Tls};
 
@@ -107,4 +108,48 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
         let page = http::get(&address, "/metrics").body;
         page.lines().filter_map(|line| line.strip_prefix(metric)).any(|count| count.parse::<f64>() != Ok(0.0))
     });
+}
+
+#[test]
+fn the_command_and_the_routes_manage_the_same_quotas() {
+    let cluster = Secured::start();
+    let quota = |line: &str| cluster.admin(&Vec::from_iter(["quota"].into_iter().chain(line.split(' '))));
+    let call = |method, path, body| doors::http_as(&cluster, "admin", ADMIN_PASSWORD, method, path, body);
+    quota("set --user ann --producer-byte-rate 1MB");
+    let both = quota("set --user ann --consumer-byte-rate 5MB/s");
+    assert_eq!(both, "user ann may write 1.00 MB/s and read 5.00 MB/s at each node\n");
+    quota("remove --user ann --producer-byte-rate");
+    assert_eq!(
+        call("GET", "/v1/quotas", "").expect(200)["quotas"],
+        json!([{ "user": "ann", "defaultUser": false, "clientId": null, "defaultClientId": false,
+                 "producerByteRate": null, "consumerByteRate": 5_000_000 }])
+    );
+
+    assert_eq!(call("PUT", "/v1/quotas", r#"{"user":"ann","producerByteRate":2000}"#).status, 204);
+    let listed = quota("list");
+    assert!(listed.contains("2.00 kB/s") && !listed.contains("5.00 MB/s"), "{listed}");
+    wait_for("the audit line", || {
+        cluster.log().contains("set the quota producer_byte_rate=2000 for user ann")
+    });
+    for wrong in [
+        r#"{"user":"ann"}"#,
+        r#"{"producerByteRate":1}"#,
+        r#"{"user":"ann","producerByteRate":0}"#,
+        r#"{"user":"*","producerByteRate":1}"#,
+        r#"{"user":"User:ann","producerByteRate":1}"#,
+        r#"{"user":"ann","defaultUser":true,"producerByteRate":1}"#,
+    ] {
+        assert_eq!(call("PUT", "/v1/quotas", wrong).status, 400, "{wrong}");
+    }
+
+    quota("set --default-user --client-id importer --producer-byte-rate 1GB");
+    let of_bob = quota("list --user bob");
+    assert!(of_bob.contains("importer") && !of_bob.contains("ann"), "{of_bob}");
+    for status in [204, 404] {
+        assert_eq!(call("DELETE", "/v1/quotas?defaultUser=true&clientId=importer", "").status, status);
+    }
+    quota("remove --user ann");
+    cluster.refuses("admin", ADMIN_PASSWORD, &["quota", "remove", "--user", "ann"], 3, &["quota list"]);
+    cluster.refuses("admin", ADMIN_PASSWORD, &["--user", "admin", "quota", "list"], 2, &["--login"]);
+    assert_eq!(quota("list --json"), "[]\n");
 }

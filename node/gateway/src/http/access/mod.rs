@@ -550,6 +550,13 @@ pub(super) async fn alter_cluster(changes: impl IntoIterator<Item = String>) -> 
     caller.check(questions).await.map(drop)
 }
 
+/// Like [`alter_cluster`], for a change that needs AlterConfigs.
+pub(super) async fn alter_cluster_configs(change: String) -> Result<(), Problem> {
+    let Some(caller) = current()? else { return Ok(()) };
+    let question = AccessQuestion { name: change, ..on_cluster(AclOperation::AlterConfigs) };
+    caller.check(vec![question]).await.map(drop)
+}
+
 /// Keeps the questions to which the caller has the right. Nothing is audited.
 pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<AccessQuestion>, Problem> {
     let Some(caller) = current()? else { return Ok(questions) };

@@ -1,11 +1,12 @@
 //! Administration over HTTP, for the dashboard and for scripts: settings, partitions and purges of topics, resets of
-//! groups, users and access rules, and the status of nodes, transactions and links.
+//! groups, users, access rules and quotas, and the status of nodes, transactions and links.
 
 mod acls;
 mod links;
 mod me;
 mod node_config;
 mod purge;
+mod quotas;
 mod reset;
 mod topics;
 mod transactions;
@@ -34,6 +35,9 @@ pub(super) fn routes() -> Vec<Route> {
         route!(acls::list, Rule::Cluster(Describe), Usage::Access),
         route!(acls::add, Rule::Cluster(Alter), Usage::Access),
         route!(acls::remove, Rule::Cluster(Alter), Usage::Access),
+        route!(quotas::list, Rule::Cluster(DescribeConfigs), Usage::Administration),
+        route!(quotas::set, Rule::Cluster(AlterConfigs), Usage::Administration),
+        route!(quotas::remove, Rule::Cluster(AlterConfigs), Usage::Administration),
         route!(links::list, Rule::Cluster(Describe), Usage::Administration),
         route!(node_config::show, Rule::Cluster(DescribeConfigs), Usage::Administration),
         route!(transactions::list, Rule::Cluster(Describe), Usage::Administration),

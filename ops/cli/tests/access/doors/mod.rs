@@ -286,6 +286,8 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
         AddPartitions => ("POST", format!("{topic}/partitions"), r#"{"partitions":1}"#),
         AlterTopicConfigs => ("POST", format!("{topic}/configs"), r#"{"set":{"retention.ms":"86400000"}}"#),
         DescribeTopicConfigs => ("GET", format!("{topic}/configs"), ""),
+        DescribeQuotas => ("GET", "/v1/quotas".to_owned(), ""),
+        AlterQuotas => ("PUT", "/v1/quotas".to_owned(), r#"{"user":"nobody","producerByteRate":1000000000}"#),
         ListUsers => ("GET", "/v1/users".to_owned(), ""),
         AlterUsers => ("PUT", format!("{nobody}/password"), r#"{"password":"x"}"#),
         ListAcls => ("GET", "/v1/acls".to_owned(), ""),
@@ -303,6 +305,7 @@ pub fn http(gateway: &str, user: &str, password: &str, operation: Operation) -> 
                 ("DELETE", nobody, ""),
             ]
         }
+        AlterQuotas => vec![("DELETE", "/v1/quotas?user=none".to_owned(), "")],
         AlterAcls => vec![("POST", "/v1/acls/remove".to_owned(), rule)],
         _ => Vec::new(),
     };
