@@ -28,6 +28,13 @@ fn denied(principal: &str, operation: AclOperation, resource: ResourceType, name
         name_of_operation.push(letter.to_ascii_lowercase());
     }
     let who = shell::option("--user", user);
+    // Only users who may write to no topic are asked for this permission, and it would not let them write.
+    if operation == AclOperation::IdempotentWrite {
+        return format!(
+            "user {user} may not write to any topic; `strandline acl add {who} --topic TOPIC --allow write` allows it, \
+             unless another rule denies it"
+        );
+    }
     // Rules take patterns, so the name always has quotes.
     let quoted = Some(shell::word(name)).filter(|word| word != name).unwrap_or_else(|| format!("'{name}'"));
     let which = format!("{}{quoted}", if name.starts_with('-') { '=' } else { ' ' });
@@ -346,6 +353,8 @@ mod tests {
     fn a_refusal_names_the_rule_that_makes_the_command_work() {
         let of_group = denied("User:ann", AclOperation::Describe, ResourceType::Group, "g");
         assert!(of_group.contains("`strandline acl add --user ann --group 'g' --allow read`"), "{of_group}");
+        let of_producer = denied("User:ann", AclOperation::IdempotentWrite, ResourceType::Cluster, "");
+        assert!(of_producer.contains("--user ann --topic TOPIC --allow write`"), "{of_producer}");
         let odd = denied(r"User:Doe\, Jane", AclOperation::Delete, ResourceType::Group, "ann's");
         assert!(odd.contains(r"--user 'Doe\, Jane' --group 'ann'\''s' --allow delete`"), "{odd}");
     }

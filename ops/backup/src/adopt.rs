@@ -42,11 +42,12 @@ pub(crate) async fn without_bucket<'a>(
     let known = admin.list_confirmed_topics().await?;
     for topic in manifest.topics.iter_mut().filter(|topic| may_exist(topic)) {
         let name = topic.name.clone();
-        let Some(known) = known.iter().find(|known| *known.name == *name) else {
+        let is_renamed = topic.renamed_from.is_some();
+        let Some(known) = known.iter().find(|known| !is_renamed && *known.name == *name) else {
             plan.losses.extend(topic.needs_bucket().then(|| {
                 format!(
                     "topic {name} is restored without records that only the bucket has, since the backup used \
-                     --no-remote; to get them, delete it, and repeat the command with --topic and --from-bucket"
+                     --no-remote; a restore with --from-bucket has them, and --as puts it beside an existing topic"
                 )
             }));
             continue;
@@ -95,13 +96,13 @@ async fn adopt(
     if !is_restored && !topic.in_bucket {
         return Ok(None);
     } else if !is_restored && !is_original {
-        must_be_alike(admin, known, &topic.configs).await?;
+        if !is_alike(admin, known, &topic.configs).await {
+            plan.occupied.insert(name.clone(), "exists without the backup's settings");
+            return Ok(None);
+        }
         if has_records && topic.id.is_some() {
-            let message =
-                format!("topic {name} exists with other records than the backup's; nothing was restored");
-            return Err(Failure::new(Cause::Refused, message).hint(
-                "delete it or choose other topics with --topic, and repeat the command with --from-bucket",
-            ));
+            plan.occupied.insert(name.clone(), "exists with other records than the backup's");
+            return Ok(None);
         }
     }
     plan.remarks.extend((topic.id.is_none() || !is_restored).then(|| {
@@ -154,23 +155,14 @@ async fn is_marked(
     Ok(expected.map_or(id >= FIRST_MARK, |expected| id == expected))
 }
 
-/// Refuses a topic that no restore from the bucket can have created, such as that of an early producer: the
-/// groups would skip its records.
-async fn must_be_alike(
-    admin: &Admin,
-    known: &TopicDescription,
-    saved: &BTreeMap<String, String>,
-) -> Result<(), Failure> {
+/// Whether a restore from the bucket can have created a topic. If an early producer has, the groups would skip its
+/// records.
+async fn is_alike(admin: &Admin, known: &TopicDescription, saved: &BTreeMap<String, String>) -> bool {
     let has_keys = saved.keys().all(|key| key == ENABLE || known.configs.contains_key(key));
     // A restored topic is untiered only if the cluster refuses tiered ones.
     let trial =
         NewTopic::new(format!("{:.200}-restore-trial", known.name)).config(ENABLE, "true").validate_only();
-    if known.is_tiered() || has_keys && admin.create_topic(trial).await.is_err() {
-        return Ok(());
-    }
-    let message = format!("topic {} exists without the backup's settings; nothing was restored", known.name);
-    Err(Failure::new(Cause::Refused, message)
-        .hint("delete it and restore it with --from-bucket; if it is the restored one, set those keys on it"))
+    known.is_tiered() || has_keys && admin.create_topic(trial).await.is_err()
 }
 
 /// Replaces the settings from the bucket by those of the backup. Returns warnings about the refused ones.

@@ -182,6 +182,7 @@ async fn run(
             partitions,
             in_bucket: in_bucket(&topic.name),
             id: topic.is_tiered().then(|| topic.id.to_string()),
+            renamed_from: None,
         });
     }
     queues::select(&mut manifest.queues, &manifest.topics, options);

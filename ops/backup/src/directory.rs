@@ -14,6 +14,8 @@ pub trait Directory {
     fn path(&self) -> &Path;
     /// Creates the directory unless it exists, and returns whether it is empty.
     fn prepare(&self) -> Result<bool, Failure>;
+    /// Returns the names of its own files and subdirectories.
+    fn list(&self) -> io::Result<Vec<String>>;
     /// Creates or empties a file, and creates the directories above it.
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>>;
     /// Writes a new file durably for its owner alone. Returns `false` if others can read it all the same.
@@ -80,6 +82,14 @@ impl Directory for MemoryDirectory {
 
     fn prepare(&self) -> Result<bool, Failure> {
         Ok(self.0.borrow().is_empty())
+    }
+
+    fn list(&self) -> io::Result<Vec<String>> {
+        let files = self.0.borrow();
+        let mut names: Vec<String> =
+            files.keys().filter_map(|file| file.split('/').next()).map(str::to_owned).collect();
+        names.dedup();
+        Ok(names)
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {

@@ -80,10 +80,11 @@ async fn merge(
     plan: &Plan<'_>,
 ) -> Result<(), Failure> {
     let tp = copy.log.tp.clone();
+    let saved_name = copy.log.saved_name.clone();
     let present = Offset(copy.log.from);
     let mut parts = plan.parts.get(&tp).into_iter().flatten().peekable();
     // A partition that was added after the backup has no file.
-    let open = || BatchReader::open(directory, &tp.topic, tp.partition as usize, partition);
+    let open = || BatchReader::open(directory, &saved_name, tp.partition as usize, partition);
     let mut file = (partition.bytes > 0).then(open).transpose()?;
     loop {
         let next = file.as_mut().map(BatchReader::next_batch).transpose()?.flatten();
@@ -116,6 +117,8 @@ pub(crate) struct Appender<'a> {
     restore: Restore,
     progress: &'a dyn Fn(Progress<'_>),
     pub(crate) tp: TopicPartition,
+    /// The topic's name in the backup.
+    saved_name: String,
     is_tiered: bool,
     /// The log ends at `from`; `waiting` has the batches between `from` and `to`.
     from: i64,
@@ -132,7 +135,8 @@ impl<'a> Appender<'a> {
     ) -> Self {
         let tp = TopicPartition::new(topic.name.as_str(), partition as i32);
         let is_tiered = tiered::is_tiered(&topic.configs);
-        Appender { restore, progress, tp, is_tiered, from: 0, to: 0, waiting: BytesMut::new() }
+        let saved_name = topic.saved_name().to_owned();
+        Appender { restore, progress, tp, saved_name, is_tiered, from: 0, to: 0, waiting: BytesMut::new() }
     }
 
     /// Adds a batch with records that follows the previous ones.

@@ -95,6 +95,9 @@ pub struct TopicBackup {
     /// Id of a tiered topic, which names its directories in the bucket. Older releases did not write this field.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub id: Option<String>,
+    /// The name in the backup, while a restore uses another one.
+    #[serde(skip)]
+    pub renamed_from: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -218,6 +221,11 @@ impl From<QuotaBackup> for Quota {
 }
 
 impl TopicBackup {
+    /// Returns the name of the topic's files and objects.
+    pub(crate) fn saved_name(&self) -> &str {
+        self.renamed_from.as_deref().unwrap_or(&self.name)
+    }
+
     /// Whether the backup has left records to the bucket. One of an older release lacks the log starts.
     pub fn needs_bucket(&self) -> bool {
         let first =
@@ -303,12 +311,7 @@ impl Manifest {
     pub fn read(directory: &dyn Directory) -> Result<Manifest, Failure> {
         let path = directory.path().join(MANIFEST);
         let text = directory.read(MANIFEST).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => {
-                let message =
-                    format!("{} has no {MANIFEST}: it is not a complete backup", directory.path().display());
-                Failure::new(Cause::Other, message)
-                    .hint("a backup that was interrupted cannot be restored; take a new one")
-            }
+            io::ErrorKind::NotFound | io::ErrorKind::NotADirectory => no_manifest(directory),
             _ => Failure::file("read", &path, &error),
         })?;
         let damaged = |error: &dyn std::fmt::Display| {
@@ -332,6 +335,32 @@ impl Manifest {
             Some(topic) => Err(damaged(&format_args!("{:?} is not the name of a topic", topic.name))),
             None => Ok(manifest),
         }
+    }
+}
+
+/// Explains why a path has no manifest.
+fn no_manifest(directory: &dyn Directory) -> Failure {
+    const WHICH_PATH: &str = "give the directory that `strandline cluster backup` has written";
+    let path = directory.path().display();
+    let names = match directory.list() {
+        Ok(names) => names,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            return Failure::new(Cause::Other, format_args!("{path} does not exist")).hint(WHICH_PATH);
+        }
+        Err(error) => return Failure::file("read", directory.path(), &error).hint(WHICH_PATH),
+    };
+    if names.iter().any(|name| name == "topics" || name == "manifest.partial") {
+        let message = format!("{path} has no {MANIFEST}: it is not a complete backup");
+        return Failure::new(Cause::Other, message)
+            .hint("a backup that was interrupted cannot be restored; use another one");
+    }
+    let failure = Failure::new(Cause::Other, format_args!("{path} is not a backup: it has no {MANIFEST}"));
+    match names.iter().filter(|name| directory.open(&format!("{name}/{MANIFEST}")).is_ok()).max() {
+        Some(name) => failure.hint(format!(
+            "give one of the backups in it, such as {}",
+            directory.path().join(name).display()
+        )),
+        None => failure.hint(WHICH_PATH),
     }
 }
 
@@ -526,7 +555,7 @@ mod tests {
     async fn a_manifest_is_read_as_it_was_written() {
         let directory = MemoryDirectory::default();
         let missing = Manifest::read(&directory).unwrap_err();
-        assert!(missing.message.contains("not a complete backup"), "{missing:?}");
+        assert!(missing.message.contains("is not a backup"), "{missing:?}");
         manifest().write(&directory).await.unwrap();
         assert_eq!(Manifest::read(&directory).unwrap(), manifest());
         assert!(create_directory(&directory).unwrap_err().message.contains("not empty"));
@@ -549,6 +578,7 @@ mod tests {
         manifest.topics = vec![TopicBackup {
             in_bucket: false,
             id: None,
+            renamed_from: None,
             name: "../t".to_owned(),
             replication_factor: 1,
             awaited_replicas: None,

@@ -4,10 +4,11 @@ use crate::failure::{Cause, Failure};
 use crate::fill::Appender;
 use crate::format::{Manifest, PartitionBackup, TopicBackup};
 use crate::ingest::IngestHold;
-use crate::restore::{create_topics, missing_topics, validate_topics, warn_of_fewer_replicas};
+use crate::plan::Plan;
+use crate::restore::{create_topics, validate_topics, warn_of_fewer_replicas};
 use crate::retention::keeps_less;
 use crate::source::{FoundTopic, PartitionCopy, Source};
-use crate::{CONCURRENCY, Pass, Progress, RETENTION, adopt, compare, tiered};
+use crate::{CONCURRENCY, Pass, Progress, RETENTION, adopt, compare, targets, tiered};
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, StreamExt, TryStreamExt};
 use std::cell::Cell;
@@ -26,6 +27,10 @@ pub struct BucketOptions {
     pub since_ms: Option<i64>,
     /// Time for which a failed call to the bucket is repeated.
     pub patience: Duration,
+    /// The name under which the only topic is restored.
+    pub new_name: Option<String>,
+    /// Ends after the checks.
+    pub dry_run: bool,
 }
 
 /// Offsets that stay without records, because their objects are missing or damaged.
@@ -75,20 +80,33 @@ pub fn restore_from_bucket<'a>(
         let source = Source { bucket, patience: options.patience, progress, has_warned };
         let mut report = BucketReport::default();
         let found = find(source, options, &mut report).await?;
-        report.topics = found.iter().map(|topic| topic.without_records(&mut report.warnings)).collect();
+        report.topics = found.iter().map(FoundTopic::without_records).collect();
+        if let Some(new_name) = &options.new_name {
+            targets::rename(&mut report.topics, new_name)?;
+        }
+        report.warnings.extend(report.topics.iter_mut().filter_map(lift_retention));
         report
             .warnings
             .extend(tiered::drop_tiering_without_bucket(admin, report.topics.iter_mut().collect()).await);
-        let missing = missing_topics(admin, report.topics.iter().collect()).await?;
+        let targets = targets::find(admin, &report.topics, &Plan::default()).await?;
+        progress(Progress::Compared(&targets));
+        targets::must_be_free(
+            &targets,
+            "strandline cluster restore --from-bucket LOCATION",
+            &options.topics,
+        )?;
+        let missing = targets::missing(&report.topics, &targets);
         validate_topics(admin, &missing).await?;
+        if options.dry_run {
+            report.warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
+            return Ok(report);
+        }
         progress(Progress::Changing);
         let mut hold = IngestHold::default();
         report.warnings.extend(hold.begin(admin, &report.topics).await?);
         create_topics(admin, &missing).await?;
-        fill(source, options.since_ms, admin, &found, &mut report).await.map_err(|failure| {
-            failure
-                .context("the restore is incomplete; delete the topics that it created before you repeat it")
-        })?;
+        let filled = fill(source, options.since_ms, admin, &found, &mut report).await;
+        filled.map_err(|failure| targets::incomplete(failure, &targets))?;
         if let Some(warning) = hold.end(admin, &report.topics, true).await? {
             progress(Progress::Warning(&warning));
             report.warnings.push(warning);
@@ -111,24 +129,8 @@ impl FoundTopic {
         pieces.fold(0, |sum, piece| sum.saturating_add(piece.bytes))
     }
 
-    /// The topic has no limits of retention: those in an object may be outdated, and would delete restored records.
-    fn without_records(&self, warnings: &mut Vec<String>) -> TopicBackup {
-        let TopicDescription { name, replicas, mut configs, .. } = self.description.clone();
-        let mut lifted = Vec::new();
-        for key in RETENTION {
-            match configs.insert(key.to_owned(), "-1".to_owned()) {
-                Some(old) if !keeps_less(&old, "-1") => {}
-                old => lifted.push(format!(
-                    "{key}=-1 instead of {}",
-                    old.as_deref().unwrap_or("the default").escape_debug()
-                )),
-            }
-        }
-        if !lifted.is_empty() {
-            let name = name.escape_debug();
-            let lifted = lifted.join(" and ");
-            warnings.push(format!("topic {name} gets {lifted}, so that no restored record is deleted"));
-        }
+    fn without_records(&self) -> TopicBackup {
+        let TopicDescription { name, replicas, configs, .. } = self.description.clone();
         TopicBackup {
             name,
             replication_factor: replicas.max(1) as i32,
@@ -137,6 +139,26 @@ impl FoundTopic {
             ..TopicBackup::default()
         }
     }
+}
+
+/// Removes the limits of retention: those in an object may be outdated, and would delete restored records. Returns a
+/// warning if there were any.
+fn lift_retention(topic: &mut TopicBackup) -> Option<String> {
+    let mut lifted = Vec::new();
+    for key in RETENTION {
+        match topic.configs.insert(key.to_owned(), "-1".to_owned()) {
+            Some(old) if !keeps_less(&old, "-1") => {}
+            old => lifted.push(format!(
+                "{key}=-1 instead of {}",
+                old.as_deref().unwrap_or("the default").escape_debug()
+            )),
+        }
+    }
+    if lifted.is_empty() {
+        return None;
+    }
+    let name = topic.name.escape_debug();
+    Some(format!("topic {name} gets {}, so that no restored record is deleted", lifted.join(" and ")))
 }
 
 /// Returns the wanted topics. Each name must have one directory.

@@ -27,6 +27,7 @@ pub mod schemas;
 mod settings;
 mod source;
 mod state;
+mod targets;
 mod tiered;
 
 pub use create::create;
@@ -35,6 +36,7 @@ pub use failure::{Cause, Failure};
 pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
 pub use ingest::{hold_unfinished_mirror, ingest_warnings, refuse_unfinished_primary};
 pub use restore::{restore, restore_with_bucket};
+pub use targets::{Target, TargetState};
 
 use format::Manifest;
 use std::collections::BTreeSet;
@@ -54,6 +56,10 @@ pub struct Options {
     pub no_passwords: bool,
     /// Leaves out the records that the bucket of tiered storage has.
     pub no_remote: bool,
+    /// Restores the only topic under this name, without its groups.
+    pub new_name: Option<String>,
+    /// Ends a restore after its checks.
+    pub dry_run: bool,
 }
 
 /// An event during a backup or a restore.
@@ -65,6 +71,8 @@ pub enum Progress<'a> {
     Partition(Pass, &'a TopicPartition, u64),
     /// The pass has ended.
     Ended,
+    /// The restore has compared its topics with those of the cluster. It may still be refused.
+    Compared(&'a [Target]),
     /// The restore has checked everything, and changes the cluster from now on.
     Changing,
     /// A warning that must not wait for the end: of a restore that may fail later, or of a long wait.

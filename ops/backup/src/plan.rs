@@ -26,6 +26,8 @@ pub(crate) struct Plan<'a> {
     pub parts: BTreeMap<TopicPartition, Vec<Part>>,
     /// The topics that exist already, by name.
     pub adopted: BTreeMap<String, Adopted>,
+    /// The tiered topics that exist and cannot be adopted, each with the reason.
+    pub occupied: BTreeMap<String, &'static str>,
     /// Warnings about intended differences from the backup.
     pub remarks: Vec<String>,
     /// Warnings about records that will be missing.
@@ -98,7 +100,7 @@ pub(crate) async fn with_bucket<'a>(
 fn is_of(found: &FoundTopic, topic: &TopicBackup, cluster: &str) -> bool {
     match &topic.id {
         Some(id) => found.identity() == format!("{cluster}/{id}"),
-        None => topic.in_bucket && found.description.name == topic.name,
+        None => topic.in_bucket && found.description.name == topic.saved_name(),
     }
 }
 

@@ -2,20 +2,17 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, TopicBackup};
 use super::state::CheckedState;
-use super::{Options, Pass, Progress, RETENTION, Report, adopt, plan, queues, replicas, tiered};
+use super::{Options, Pass, Progress, Report, adopt, plan, queues, targets, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use crate::ingest::IngestHold;
-use crate::retention::keeps_less;
 use crate::source::Source;
 use futures::future::LocalBoxFuture;
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_bucket::Bucket;
 use strandline_client::{
-    Admin, Client, Error, ErrorKind, Isolation, NewTopic, OffsetAndMetadata, OffsetSpec, TopicDescription,
-    TopicPartition,
+    Admin, Client, Error, ErrorKind, NewTopic, OffsetAndMetadata, TopicPartition, shell,
 };
 use strandline_metadata::inventory::StateKind;
 
@@ -65,7 +62,15 @@ async fn run(
     let mut hold = IngestHold::for_backup(&mut manifest);
     let whole = format!("the backup {}", directory.path().display());
     manifest.topics = options.choose(manifest.topics, |topic| &topic.name, &whole)?;
-    if !options.topics.is_empty() {
+    if let Some(new_name) = &options.new_name {
+        targets::rename(&mut manifest.topics, new_name)?;
+        // The groups go on with the original topic.
+        manifest.groups.clear();
+        manifest.queues.clear();
+        manifest.lacking.clear();
+    }
+    let is_whole = options.topics.is_empty() && options.new_name.is_none();
+    if !is_whole {
         manifest.quotas.clear();
         manifest.settings.clear();
         manifest.schemas = None;
@@ -86,12 +91,10 @@ async fn run(
     verify(&manifest, directory, progress).await?;
     admin.quotas().await.map_err(failed)?;
     let plan = match source {
-        Some(source) => plan::with_bucket(source, &mut manifest, options.topics.is_empty()).await?,
+        Some(source) => plan::with_bucket(source, &mut manifest, is_whole).await?,
         None => adopt::without_bucket(client, &mut manifest).await?,
     };
     queues::select(&mut manifest.queues, &manifest.topics, options);
-    must_have_no_members(admin, &manifest.groups).await?;
-    let state = CheckedState::new(client, directory, &manifest).await?;
     let warn = |warnings: &[String]| {
         warnings.iter().for_each(|warning| progress(Progress::Warning(warning)));
     };
@@ -100,10 +103,23 @@ async fn run(
     let is_new = |topic: &TopicBackup| !plan.adopted.contains_key(&topic.name);
     let new = manifest.topics.iter_mut().filter(|it| is_new(it)).collect();
     warnings.extend(tiered::drop_tiering_without_bucket(admin, new).await);
+    let targets = targets::find(admin, &manifest.topics, &plan).await?;
+    progress(Progress::Compared(&targets));
+    let mut command =
+        format!("strandline cluster restore {}", shell::word(&directory.path().to_string_lossy()));
+    if source.is_some() || manifest.topics.iter().any(TopicBackup::needs_bucket) {
+        command += " --from-bucket LOCATION";
+    }
+    targets::must_be_free(&targets, &command, &options.topics)?;
+    must_have_no_members(admin, &manifest.groups).await?;
+    let state = CheckedState::new(client, directory, &manifest).await?;
     warnings.extend(queues::prepare(admin, &mut manifest, options).await?);
     warn(&warnings);
-    let missing = missing_topics(admin, manifest.topics.iter().filter(|it| is_new(it)).collect()).await?;
+    let missing = targets::missing(&manifest.topics, &targets);
     validate_topics(admin, &missing).await?;
+    if options.dry_run {
+        return Ok(Report::new(manifest, warnings));
+    }
     progress(Progress::Changing);
     let of_ingest = hold.begin(admin, &manifest.topics).await?;
     warn(&of_ingest);
@@ -111,9 +127,8 @@ async fn run(
     create_topics(admin, &missing).await?;
     let mut report = Report::new(manifest, warnings);
     report.lacking.extend((!plan.losses.is_empty()).then(|| StateKind::Records.name()));
-    state.restore(client, directory, &plan, &hold, &mut report, progress).await.map_err(|failure| {
-        failure.context("the restore is incomplete; delete the topics that it created before you repeat it")
-    })?;
+    let restored = state.restore(client, directory, &plan, &hold, &mut report, progress).await;
+    restored.map_err(|failure| targets::incomplete(failure, &targets))?;
     Ok(report)
 }
 
@@ -148,7 +163,7 @@ async fn verify(
     progress(Progress::Began(Pass::Verify, total));
     for topic in &manifest.topics {
         for (number, partition) in topic.partitions.iter().enumerate() {
-            BatchReader::open(directory, &topic.name, number, partition)?.verify(partition).await?;
+            BatchReader::open(directory, topic.saved_name(), number, partition)?.verify(partition).await?;
             let tp = TopicPartition::new(topic.name.as_str(), number as i32);
             progress(Progress::Partition(Pass::Verify, &tp, partition.bytes));
         }
@@ -215,57 +230,6 @@ pub(crate) fn new_topic(topic: &TopicBackup) -> NewTopic {
     topic.configs.iter().fold(new, |new, (key, value)| new.config(key, value))
 }
 
-/// Returns the topics that do not exist. One that exists must be as an interrupted restore left it: equal,
-/// and without records.
-pub(crate) async fn missing_topics<'a>(
-    admin: &Admin,
-    topics: Vec<&'a TopicBackup>,
-) -> Result<Vec<&'a TopicBackup>, Failure> {
-    let known: BTreeMap<_, _> =
-        admin.list_topics().await?.into_iter().map(|topic| (topic.name.to_string(), topic)).collect();
-    let mut missing = Vec::new();
-    for topic in topics {
-        match known.get(&topic.name) {
-            None => missing.push(topic),
-            Some(known) if is_untouched(admin, topic, known).await? => {}
-            Some(_) => {
-                let message = format!("topic {} exists; nothing was restored", topic.name);
-                return Err(Failure::new(Cause::Refused, message).hint(format_args!(
-                    "choose other topics with --topic, or delete it: `strandline topic delete {}`",
-                    topic.name
-                )));
-            }
-        }
-    }
-    Ok(missing)
-}
-
-/// Whether a restore of `topic` could have created the topic `known`.
-fn is_alike(topic: &TopicBackup, known: &TopicDescription) -> bool {
-    let same_value = |(key, value): (&String, &String)| match topic.configs.get(key) {
-        own if RETENTION.contains(&&**key) => {
-            own.or(topic.retention.get(key)).is_some_and(|old| !keeps_less(value, old))
-        }
-        Some(expected) => expected == value,
-        None => SET_BY_CLUSTER.contains(&&**key),
-    };
-    known.partitions.len() == topic.partitions.len()
-        // There may have been too few nodes for all replicas.
-        && known.partitions.iter().all(|p| replicas(p) as i32 <= topic.most_replicas())
-        && topic.configs.keys().all(|key| known.configs.contains_key(key))
-        && known.configs.iter().all(same_value)
-}
-
-async fn is_untouched(admin: &Admin, topic: &TopicBackup, known: &TopicDescription) -> Result<bool, Failure> {
-    if !is_alike(topic, known) {
-        return Ok(false);
-    }
-    let partitions = known.partitions.iter().map(|p| TopicPartition::new(known.name.clone(), p.partition));
-    let partitions: Vec<_> = partitions.map(|tp| (tp, OffsetSpec::Latest)).collect();
-    let ends = admin.with_isolation(Isolation::Uncommitted).list_offsets(partitions).await?;
-    Ok(ends.values().all(|end| end.offset == Some(0)))
-}
-
 /// Restores the committed offsets.
 pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Failure> {
     for group in &manifest.groups {
@@ -282,54 +246,4 @@ pub(crate) async fn commit(admin: &Admin, manifest: &Manifest) -> Result<(), Fai
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::format::PartitionBackup;
-    use strandline_client::{PartitionDescription, TopicId};
-
-    #[test]
-    fn only_a_topic_that_a_restore_creates_is_alike() {
-        let configs = |all: &[(&str, &str)]| -> BTreeMap<String, String> {
-            all.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
-        };
-        let partition = PartitionBackup { end: 9, records: 9, ..Default::default() };
-        let topic = TopicBackup {
-            name: "t".to_owned(),
-            replication_factor: 2,
-            awaited_replicas: None,
-            configs: configs(&[("segment.ms", "5")]),
-            retention: configs(&[("retention.ms", "-1")]),
-            partitions: vec![partition],
-            ..Default::default()
-        };
-        let known = |replicas: &[u64], all: &[(&str, &str)]| TopicDescription {
-            name: "t".into(),
-            id: TopicId::default(),
-            partitions: vec![PartitionDescription {
-                partition: 0,
-                leader: None,
-                leader_epoch: 0,
-                partition_epoch: 0,
-                replicas: replicas.to_vec(),
-                isr: Vec::new(),
-                elr: Vec::new(),
-                reassignment: Vec::new(),
-            }],
-            configs: configs(all),
-        };
-        let own = ("segment.ms", "5");
-        assert!(is_alike(&topic, &known(&[1, 2], &[own])));
-        let added = [own, ("min.insync.replicas", "2"), ("flush", "os"), ("retention.ms", "-1")];
-        assert!(is_alike(&topic, &known(&[1, 2], &added)));
-        assert!(is_alike(&topic, &known(&[1], &[own])), "there was one node");
-        assert!(!is_alike(&topic, &known(&[1, 2, 3], &[own])));
-        assert!(!is_alike(&topic, &known(&[1, 2], &[])));
-        assert!(!is_alike(&topic, &known(&[1, 2], &[("segment.ms", "6")])));
-        for other in [("cleanup.policy", "compact"), ("retention.ms", "5")] {
-            assert!(!is_alike(&topic, &known(&[1, 2], &[own, other])), "{other:?}");
-        }
-    }
 }

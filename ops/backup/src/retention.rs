@@ -143,7 +143,7 @@ async fn needs_of_backup(
         let mut bytes = restored_bytes(partition, in_bucket.fold(0, u64::saturating_add));
         let mut first_ms = None;
         if partition.bytes > 0 {
-            let first = BatchReader::open(directory, &topic.name, number, partition)?.next_batch()?;
+            let first = BatchReader::open(directory, topic.saved_name(), number, partition)?.next_batch()?;
             first_ms = first.map(|(header, _)| header.max_timestamp());
         }
         for part in parts.into_iter().flatten() {

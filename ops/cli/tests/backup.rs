@@ -1,7 +1,7 @@
 //! A backup of a cluster in use, restored into another cluster.
 
 use crate::access::{ADMIN_PASSWORD, Secured};
-use crate::common::{Dev, Single, wait_for};
+use crate::common::{Dev, Single, assert_says, wait_for};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::PermissionsExt;
@@ -453,4 +453,46 @@ fn refusals(backup: &Path, manifest: &Value) {
     wait_for("the restored group", || {
         single.cli.json(&["group", "describe", "billing"])["partitions"][0]["committed"] == 17
     });
+}
+
+#[test]
+fn a_restore_beside_healthy_topics_shows_its_plan_and_endangers_none() {
+    let single = Single::start(&[]);
+    let cli = &single.cli;
+    for topic in ["audit", "orders"] {
+        cli.ok(&["topic", "create", topic, "--partitions", "1"]);
+        cli.produce_ok(&[topic], "old\n");
+    }
+    cli.ok(&["group", "reset", "g", "--topic", "audit", "--to", "earliest", "--create"]);
+    let directory = tempfile::tempdir().unwrap();
+    let parent = directory.path().to_str().unwrap();
+    let path = format!("{parent}/monday");
+    cli.ok(&["cluster", "backup", &path]);
+    cli.ok(&["topic", "delete", "orders"]);
+    cli.ok(&["topic", "purge", "audit"]);
+    cli.produce_ok(&["audit"], "new\n");
+    let restore = |flags: &[&'static str]| [&["cluster", "restore", path.as_str()][..], flags].concat();
+
+    let refused = cli.run(&restore(&["--dry-run", "--json"]));
+    assert_eq!(refused.status.code(), Some(6));
+    let document: Value = serde_json::from_slice(&refused.stdout).unwrap();
+    let plan = &document["plan"];
+    assert!(
+        plan[0]["action"] == "refuse" && plan[1]["action"] == "create" && plan[1]["records"] == 1,
+        "{plan}"
+    );
+    let (_, advice) = cli.fails(&restore(&[]), "");
+    assert!(advice.contains("--topic orders`") && !advice.contains("delete"), "{advice}");
+    cli.refuses(&restore(&["--topic", "audit"]), "", 6, &["--as audit.restored"]);
+    assert_says(&cli.ok(&restore(&["--topic", "orders", "--dry-run"])), &["missing", "would restore 1 "]);
+    cli.refuses(&["topic", "describe", "orders"], "", 3, &[]);
+
+    cli.refuses(&restore(&["--as", "copy"]), "", 2, &["choose one with --topic"]);
+    cli.refuses(&restore(&["--topic", "orders", "--as", "audit"]), "", 6, &["a name that no topic has"]);
+    assert_eq!(cli.json(&restore(&["--topic", "audit", "--as", "copy"]))["groups"], 0);
+    assert_eq!([cli.read("copy"), cli.read("audit")], ["old\n", "new\n"]);
+
+    cli.refuses(&["cluster", "restore", &format!("{parent}/mondy")], "", 1, &["does not exist"]);
+    cli.refuses(&["cluster", "restore", parent], "", 1, &["is not a backup", &path]);
+    cli.refuses(&["cluster", "restore", &format!("{path}/manifest.json")], "", 1, &["give the directory"]);
 }

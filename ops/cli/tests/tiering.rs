@@ -180,6 +180,12 @@ async fn schemas_come_from_a_backup_after_the_restore_from_the_bucket() {
     target.cli.ok(&["cluster", "restore", &backup]);
     assert_eq!(target.cli.json(&["schema", "list"])[0]["versions"], json!([1]));
     assert_eq!(records(&target.cli, "%v"), "a ");
+
+    for flags in [&["--as", "alone"][..], &["--as", "both", "--topic", "t", backup.as_str()][..]] {
+        target.cli.ok(&source.restore(&[flags, &["--dry-run"][..]].concat()));
+        target.cli.ok(&source.restore(flags));
+        assert_eq!(target.cli.read(flags[1]), "a\n");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

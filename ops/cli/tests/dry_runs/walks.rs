@@ -27,6 +27,7 @@ const WITHOUT_RECORDS: [&str; 4] =
 /// Arguments with which a command changes the cluster of [`start`]. Other commands get samples for required ones.
 const ARGUMENTS: &[(&str, &str)] = &[
     ("acl remove", "--user alice"),
+    ("cluster restore", "backup"),
     ("cluster settings set", "log.retention.ms=1"),
     ("cluster settings unset", "log.retention.ms"),
     ("group reset", "g --topic t --to latest"),
@@ -49,6 +50,9 @@ fn start() -> Dev {
     let cli = dev.cli();
     cli.ok(&words("topic create t --partitions 2 --replication 1 --config retention.ms=30d"));
     cli.produce_ok(&["t", "--partition", "1"], "a\nb\nc\n");
+    cli.ok(&words("topic create new"));
+    cli.ok(&["cluster", "backup", &dev.dir.path().join("backup").display().to_string(), "--topic", "new"]);
+    cli.ok(&words("topic delete new"));
     for line in [
         "group reset g --topic t --to earliest --create",
         "queue create t workers",

@@ -1,13 +1,11 @@
 //! `strandline cluster restore --from-bucket`, and the flags that lead to a bucket.
 
-use super::display;
-use crate::commands::watch::{Watch, count};
+use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use serde_json::{Value, json};
-use strandline_backup::{BucketOptions, MissingRange, restore_from_bucket};
+use strandline_backup::{BucketReport, MissingRange};
 use strandline_bucket::{BucketConfig, Credentials, Store};
-use strandline_client::Client;
 
 const KEY_ID: &str = "STRANDLINE_REMOTE_LOG_ACCESS_KEY_ID";
 const SECRET: &str = "STRANDLINE_REMOTE_LOG_SECRET_ACCESS_KEY";
@@ -52,14 +50,19 @@ impl BucketAccess {
     }
 }
 
-pub(super) async fn restore(
-    bucket: &Store,
-    options: &BucketOptions,
-    client: &Client,
-    out: Output,
-    watch: &Watch,
-) -> Result<(), Failure> {
-    let report = restore_from_bucket(client, bucket, options, &display(out, || watch.may_change())).await?;
+/// Returns the summary of a dry run, as JSON and as text.
+pub(super) fn planned(report: &BucketReport) -> (Value, String) {
+    let topics = report.topics.len();
+    let document = json!({ "topics": topics, "unreadable": report.unreadable, "warnings": report.warnings });
+    let mut text = format!("{} from the bucket", count(topics, "topic"));
+    if !report.unreadable.is_empty() {
+        text += &format!(", without the unreadable ones in {}", report.unreadable.join(", "));
+    }
+    (document, text)
+}
+
+/// Prints the result of a restore, and fails if it has gaps.
+pub(super) fn show(report: &BucketReport, out: Output) -> Result<(), Failure> {
     let mut missing: Vec<Value> = Vec::new();
     for range @ MissingRange { partition: tp, offsets, why } in &report.missing {
         let start = offsets.start;

@@ -26,6 +26,10 @@ impl Directory for LocalDirectory<'_> {
         Ok(files.next().is_none())
     }
 
+    fn list(&self) -> io::Result<Vec<String>> {
+        fs::read_dir(self.0)?.map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned())).collect()
+    }
+
     fn create(&self, name: &str) -> io::Result<Box<dyn NewFile>> {
         let path = self.0.join(name);
         fs::create_dir_all(path.parent().expect("it lies in a directory"))?;

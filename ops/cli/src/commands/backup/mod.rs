@@ -2,6 +2,7 @@
 
 mod bucket;
 mod directory;
+mod dry_run;
 
 pub use bucket::BucketAccess;
 pub use directory::LocalDirectory;
@@ -16,7 +17,7 @@ use serde_json::{Value, json};
 use std::cell::RefCell;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use strandline_backup::{BucketOptions, Options, Pass, Progress, Report};
+use strandline_backup::{BucketOptions, Options, Pass, Progress, Report, Target};
 use strandline_client::{Client, TopicPartition};
 
 // No doc comments on these types: they would replace the commands' descriptions in `--help`.
@@ -38,6 +39,12 @@ pub struct RestoreArgs {
     directory: Option<PathBuf>,
     #[command(flatten)]
     parts: Parts,
+    /// Restore one topic under this name, beside the original; groups and queues are not changed
+    #[arg(long = "as", value_name = "NAME")]
+    new_name: Option<String>,
+    /// Only check the files and the cluster, and show what would happen to each topic
+    #[arg(long)]
+    dry_run: bool,
     /// The old cluster's remote.log.location, for the records of tiered topics; also works without a backup
     #[arg(long, value_name = "LOCATION")]
     from_bucket: Option<String>,
@@ -61,7 +68,12 @@ struct Parts {
 
 impl Parts {
     fn options(&self, no_remote: bool) -> Options {
-        Options { topics: self.topics.clone(), no_passwords: self.no_passwords, no_remote }
+        Options {
+            topics: self.topics.clone(),
+            no_passwords: self.no_passwords,
+            no_remote,
+            ..Options::default()
+        }
     }
 }
 
@@ -75,7 +87,8 @@ pub async fn create(
     let directory = LocalDirectory(&args.directory);
     let options = args.parts.options(args.no_remote);
     let report =
-        strandline_backup::create(client, &directory, &options, patience, &display(out, || {})).await?;
+        strandline_backup::create(client, &directory, &options, patience, &display(out, |_| {}, || {}))
+            .await?;
     report.warnings.iter().for_each(|warning| out.remark(&format!("warning: {warning}")));
     let (document, text) = summary(&report, &args.directory);
     out.show(&document, || format!("backed up {text}"))?;
@@ -115,24 +128,43 @@ pub async fn restore(
 ) -> Result<(), Failure> {
     watch.changes_nothing();
     let store = args.from_bucket.as_ref().map(|location| args.access.open(location)).transpose()?;
+    let targets = RefCell::new(Vec::<Target>::new());
+    let progress =
+        &display(out, |found| targets.borrow_mut().extend_from_slice(found), || watch.may_change());
     let Some(path) = args.directory.as_deref() else {
         if args.parts.no_passwords {
             return Err(Failure::usage("--no-passwords needs a backup; a bucket has no users"));
         }
-        let options = BucketOptions { topics: args.parts.topics.clone(), since_ms: args.since, patience };
+        let options = BucketOptions {
+            topics: args.parts.topics.clone(),
+            since_ms: args.since,
+            patience,
+            new_name: args.new_name.clone(),
+            dry_run: args.dry_run,
+        };
         let store = store.expect("clap requires it without a directory");
-        return bucket::restore(&store, &options, client, out, watch).await;
+        let outcome = strandline_backup::restore_from_bucket(client, &store, &options, progress).await;
+        if args.dry_run {
+            let outcome = outcome.map(|report| bucket::planned(&report)).map_err(Failure::from);
+            return dry_run::show(&targets.take(), false, outcome, out);
+        }
+        return bucket::show(&outcome?, out);
     };
     let directory = LocalDirectory(path);
-    let options = args.parts.options(false);
-    let progress = &display(out, || watch.may_change());
-    let report = match &store {
+    let options =
+        Options { new_name: args.new_name.clone(), dry_run: args.dry_run, ..args.parts.options(false) };
+    let outcome = match &store {
         Some(store) => {
             strandline_backup::restore_with_bucket(client, &directory, store, &options, patience, progress)
-                .await?
+                .await
         }
-        None => strandline_backup::restore(client, &directory, &options, progress).await?,
+        None => strandline_backup::restore(client, &directory, &options, progress).await,
     };
+    if args.dry_run {
+        let outcome = outcome.map(|report| summary(&report, path)).map_err(Failure::from);
+        return dry_run::show(&targets.take(), true, outcome, out);
+    }
+    let report = outcome?;
     let (document, text) = summary(&report, path);
     out.show(&document, || format!("restored {text}"))?;
     if report.refused == 0 {
@@ -160,8 +192,9 @@ fn check_complete(report: &Report, what: &str) -> Result<(), Failure> {
         .hint("the warnings name the causes"))
 }
 
-/// Returns a function that shows progress. It calls `changing` before the first change of the cluster.
-fn display(out: Output, changing: impl Fn()) -> impl Fn(Progress<'_>) {
+/// Returns a function that shows progress. It passes the topics of a restore to `compared`, and calls `changing` before
+/// the first change of the cluster.
+fn display(out: Output, compared: impl Fn(&[Target]), changing: impl Fn()) -> impl Fn(Progress<'_>) {
     let bar = RefCell::new(ProgressBar::hidden());
     move |progress| match progress {
         Progress::Began(pass, partitions) => {
@@ -180,6 +213,7 @@ fn display(out: Output, changing: impl Fn()) -> impl Fn(Progress<'_>) {
             }
         }
         Progress::Ended => bar.borrow().finish_and_clear(),
+        Progress::Compared(targets) => compared(targets),
         Progress::Changing => changing(),
         Progress::Warning(warning) => out.remark(&format!("warning: {warning}")),
     }

@@ -76,8 +76,10 @@ Exits with 8 if it lacks records that could not be read; the rest is complete.")
     /// has ended. Users and settings that the cluster has stay as they are.
     #[command(after_help = "\
 Examples:
+    strandline cluster restore /backups/monday --dry-run
     strandline cluster restore /backups/monday
     strandline cluster restore /backups/monday --topic orders
+    strandline cluster restore /backups/monday --topic orders --as orders.monday
     strandline cluster restore /backups/monday --from-bucket /mnt/records
     strandline cluster restore --from-bucket /mnt/records --topic orders --since 30d
 

@@ -113,7 +113,9 @@ fn remedy(command: &str, topic: &LinkTopic, stop: &str) -> String {
             shell::option("--again", &topic.name)
         )
     } else if is(TopicMark::Deleted) {
-        format!("keep the copy, or delete it with `strandline topic delete {}`", shell::operand(&topic.name))
+        format!(
+            "the copy may have the only records of the topic, and you can keep it through `{command} finish`"
+        )
     } else {
         "\"When something stops\" in the manual's migrating.md has the remedy for each cause".to_owned()
     }
