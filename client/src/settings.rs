@@ -55,11 +55,19 @@ impl Settings {
     /// [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if a variable is not text in UTF-8, or if the file
     /// cannot be read or has unknown settings.
     pub fn from_env() -> Result<Self> {
-        let settings = Self::from_variables(|name| std::env::var(name))?;
-        match settings.get("STRANDLINE_CLIENT_CONFIG") {
-            Some(path) => Ok(settings.clone().or(Self::from_file(path)?)),
-            None => Ok(settings),
-        }
+        Settings::default().or_env()
+    }
+
+    /// [Adds](Self::or) the variables of [`from_env`](Self::from_env), and then their file. A user that is set here thus
+    /// gets the password of a variable, even if the file names another user.
+    ///
+    /// # Errors
+    /// As for [`from_env`](Self::from_env).
+    pub fn or_env(self) -> Result<Self> {
+        let settings = self.or(Self::from_variables(|name| std::env::var(name))?);
+        let Some(path) = settings.get("STRANDLINE_CLIENT_CONFIG") else { return Ok(settings) };
+        let file = Self::from_file(path)?;
+        Ok(settings.or(file))
     }
 
     fn from_variables(variable: impl Fn(&str) -> Result<String, VarError>) -> Result<Self> {

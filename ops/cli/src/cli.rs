@@ -379,6 +379,26 @@ mod tests {
     }
 
     #[test]
+    fn a_guess_leads_to_the_command_that_does_the_work() {
+        for (line, tip) in [
+            ("strandline topic alter t --partitions 3", "topic add-partitions"),
+            ("strandline topic alter t --partitions=3", "topic add-partitions"),
+            ("strandline cluster add-node 4", "serve --join"),
+            ("strandline cluster --help", "serve --join"),
+        ] {
+            let text = read(line).unwrap_err().to_string();
+            assert!(text.contains(tip), "{line}: {text}");
+        }
+    }
+
+    #[test]
+    fn the_help_of_a_node_is_short_and_exit_codes_fit_a_narrow_terminal() {
+        let help = read("strandline serve --help").unwrap_err().to_string();
+        assert!(help.contains("--listen-kafka <") && !help.contains("--raft-heartbeat-ms"), "{help}");
+        assert_eq!(exit::HELP.lines().find(|line| line.chars().count() > 80), None);
+    }
+
+    #[test]
     fn times_and_sizes_take_units() {
         assert_eq!(parse_time("500ms"), Ok(Duration::from_millis(500)));
         assert_eq!(parse_time("1.5"), Ok(Duration::from_millis(1500)));

@@ -38,24 +38,30 @@ pub enum Exit {
     Interrupted = 130,
 }
 
-/// The section about exit codes in `strandline --help`.
+/// The section about exit codes in `strandline --help`. Its lines fit 80 columns, or clap would wrap them again.
 pub const HELP: &str = "\
 Exit codes:
     0  success
     1  failure
-    2  the command line or a configuration value is wrong; nothing was done (a node: also if its data directory is a
-       copy that another process has replaced)
+    2  the command line or a configuration value is wrong; nothing was done (a
+       node: also if its data directory is a copy that another process has
+       replaced)
     3  the topic, group, node, offset, schema or link does not exist
-    4  no node responded in time, or the cluster has no leader; nothing was done, try again
+    4  no node responded in time, or the cluster has no leader; nothing was
+       done, try again
     5  outcome unknown: the operation may or may not have taken effect
-    6  refused by the cluster (exists already, too few replicas, not empty, …); nothing was done
+    6  refused by the cluster (exists already, too few replicas, not empty, …);
+       nothing was done
     7  the node was removed from its cluster; starting it again does not help
-    8  `strandline cluster doctor` has warnings, `cluster backup` could not read some partitions, `cluster restore`
-       or `schema import` left something out, `cluster can-stop`, `schema check` or `migrate check` says no, a link
-       has stopped copying a partition, the ingest pipeline rejects events of `produce`,
-       or `config import` or `queue redrive` has left something to do
+    8  `strandline cluster doctor` has warnings, `cluster backup` could not
+       read some partitions, `cluster restore` or `schema import` left
+       something out, `cluster can-stop`, `schema check` or `migrate check`
+       says no, a link has stopped copying a partition, the ingest pipeline
+       rejects events of `produce`, or `config import` or `queue redrive` has
+       left something to do
     9  `strandline cluster doctor` has critical findings
-   70  the node stopped because a disk operation failed; it recovers at its next start
+   70  the node stopped because a disk operation failed; it recovers at its
+       next start
   130  interrupted";
 
 impl Exit {

@@ -23,6 +23,12 @@ static ALIAS_FLAGS: LazyLock<Vec<&'static str>> = LazyLock::new(|| {
     ALIASES.iter().map(|alias| alias.name.replace('.', "-").leak() as &'static str).collect()
 });
 
+/// Whether `--help` shows the flag of a node's key: most nodes need it to start. `config list` has the others.
+fn is_basic(key: &config::Key) -> bool {
+    ["listen.", "advertise."].iter().any(|prefix| key.name.starts_with(prefix))
+        || ["node.id", "data.dir", "broker.rack", "form.cluster", "join", "log.level"].contains(&key.name)
+}
+
 /// A flag that may be repeated, so that a caller can override one by appending it.
 fn repeatable(name: &'static str, flag: &'static str) -> Arg {
     Arg::new(name).long(flag).action(ArgAction::Append).allow_hyphen_values(true)
@@ -36,10 +42,12 @@ pub fn aliases_of(key: &config::Key) -> impl Iterator<Item = &'static Alias> {
     ALIASES.iter().zip(KEY_NAMES.iter()).filter(move |(_, name)| **name == key.name).map(|(alias, _)| alias)
 }
 
-/// Adds a flag for each key that `wanted` accepts. `default` returns the default value that its help shows.
+/// Adds a flag for each key that `wanted` accepts. The help has those that `is_shown` accepts, with the value that
+/// `default` returns.
 fn augment(
     command: Command,
     wanted: fn(&config::Key) -> bool,
+    is_shown: fn(&config::Key) -> bool,
     default: fn(&config::Key) -> Option<String>,
 ) -> Command {
     KEYS.iter().zip(FLAGS.iter()).filter(|(key, _)| wanted(key)).fold(command, |command, (key, flag)| {
@@ -61,6 +69,9 @@ fn augment(
                 .value_name(value_name(key.kind()))
                 .help(format!("{short}{default}"))
                 .long_help(long)
+                // Unlike `hide`, this keeps the flag in the shells' completions.
+                .hide_short_help(!is_shown(key))
+                .hide_long_help(!is_shown(key))
                 .help_heading(key.section),
         )
     })
@@ -110,7 +121,7 @@ impl clap::Args for NodeFlags {
             let help = format!("Kafka's name for --{}", alias.key().flag());
             repeatable(alias.name, flag).value_name("VALUE").help(help).hide(true)
         });
-        augment(command, |_| true, config::Key::default).args(aliases)
+        augment(command, |_| true, is_basic, config::Key::default).args(aliases)
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -169,14 +180,19 @@ fn of_gateway(key: &config::Key) -> bool {
 
 impl clap::Args for GatewayFlags {
     fn augment_args(command: Command) -> Command {
-        let command = augment(command, of_gateway, |key| match key.name {
-            "listen.http" => Some(GATEWAY_LISTENS.to_owned()),
-            // A gateway has no data directory, in which a node keeps this file.
-            "ingest.store" => {
-                Some("as in --ingest-config, otherwise ./strandline-gateway-PORT/ingest.sqlite".to_owned())
-            }
-            _ => key.default(),
-        });
+        let command = augment(
+            command,
+            of_gateway,
+            |_| true,
+            |key| match key.name {
+                "listen.http" => Some(GATEWAY_LISTENS.to_owned()),
+                // A gateway has no data directory, in which a node keeps this file.
+                "ingest.store" => Some(
+                    "as in --ingest-config, otherwise ./strandline-gateway-PORT/ingest.sqlite".to_owned(),
+                ),
+                _ => key.default(),
+            },
+        );
         ASKED_OF_CLUSTER.iter().fold(command, |command, name| command.mut_arg(name, |arg| arg.hide(true)))
     }
 
@@ -201,7 +217,7 @@ impl clap::FromArgMatches for GatewayFlags {
 /// Sources of a node's configuration.
 #[derive(Clone, Debug, clap::Args)]
 pub struct NodeConfigArgs {
-    /// TOML file with any of the keys below; environment variables and flags override it
+    /// TOML file with any keys of `strandline config list`; each is also a variable and a flag, which override it
     #[arg(long, value_name = "FILE", env = "STRANDLINE_CONFIG", overrides_with = "config")]
     pub config: Option<PathBuf>,
     #[command(flatten)]

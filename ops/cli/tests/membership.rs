@@ -233,8 +233,12 @@ fn dev_adds_nodes_skips_removed_ones_and_locks_its_directory() {
     cli.refuses(&second, "", 1, &["another `strandline dev` (pid ", "nothing was started"]);
     assert_eq!((1..=4).map(|node| dev.pid(node)).collect::<Vec<_>>(), pids);
 
-    for node in ["4", "3"] {
-        cli.ok(&["cluster", "remove-node", node]);
+    cli.ok(&["topic", "create", "wide", "--partitions", "1", "--replication", "3"]);
+    for (node, loses_replicas) in [("4", false), ("3", true)] {
+        let removed = cli.run(&["cluster", "remove-node", node]);
+        let remarks = String::from_utf8_lossy(&removed.stderr);
+        assert!(removed.status.success(), "{remarks}");
+        assert_eq!(remarks.contains("would have fewer replicas"), loses_replicas, "{remarks}");
     }
     let dev = dev.restart_with(4);
     let cli = dev.cli();

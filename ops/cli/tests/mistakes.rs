@@ -100,3 +100,11 @@ fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_th
     assert_says(&message, &["node.pem: no usable certificate"]);
     assert!(!message.contains('['), "{message}");
 }
+
+#[test]
+fn a_new_topic_names_the_units_of_bare_numbers() {
+    let node = Single::start(&[]);
+    let created =
+        node.cli.run(&["topic", "create", "t", "--config=retention.ms=7", "--config=retention.bytes=10"]);
+    assert_says(&String::from_utf8_lossy(&created.stderr), &["means 7 milliseconds", "means 10 bytes"]);
+}

@@ -173,3 +173,17 @@ fn a_group_member_that_reads_to_the_end_fails_when_its_topic_is_deleted_and_crea
     assert_eq!(output.status.code(), Some(3), "{message}");
     assert!(message.contains("was deleted and created again"), "{message}");
 }
+
+#[test]
+fn consume_of_an_idle_topic_ends_with_its_reader_and_leaves_its_group() {
+    let single = Single::start(&["--group-initial-rebalance-delay-ms", "0"]);
+    single.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
+    single.cli.produce_ok(&["t"], "a\n");
+    let mut child = start(&single.cli, &["consume", "t", "--group", "g"]);
+    let mut line = String::new();
+    BufReader::new(child.stdout.take().expect("it is piped")).read_line(&mut line).expect("a record");
+    assert_eq!(line, "a\n");
+    assert_eq!(end(child).status.code(), Some(0));
+    let group = single.cli.json(&["group", "describe", "g"]);
+    assert!(group["members"] == json!([]) && group["partitions"][0]["committed"] == 1, "{group}");
+}

@@ -146,12 +146,22 @@ fn fault_names() -> Vec<&'static str> {
 fn happened(counts: &BTreeMap<String, u64>, names: impl IntoIterator<Item = &'static str>) -> String {
     let of = |name: &'static str| counts.get(name).copied().filter(|count| *count > 0).map(|n| (name, n));
     let parts: Vec<String> =
-        names.into_iter().filter_map(of).map(|(name, n)| format!("{name} {n}")).collect();
+        names.into_iter().filter_map(of).map(|(name, n)| format!("{} {n}", label(name))).collect();
     if parts.is_empty() { "none".to_owned() } else { parts.join(", ") }
 }
 
+/// Returns the words for a counter. A record that is sent again with its idempotency key counts once, but each of its
+/// acknowledgements counts.
+fn label(name: &str) -> &str {
+    match name {
+        "sent" => "distinct records sent",
+        "acknowledged" => "acks including resends",
+        _ => name,
+    }
+}
+
 fn column(title: &str, rows: impl Iterator<Item = (&'static str, u64)>) -> Vec<String> {
-    let rows: Vec<(&str, String)> = rows.map(|(name, count)| (name, count.to_string())).collect();
+    let rows: Vec<(&str, String)> = rows.map(|(name, count)| (label(name), count.to_string())).collect();
     let names = rows.iter().map(|(name, _)| name.len()).chain([title.len()]).max().unwrap_or(0);
     let counts = rows.iter().map(|(_, count)| count.len()).max().unwrap_or(0);
     let mut lines = vec![format!("{title:<width$}", width = names + 2 + counts)];
@@ -209,7 +219,12 @@ mod tests {
             assert!(text.contains(kind.name()), "{kind} in\n{text}");
         }
         let lines: Vec<&str> = text.lines().collect();
-        assert!(lines.iter().any(|line| line.starts_with("crash ") && line.contains("4    sent")), "{text}");
+        assert!(
+            lines
+                .iter()
+                .any(|line| line.starts_with("crash ") && line.contains("4    distinct records sent")),
+            "{text}"
+        );
         assert!(text.contains("20.0 of them per second of a run, 30.0 per second of a core"), "{text}");
         assert!(text.contains("1 failed (safety 1)"), "{text}");
         assert!(lines.last().unwrap().ends_with("run --seed 2 --seconds 60"), "{text}");

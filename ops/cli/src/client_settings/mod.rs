@@ -98,7 +98,7 @@ impl LoginArgs {
         if let Some(path) = &self.client_config {
             flags = flags.or(Settings::from_file(path)?);
         }
-        Ok(if self.ignores_environment { flags } else { flags.or(Settings::from_env()?) })
+        Ok(if self.ignores_environment { flags } else { flags.or_env()? })
     }
 }
 
@@ -134,14 +134,23 @@ impl Global {
             && let Some(user) = settings.get("STRANDLINE_USER").map(str::to_owned)
         {
             let ask = || prompt::password(&format!("Password of {user}: "));
-            let password = self.login.typed.get_or_ask(ask)?.ok_or_else(|| {
-                Failure::usage(format_args!("there is no password for user {user}")).hint(
-                    "name a file with --password-file, set STRANDLINE_PASSWORD, or run this in a terminal to be asked",
-                )
-            })?;
+            let password = self.login.typed.get_or_ask(ask)?.ok_or_else(|| no_password(&user))?;
             settings.set("STRANDLINE_PASSWORD", password)?;
         }
         Ok(settings)
+    }
+}
+
+fn no_password(user: &str) -> Failure {
+    let failure = Failure::usage(format_args!("there is no password for user {user}"));
+    match std::env::var("STRANDLINE_USER") {
+        Ok(other) if !other.is_empty() && other != user => failure.hint(format_args!(
+            "STRANDLINE_PASSWORD belongs to STRANDLINE_USER, which is {other}; set both, or name a file with \
+             --password-file"
+        )),
+        _ => failure.hint(
+            "name a file with --password-file, set STRANDLINE_PASSWORD, or run this in a terminal to be asked",
+        ),
     }
 }
 

@@ -30,8 +30,8 @@ const NO_TOKEN_LASTS: Duration = Duration::from_secs(1);
 ///
 /// A node is configured by a TOML file, environment variables and flags, with the same names in each: the key
 /// `data.dir` is the flag `--data-dir` and the variable `STRANDLINE_DATA_DIR`. Flags override variables, and
-/// variables override the file. `strandline config list` documents every key, and `strandline config check`
-/// shows what a node would use.
+/// variables override the file. Only the basic flags are shown here. `strandline config list` documents every
+/// key, `strandline config list tls` those of one subject, and `strandline config check` shows what a node would use.
 ///
 /// SIGTERM and Ctrl-C stop the node cleanly: it hands over its leadership first. A second signal ends it at
 /// once. SIGHUP, SIGUSR1 and SIGUSR2 reopen a log file that was rotated.

@@ -7,6 +7,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, time_of_ms};
 use crate::table::{facts, list, table};
 use serde_json::{Value, json};
+use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use strandline_client::shell;
 use strandline_client::{AclFilter, Admin, SubjectRuleFilter};
@@ -30,7 +31,7 @@ pub enum UserCommand {
     #[command(after_help = "\
 Examples:
     strandline user add alice
-    strandline user add billing --generate
+    strandline user add billing --generate > billing.password
     pass show billing | strandline user add billing
 
 A new user may do nothing until `strandline acl add` allows it, if the cluster uses ACLs.")]
@@ -80,7 +81,7 @@ pub struct PasswordArgs {
     /// File with the new password; asked for, or read from standard input, if not given
     #[arg(long, value_name = "FILE")]
     pub new_password_file: Option<PathBuf>,
-    /// Choose a random password and print it
+    /// Choose a random password and print it; a file or a pipe gets only the password
     #[arg(long, conflicts_with = "new_password_file")]
     pub generate: bool,
 }
@@ -133,10 +134,8 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let password = source.read(&name)?;
             admin.add_user(&name, &password).await?;
             let shown = source.shown(&password);
-            out.show(&json!({ "name": name, "added": true, "password": shown }), || match shown {
-                Some(password) => format!("added user {name} with password {password}"),
-                None => format!("added user {name}"),
-            })?;
+            let document = json!({ "name": name, "added": true, "password": shown });
+            show_change(&document, &format!("added user {name}"), shown, out)?;
             if lacks_rules(&admin, &name).await {
                 out.remark(&format!(
                     "{name} has no ACLs of its own yet; allow something with `strandline acl add {} --topic 'orders.*' \
@@ -150,10 +149,8 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             let password = source.read(&name)?;
             admin.set_password(&name, &password).await?;
             let shown = source.shown(&password);
-            out.show(&json!({ "name": name, "changed": true, "password": shown }), || match shown {
-                Some(password) => format!("user {name} has the new password {password}"),
-                None => format!("changed the password of user {name}"),
-            })
+            let document = json!({ "name": name, "changed": true, "password": shown });
+            show_change(&document, &format!("changed the password of user {name}"), shown, out)
         }
         UserCommand::Remove { name, keep_rules } => {
             let rules = admin.remove_user(&name, keep_rules).await?;
@@ -203,6 +200,19 @@ pub async fn run(command: UserCommand, global: &Global, out: Output) -> Result<(
             })
         }
     }
+}
+
+/// Prints the result of a change. A file or a pipe gets only a `generated` password, as `--password-file` expects it.
+fn show_change(document: &Value, done: &str, generated: Option<&str>, out: Output) -> Result<(), Failure> {
+    let text = match generated {
+        None => done.to_owned(),
+        Some(password) if std::io::stdout().is_terminal() => format!("{done}; the password is {password}"),
+        Some(password) => {
+            out.remark(done);
+            password.to_owned()
+        }
+    };
+    out.show(document, || text)
 }
 
 /// Whether ACLs apply and none names the user. Only the nodes know what it may do without any.

@@ -213,13 +213,19 @@ pub async fn losing_replicas(admin: &Admin, moves: &[ReplicaMove]) -> Result<usi
 
 /// The end of a plan's summary that names partitions that lose a replica; otherwise empty.
 pub async fn warn_of_losses(admin: &Admin, moves: &[ReplicaMove]) -> Result<String, Failure> {
-    Ok(match losing_replicas(admin, moves).await? {
-        0 => String::new(),
-        some => format!(
-            "\n{} would have fewer replicas than before until a node is added",
-            count(some, "partition")
-        ),
-    })
+    let losing = losing_replicas(admin, moves).await?;
+    if losing == 0 {
+        return Ok(String::new());
+    }
+    let mut warning = format!(
+        "\n{} would have fewer replicas than before until a node is added",
+        count(losing, "partition")
+    );
+    if moves.iter().any(|change| change.from.len() > 1 && change.to.len() == 1) {
+        warning += ". With one replica, min.insync.replicas counts as 1, and the failure of one disk loses \
+                    acknowledged records";
+    }
+    Ok(warning)
 }
 
 /// The end of a plan's summary that names the partitions without the topics that the user may see; otherwise

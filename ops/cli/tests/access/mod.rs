@@ -345,3 +345,23 @@ fn a_team_gets_what_it_may_see_of_a_topic_and_learns_that_there_may_be_more() {
     assert!(cluster.ok_as("team", "x", &dry_run).contains("Groups that are not shown"));
     assert!(!cluster.admin(&dry_run).contains("Groups that are not shown"));
 }
+
+#[test]
+fn a_generated_password_works_from_a_file_or_a_variable_beside_the_client_file_of_another_user() {
+    let cluster = Secured::start();
+    let printed = cluster.admin(&["user", "add", "billing", "--generate"]);
+    let password_file = cluster.directory.path().join("billing.password");
+    std::fs::write(&password_file, &printed).expect("it is written");
+    let client_file = cluster.directory.path().join("admin.env");
+    std::fs::write(&client_file, "STRANDLINE_USER=admin\nSTRANDLINE_PASSWORD=other\n")
+        .expect("it is written");
+    for (variable, value) in [
+        ("STRANDLINE_PASSWORD", printed.trim_end()),
+        ("STRANDLINE_PASSWORD_FILE", password_file.to_str().expect("it is text")),
+    ] {
+        let mut command = cluster.cli().command(&["--user", "billing", "user", "whoami"]);
+        command.env("STRANDLINE_CLIENT_CONFIG", &client_file).env(variable, value);
+        let output = command.stdin(Stdio::null()).output().expect("strandline runs");
+        assert!(String::from_utf8_lossy(&output.stdout).contains("billing"), "{output:?}");
+    }
+}

@@ -12,7 +12,7 @@ pub(crate) mod usage;
 
 pub use groups::{PartitionReset, Reset, delete_group, move_group, reset_group};
 pub use notes::notes;
-pub use settings::{SettingChange, change_settings};
+pub use settings::{SettingChange, change_settings, meaning};
 pub use shift::shift_group;
 pub use usage::{Offsets, TopicReader};
 

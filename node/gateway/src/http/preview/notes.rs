@@ -65,8 +65,9 @@ fn limitation(values: Values<'_>, key: &str, replicas: Option<usize>) -> Option<
             format!("is extended by delivery.delay.max.ms, so records stay for {}", duration(values.max_age_ms()?))
         }
         "retention.ms" if own? < segment_ms? && !values.is_tiered() => format!(
-            "deletes whole segments, so while writes continue, records may stay up to {} longer; lower segment.ms to \
-             delete them sooner",
+            "lets records expire after {}. While writes continue, they may stay until their segment closes; lower \
+             segment.ms from {} to delete them sooner",
+            duration(own?),
             duration(segment_ms?)
         ),
         "retention.bytes" if own? < segment_bytes? && !values.is_tiered() => format!(

@@ -251,13 +251,18 @@ fn changes(before: Values<'_>, after: Values<'_>) -> Vec<SettingChange> {
         name: name.to_owned(),
         before: before.get(name).map(str::to_owned),
         after: after.get(name).map(str::to_owned),
-        meaning: match name.rsplit('.').next() {
-            Some("ms") => after.limit(name).map(duration),
-            Some("bytes") => after.limit(name).map(size),
-            _ => None,
-        },
+        meaning: after.limit(name).and_then(|value| meaning(name, value)),
     });
     changes.collect()
+}
+
+/// Returns the value of a key for a time or a size with its unit, such as `7 milliseconds`.
+pub fn meaning(key: &str, value: i64) -> Option<String> {
+    match key.rsplit('.').next() {
+        Some("ms") => Some(duration(value)),
+        Some("bytes") => Some(size(value)),
+        _ => None,
+    }
 }
 
 fn risks(before: Values<'_>, after: Values<'_>) -> Vec<String> {

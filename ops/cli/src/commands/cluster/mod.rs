@@ -24,6 +24,9 @@ use crate::output::Output;
 
 /// Show the state of the cluster and manage its nodes
 #[derive(Debug, clap::Subcommand)]
+#[command(after_help = "\
+To add a node, start it with `strandline serve --join HOST:PORT`, which names
+the peer listener of a running node. `strandline serve --help` has an example.")]
 pub enum ClusterCommand {
     Status(status::StatusArgs),
     Doctor(doctor::DoctorArgs),

@@ -48,6 +48,12 @@ pub async fn run(args: &RemoveArgs, admin: &Admin, out: Output, watch: &Watch) -
         };
         return show_plan(out, &moves, &summary);
     }
+    // The removal itself explains why it is not possible.
+    let moves = admin.drain(node, false, true).await.unwrap_or_default();
+    let losses = warn_of_losses(admin, &moves).await.unwrap_or_default();
+    if !losses.is_empty() {
+        out.remark(&format!("warning: without node {node}, {}", losses.trim_start()));
+    }
     remove(node, admin, out, watch).await?;
     if out.json { Ok(()) } else { out.line(&removed(node)) }
 }

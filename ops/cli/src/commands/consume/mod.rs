@@ -331,7 +331,7 @@ async fn read(
     let begun = Instant::now();
     let mut absence = Absence::default();
     let mut sought = BTreeSet::new();
-    while left > 0 {
+    while left > 0 && !writer::is_output_closed() {
         // A group commits all records of a poll, so it must not get more than can be written.
         let is_limited = selector.is_none() || args.group.is_some();
         let room = usize::try_from(left).ok().filter(|_| is_limited);

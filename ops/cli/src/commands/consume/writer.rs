@@ -22,6 +22,14 @@ pub fn standard_output() -> Result<File, Failure> {
         .map_err(|error| Failure::new(Exit::Failure, format_args!("cannot open standard output: {error}")))
 }
 
+/// Whether the reader of standard output has ended, as `head` does. A write would tell too, but there may be none.
+pub fn is_output_closed() -> bool {
+    let mut output = libc::pollfd { fd: libc::STDOUT_FILENO, events: libc::POLLOUT, revents: 0 };
+    // SAFETY: the pointer leads to one `pollfd`, and the call does not wait.
+    let ready = unsafe { libc::poll(&raw mut output, 1, 0) };
+    ready > 0 && (output.revents & (libc::POLLERR | libc::POLLHUP)) != 0
+}
+
 /// End of a record in the buffer, and the offset to commit once it is written.
 struct BufferedRecord {
     end: usize,

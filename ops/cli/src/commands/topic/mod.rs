@@ -16,7 +16,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::collections::BTreeSet;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
-use strandline_gateway::preview::{change_settings, delete_topic, notes};
+use strandline_gateway::preview::{change_settings, delete_topic, meaning, notes};
 
 /// Create, show, change and delete topics
 #[derive(Debug, clap::Subcommand)]
@@ -213,6 +213,12 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             }
             let named: Vec<String> = configs.iter().map(|(key, _)| key.clone()).collect();
             for (key, value) in configs {
+                // A number without a unit may have been meant as days or gigabytes.
+                if let Ok(number @ 1..i64::MAX) = value.parse::<i64>()
+                    && let Some(meaning) = meaning(&key, number)
+                {
+                    out.remark(&format!("note: {key}={value} means {meaning}."));
+                }
                 topic = topic.config(key, value);
             }
             if validate_only {
