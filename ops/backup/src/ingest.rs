@@ -25,6 +25,11 @@ const ESSENTIAL: [&str; 3] = [EVENTS, RULES, LEDGER];
 /// Time for a gateway with an open store to notice the marker: three of its looks.
 const NOTICE: Duration = Duration::from_secs(3);
 
+/// Whether the ingest pipeline creates and configures this topic itself.
+pub fn is_ingest_topic(name: &str) -> bool {
+    name == MARKER || TOPICS.contains(&name)
+}
+
 /// Names the state of the ingest pipeline that a copy lacks, if it has the topics `copied` and not those `left_out`.
 pub fn ingest_warnings(copied: &[&str], left_out: &[&str]) -> Vec<String> {
     let mut warnings = Vec::new();

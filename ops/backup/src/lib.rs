@@ -34,7 +34,7 @@ pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};
 pub use from_bucket::{BucketOptions, BucketReport, MissingRange, restore_from_bucket};
-pub use ingest::{hold_unfinished_mirror, ingest_warnings, refuse_unfinished_primary};
+pub use ingest::{hold_unfinished_mirror, ingest_warnings, is_ingest_topic, refuse_unfinished_primary};
 pub use restore::{restore, restore_with_bucket};
 pub use targets::{Target, TargetState};
 

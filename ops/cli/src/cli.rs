@@ -1,6 +1,7 @@
 //! The command line as a whole: global options and the list of commands.
 
 use crate::client_settings::LoginArgs;
+use crate::commands::apply::{ApplyArgs, export::ExportArgs};
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
     link, produce, queue, quota, schema, serve, topic, txn, user,
@@ -83,6 +84,8 @@ pub enum Command {
     Gateway(gateway::GatewayArgs),
     #[command(subcommand)]
     Topic(topic::TopicCommand),
+    Apply(ApplyArgs),
+    Export(ExportArgs),
     Produce(produce::ProduceArgs),
     Consume(consume::ConsumeArgs),
     #[command(subcommand)]
@@ -128,6 +131,8 @@ const COMMANDS: &[(&str, Describe)] = &[
     ("serve", serve::ServeArgs::augment_args),
     ("gateway", gateway::GatewayArgs::augment_args),
     ("topic", family::<topic::TopicCommand>),
+    ("apply", ApplyArgs::augment_args),
+    ("export", ExportArgs::augment_args),
     ("produce", produce::ProduceArgs::augment_args),
     ("consume", consume::ConsumeArgs::augment_args),
     ("group", family::<group::GroupCommand>),

@@ -30,6 +30,7 @@ pub enum Exit {
     /// `strandline cluster doctor` has found something that needs attention soon, a backup lacks partitions that could
     /// not be read, a node cannot be stopped without harm, a checked schema is not compatible, an import or a
     /// restore has left out schemas, something is in the way of a move, the copy of a partition has stopped,
+    /// the cluster differs from a file, an export is incomplete,
     /// an imported configuration has open points, produced events are rejected, or dead letters were not sent again.
     Warning = 8,
     /// `strandline cluster doctor` has found something that needs attention now.
@@ -57,7 +58,8 @@ Exit codes:
        read some partitions, `cluster restore` or `schema import` left
        something out, `cluster can-stop`, `schema check` or `migrate check`
        says no, a link has stopped copying a partition, the ingest pipeline
-       rejects events of `produce`, or `config import` or `queue redrive` has
+       rejects events of `produce`, `apply --dry-run` has found differences,
+       `export` is incomplete, or `config import` or `queue redrive` has
        left something to do
     9  `strandline cluster doctor` has critical findings
    70  the node stopped because a disk operation failed; it recovers at its

@@ -4,6 +4,7 @@
 mod accept_loss;
 mod access;
 mod advertised;
+mod apply;
 mod backup;
 mod backup_resets;
 mod committed_reads;

@@ -9,7 +9,7 @@ use std::time::Duration;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic};
 
 /// The key with which a topic takes dead letters.
-const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
+pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 /// The only `dedup.key` that such a topic may have.
 const BY_ID: &str = "header:__dlq.errors.id";
 /// Room for a letter's own headers.
@@ -116,16 +116,29 @@ async fn create_in_steps(
         admin.create_topic(new.clone()).await?;
     }
     if let Some(new) = letters.as_deref().and_then(|name| missing.get(name)) {
-        // Only a topic that exists shows the nodes' default.
-        let limit = admin.topic_configs(topic).await?.into_iter().find(|it| it.name == "max.message.bytes");
-        let limit = limit.and_then(|it| it.value.parse().ok()).unwrap_or(MESSAGE_BYTES_MAX);
-        let max_bytes = (limit + LETTER_HEADER_BYTES).min(MESSAGE_BYTES_MAX);
+        let max_bytes = letter_bytes_max(&admin, topic).await?;
         admin.create_topic(new.clone().config("max.message.bytes", max_bytes.to_string())).await?;
     }
     begin(client, topic, group, timeout).await?;
 
     let created_topics = missing.into_keys().map(str::to_owned).collect();
     Ok(QueueCreation { is_new: true, dead_letter_topic: letters.clone(), created_topics, warnings })
+}
+
+/// Adds the settings with which a topic takes dead letters and keeps them.
+pub fn for_dead_letters(topic: NewTopic) -> NewTopic {
+    topic
+        .config(DEAD_LETTERS_ENABLE, "true")
+        .config("dedup.key", BY_ID)
+        .config("retention.ms", "-1")
+        .config("retention.bytes", "-1")
+}
+
+/// Returns the size of the largest dead letter from a topic. Only a topic that exists shows the nodes' default.
+pub async fn letter_bytes_max(admin: &Admin, topic: &str) -> Result<u64, OperationError> {
+    let limit = admin.topic_configs(topic).await?.into_iter().find(|it| it.name == "max.message.bytes");
+    let limit = limit.and_then(|it| it.value.parse().ok()).unwrap_or(MESSAGE_BYTES_MAX);
+    Ok((limit + LETTER_HEADER_BYTES).min(MESSAGE_BYTES_MAX))
 }
 
 /// Refuses a queue that is not as requested.
@@ -221,12 +234,7 @@ async fn missing_topics<'a>(
     }
     match topic_configs(admin, name).await? {
         None => {
-            let topic = new(name)
-                .config(DEAD_LETTERS_ENABLE, "true")
-                .config("dedup.key", BY_ID)
-                .config("retention.ms", "-1")
-                .config("retention.bytes", "-1");
-            missing.insert(name, topic);
+            missing.insert(name, for_dead_letters(new(name)));
         }
         Some(configs) => check_takes_letters(name, &configs)?,
     }
@@ -234,7 +242,7 @@ async fn missing_topics<'a>(
 }
 
 /// Refuses a topic to which the leaders would write no dead letters.
-fn check_takes_letters(name: &str, configs: &BTreeMap<String, String>) -> Result<(), OperationError> {
+pub fn check_takes_letters(name: &str, configs: &BTreeMap<String, String>) -> Result<(), OperationError> {
     let needed = [
         (DEAD_LETTERS_ENABLE, "true"),
         (DELIVERY_DELAY_MAX_MS, "0"),

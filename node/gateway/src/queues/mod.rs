@@ -3,7 +3,10 @@
 mod create;
 pub mod redrive;
 
-pub use create::{NewQueue, QueueCreation, create, default_settings, fate};
+pub use create::{
+    DEAD_LETTERS_ENABLE, NewQueue, QueueCreation, check_takes_letters, create, default_settings, fate,
+    for_dead_letters, letter_bytes_max,
+};
 
 use crate::OperationCause::{Cluster, Unfinished};
 use crate::OperationError;

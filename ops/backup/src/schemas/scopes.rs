@@ -40,7 +40,7 @@ pub fn values(settings: &ScopeSettings) -> Vec<(&'static str, Value)> {
 }
 
 /// Returns the name under which the API shows a setting.
-fn shown_as(key: &str) -> &str {
+pub fn shown_as(key: &str) -> &str {
     if key == "compatibility" { "compatibilityLevel" } else { key }
 }
 

@@ -1,6 +1,7 @@
 //! The commands, one module each.
 
 pub mod acl;
+pub mod apply;
 pub mod backup;
 pub mod bench;
 pub mod cert;
@@ -72,6 +73,8 @@ pub fn run(cli: Cli) -> Result<(), Failure> {
         Command::Serve(args) => serve::run(&args, out),
         Command::Gateway(args) => gateway::run(&args, &global, out),
         Command::Topic(command) => run_on_threads(1, Box::pin(topic::run(command, &global, out))),
+        Command::Apply(args) => run_on_one_thread(Box::pin(apply::run(args, &global, out))),
+        Command::Export(args) => run_on_one_thread(Box::pin(apply::export::run(args, &global, out))),
         Command::Produce(args) => run_on_threads(DATA_THREADS, Box::pin(produce::run(args, &global, out))),
         Command::Consume(args) => run_on_threads(DATA_THREADS, Box::pin(consume::run(args, &global, out))),
         Command::Group(command) => run_on_one_thread(Box::pin(group::run(command, &global, out))),

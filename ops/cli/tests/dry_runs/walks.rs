@@ -27,6 +27,7 @@ const WITHOUT_RECORDS: [&str; 4] =
 /// Arguments with which a command changes the cluster of [`start`]. Other commands get samples for required ones.
 const ARGUMENTS: &[(&str, &str)] = &[
     ("acl remove", "--user alice"),
+    ("apply", "declared.yaml --prune"),
     ("cluster restore", "backup"),
     ("cluster settings set", "log.retention.ms=1"),
     ("cluster settings unset", "log.retention.ms"),
@@ -61,6 +62,7 @@ fn start() -> Dev {
     ] {
         cli.ok(&words(line));
     }
+    std::fs::write(dev.dir.path().join("declared.yaml"), "prefixes: '*'\ntopics: [new]").unwrap();
     post(&dev.http(1), "/subjects/t/versions", r#"{"schema":"\"long\""}"#).expect(200);
     let event = r#"{"client":"1","metric":"1","amount":1,"date":"2024-01-01"}"#;
     wait_for("an event", || post(&dev.http(1), "/api/events", event).status == 200);

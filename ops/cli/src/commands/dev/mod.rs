@@ -21,6 +21,7 @@ mod report;
 mod security;
 mod supervisor;
 
+use super::apply::Declaration;
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::signals::Signals;
@@ -60,6 +61,7 @@ Examples:
     strandline dev --nodes 1 --host 0.0.0.0                 in a container with published ports
     strandline dev --secure --data-dir ./secured            encrypted, with users and ACLs
     strandline dev --grpc-port 7080 --peer-port 7180 --no-restart
+    strandline dev --apply topics.yaml                      begins with the topics of a file
     strandline dev --faults                                 breaks on command: see `strandline fault`
     strandline dev --json --free-ports --temporary --stop-with stdin       in a test suite
     strandline dev -- --log-level debug                     passes the flags after -- to every node
@@ -117,17 +119,22 @@ pub struct DevArgs {
     /// With --secure: also secure a cluster that has run without it; its clients then need the new settings
     #[arg(long, requires = "secure")]
     pub convert: bool,
+    /// Apply this file of `strandline apply` before the cluster is reported as ready
+    #[arg(long, value_name = "FILE")]
+    pub apply: Option<PathBuf>,
     /// Flags of `strandline serve`, passed to every node
     #[arg(last = true, value_name = "NODE FLAGS")]
     pub node_flags: Vec<String>,
 }
 
 pub fn run(args: DevArgs, _global: &crate::cli::Global, out: Output) -> Result<(), Failure> {
+    let declaration = args.apply.as_deref().map(Declaration::read).transpose()?;
     // Single-threaded on purpose: the kernel kills a node when the thread that started it ends.
-    super::run_on_threads(1, Box::pin(run_cluster(args, out)))
+    let cluster = async { tokio::task::LocalSet::new().run_until(run_cluster(args, declaration, out)).await };
+    super::run_on_threads(1, Box::pin(cluster))
 }
 
-async fn run_cluster(args: DevArgs, out: Output) -> Result<(), Failure> {
+async fn run_cluster(args: DevArgs, declaration: Option<Declaration>, out: Output) -> Result<(), Failure> {
     // First, because process 1 of a container does not get signals for which it has no handler.
     let signals = Signals::listen_as_server()?;
     let abandoned = lifetime::abandoned(&args.stop_with);
@@ -154,5 +161,5 @@ async fn run_cluster(args: DevArgs, out: Output) -> Result<(), Failure> {
             ));
         }
     }
-    Supervisor::start(plan, dir, &args, out)?.watch(signals, abandoned).await
+    Supervisor::start(plan, dir, &args, declaration, out)?.watch(signals, abandoned).await
 }

@@ -4,7 +4,9 @@ use super::addresses::Port;
 use super::plan::{NodePlan, address_list};
 use super::security::Security;
 use super::supervisor::Event;
+use crate::commands::apply::{self, Declaration};
 use crate::exit::Failure;
+use crate::output::Output;
 use futures::future::join_all;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,8 +27,10 @@ const NOT_READY_AFTER: Duration = Duration::from_secs(20);
 pub async fn report(
     mut members: watch::Receiver<Vec<NodePlan>>,
     security: Option<Security>,
+    declaration: Option<Declaration>,
     sender: mpsc::UnboundedSender<Event>,
     begun: Instant,
+    out: Output,
 ) {
     let mut last_reason = String::new();
     loop {
@@ -38,10 +42,16 @@ pub async fn report(
                 Ok(()) => continue,
                 Err(_) => return,
             },
-            served = serve_everybody(&nodes, security.as_ref()) => match served {
-                Ok(()) => Event::Ready(begun.elapsed()),
-                Err(failure) => Event::Unusable(failure),
-            },
+            served = serve_everybody(&nodes, security.as_ref()) => {
+                let prepared = match (served, &declaration) {
+                    (Ok(()), Some(file)) => apply::at_start(file, client(&nodes, security.as_ref()), out).await,
+                    (served, _) => served,
+                };
+                match prepared {
+                    Ok(()) => Event::Ready(begun.elapsed()),
+                    Err(failure) => Event::Unusable(failure),
+                }
+            }
             () = tokio::time::sleep(NOT_READY_AFTER) => {
                 let why = describe_problem(&nodes, security.as_ref()).await;
                 if why == last_reason {

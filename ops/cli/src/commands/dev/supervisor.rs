@@ -8,6 +8,7 @@ use super::node_process::{NodeProcess, NodeSignal};
 use super::plan::{NodePlan, Plan};
 use super::ready;
 use super::report::{self, Events};
+use crate::commands::apply::Declaration;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::signals::Signals;
@@ -35,7 +36,7 @@ pub enum Event {
     StartAgain(usize),
     Ready(Duration),
     NotReady(String),
-    /// The cluster serves, but its users cannot be created.
+    /// The cluster serves, but its users cannot be created, or the file of `--apply` is refused.
     Unusable(Failure),
     /// A fault for the node with this id.
     Order(Order, u64),
@@ -73,7 +74,13 @@ pub struct Supervisor {
 }
 
 impl Supervisor {
-    pub fn start(plan: Plan, dir: DataDir, args: &DevArgs, out: Output) -> Result<Supervisor, Failure> {
+    pub fn start(
+        plan: Plan,
+        dir: DataDir,
+        args: &DevArgs,
+        declaration: Option<Declaration>,
+        out: Output,
+    ) -> Result<Supervisor, Failure> {
         let begun = Instant::now();
         let (sender, events) = mpsc::unbounded_channel();
         let (members, expected) = watch::channel(plan.nodes.clone());
@@ -107,7 +114,9 @@ impl Supervisor {
             ));
         }
         plan.removed.iter().for_each(|id| supervisor.report_removed(*id, "is not started"));
-        tokio::spawn(ready::report(expected, plan.security.clone(), sender.clone(), begun));
+        let readiness =
+            ready::report(expected, plan.security.clone(), declaration, sender.clone(), begun, out);
+        tokio::task::spawn_local(readiness);
         Ok(supervisor)
     }
 

@@ -67,10 +67,10 @@ fn parse_import(text: &str) -> Result<(String, PathBuf), String> {
 }
 
 /// The result for a valid schema.
-struct Verdict {
+pub struct Verdict {
     /// The version it was compared with, and by which level. `None` if there was nothing.
     compared: Option<(String, Compatibility)>,
-    problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 pub async fn run(args: &CheckArgs, global: &Global, out: Output) -> Result<(), Failure> {
@@ -158,7 +158,7 @@ fn invalid(kind: SchemaType, path: &Path, error: &SchemaError) -> Failure {
 }
 
 /// Compares `new` with named earlier versions, of which the last is the latest.
-fn compare(
+pub fn compare(
     name: &str,
     new: &Schema,
     earlier: &[(String, Schema)],

@@ -89,12 +89,18 @@ pub fn name(path: &Path) -> String {
     if path == Path::new("-") { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-fn text_of(input: impl Read) -> io::Result<String> {
+/// Reads the text of a schema.
+pub fn text_of(input: impl Read) -> io::Result<String> {
+    text_up_to(input, FILE_BYTES_MAX)
+}
+
+/// Reads a text as editors save it. Fails if it is empty or too long.
+pub fn text_up_to(input: impl Read, bytes_max: u64) -> io::Result<String> {
     let mut text = Vec::new();
     let checked = CheckedReader::new(DecodingReader::new(input), "remove that character");
-    checked.take(FILE_BYTES_MAX + 1).read_to_end(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(io::Error::other(format!("it has more than {} MiB", FILE_BYTES_MAX >> 20)));
+    checked.take(bytes_max + 1).read_to_end(&mut text)?;
+    if text.len() as u64 > bytes_max {
+        return Err(io::Error::other(format!("it has more than {} MiB", bytes_max >> 20)));
     }
     let text = String::from_utf8(text).map_err(io::Error::other)?;
     match text.trim().is_empty() {
@@ -105,7 +111,8 @@ fn text_of(input: impl Read) -> io::Result<String> {
     }
 }
 
-fn guess_type(path: &Path, text: &str) -> Result<SchemaType, Failure> {
+/// Tells the type of a schema by the ending of its file.
+pub fn guess_type(path: &Path, text: &str) -> Result<SchemaType, Failure> {
     let ending = path.extension().map(|ending| ending.to_string_lossy().to_ascii_lowercase());
     match ending.as_deref() {
         Some("avsc") => Ok(SchemaType::Avro),

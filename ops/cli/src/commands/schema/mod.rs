@@ -1,9 +1,9 @@
 //! `strandline schema`.
 
-mod check;
+pub mod check;
 mod delete;
 mod describe;
-mod file;
+pub mod file;
 mod scope;
 pub mod transfer;
 

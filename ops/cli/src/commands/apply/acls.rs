@@ -1,0 +1,211 @@
+//! The section `acls`. An entry has the options of `strandline acl add`, and stands for all their combinations.
+
+use super::declaration::Prefixes;
+use super::document::{Fields, Location, Node, TableBuilder};
+use super::execute::Operation;
+use super::plan::{Action, Change, Comparison, Plan};
+use super::state::ClusterState;
+use crate::exit::Failure;
+use std::collections::BTreeMap;
+use strandline_client::{AccessRule, AclOperation, ResourceType};
+use strandline_metadata::access::{self, MAX_ACLS};
+
+const KEYS: [&str; 11] = [
+    "user",
+    "topic",
+    "group",
+    "subject",
+    "transactional_id",
+    "user_principal",
+    "cluster",
+    "allow",
+    "deny",
+    "host",
+    "literal",
+];
+/// The resources that have names, with their keys.
+const RESOURCES: [(&str, ResourceType); 5] = [
+    ("topic", ResourceType::Topic),
+    ("group", ResourceType::Group),
+    ("subject", ResourceType::Subject),
+    ("transactional_id", ResourceType::TransactionalId),
+    ("user_principal", ResourceType::User),
+];
+
+/// Adds the rules of a section.
+pub fn read(section: &Node, rules: &mut BTreeMap<AccessRule, Location>) -> Result<(), Failure> {
+    for entry in section.items() {
+        let fields = Fields::of(entry, &KEYS)?;
+        let host = fields.get("host").map_or(Ok("*"), Node::text)?;
+        let rights = read_rights(&fields)?;
+        for mut rule in read_resources(&fields)? {
+            rule.host = host.to_owned();
+            for &(operation, allow) in &rights {
+                rule.operation = operation;
+                rule.allow = allow;
+                rules.insert(rule.clone(), fields.location.clone());
+            }
+            if rules.len() > MAX_ACLS {
+                return Err(fields.location.mistake(format_args!("a cluster has at most {MAX_ACLS} ACLs")));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Returns the operations of an entry, and whether each is allowed.
+fn read_rights(fields: &Fields) -> Result<Vec<(AclOperation, bool)>, Failure> {
+    let mut rights = Vec::new();
+    for (key, allow) in [("allow", true), ("deny", false)] {
+        for item in fields.items(key) {
+            for word in item.text()?.split(',') {
+                let operation =
+                    word.trim().parse::<AclOperation>().map_err(|error| item.location.mistake(error))?;
+                rights.push((operation, allow));
+            }
+        }
+    }
+    if rights.is_empty() {
+        return Err(fields
+            .location
+            .mistake("this ACL needs `allow` or `deny` with operations, such as read"));
+    }
+    Ok(rights)
+}
+
+/// Returns a rule of the entry's user for each of its resources.
+fn read_resources(fields: &Fields) -> Result<Vec<AccessRule>, Failure> {
+    let user = fields.require("user")?.text()?;
+    let user = user.strip_prefix("User:").unwrap_or(user);
+    let mut rules = Vec::new();
+    for (key, resource) in RESOURCES {
+        for name in fields.items(key) {
+            let mut rule = AccessRule::allow(user, AclOperation::All, resource, name.text()?);
+            if fields.flag("literal")? {
+                rule.name = rule.pattern();
+                rule.prefixed = false;
+            }
+            rules.push(rule);
+        }
+    }
+    if fields.flag("cluster")? {
+        rules.push(AccessRule::allow_cluster(user, AclOperation::All));
+    }
+    if rules.is_empty() {
+        return Err(fields
+            .location
+            .mistake("this ACL protects nothing; add `topic`, `group`, `subject` or `cluster`"));
+    }
+    Ok(rules)
+}
+
+/// Plans the missing rules. Those that deny come first, so that an interrupted run allows no more than a whole one.
+pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { file, cluster, .. } = comparison;
+    let mut missing = bundled(file.acls.keys().filter(|rule| !cluster.acls.contains(*rule)));
+    missing.sort_by_key(|rules| rules[0].allow);
+    for rules in missing {
+        let location = &file.acls[&rules[0]];
+        check_names(&rules[0]).map_err(|error| location.mistake(error))?;
+        let name = describe(&rules);
+        plan.changes.push(Change::new(Action::Create, "acl", &name, Operation::AddAcls(rules)).at(location));
+    }
+    Ok(())
+}
+
+/// Makes a node's checks of a new rule. They depend on its names, and on whether it is for topics.
+fn check_names(rule: &AccessRule) -> Result<(), strandline_metadata::Rejection> {
+    let is_for_topics = rule.resource == ResourceType::Topic;
+    let acl = access::Acl {
+        resource: if is_for_topics { access::ResourceType::Topic } else { access::ResourceType::Group },
+        pattern: if rule.prefixed { access::PatternType::Prefixed } else { access::PatternType::Literal },
+        name: rule.name.as_str().into(),
+        principal: rule.principal.as_str().into(),
+        host: rule.host.as_str().into(),
+        operation: access::AclOperation::All,
+        permission: access::AclPermission::Allow,
+    };
+    acl.check()?;
+    access::check_reach(&acl)
+}
+
+/// Plans the removal of the rules that the file lacks. Those that deny go last.
+pub fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) {
+    let &Comparison { file, cluster, pruned, .. } = comparison;
+    let mut surplus =
+        bundled(cluster.acls.iter().filter(|rule| is_within(rule, pruned) && !file.acls.contains_key(*rule)));
+    surplus.sort_by_key(|rules| !rules[0].allow);
+    for rules in surplus {
+        let name = describe(&rules);
+        if rules[0].allow && rules[0].principal == own_principal {
+            plan.warnings.push(format!("the ACL `{name}` is not pruned, because this run may need it"));
+        } else {
+            plan.changes.push(Change::new(Action::Delete, "acl", &name, Operation::RemoveAcls(rules)));
+        }
+    }
+}
+
+/// Whether all names that a rule protects are within the prefixes. The owner of a resource decides who may use it.
+fn is_within(rule: &AccessRule, prefixes: &Prefixes) -> bool {
+    if rule.resource == ResourceType::Cluster {
+        prefixes.cover_everything()
+    } else {
+        prefixes.cover(&rule.name)
+    }
+}
+
+/// Groups the rules that differ only in their operation. No group is empty.
+fn bundled<'a>(rules: impl Iterator<Item = &'a AccessRule>) -> Vec<Vec<AccessRule>> {
+    let mut bundles: BTreeMap<_, Vec<AccessRule>> = BTreeMap::new();
+    for rule in rules {
+        let key = (&rule.principal, rule.resource, &rule.name, rule.prefixed, &rule.host, rule.allow);
+        bundles.entry(key).or_default().push(rule.clone());
+    }
+    bundles.into_values().collect()
+}
+
+fn permission(rule: &AccessRule) -> &'static str {
+    if rule.allow { "allow" } else { "deny" }
+}
+
+/// Returns the user as a file writes it.
+fn user(rule: &AccessRule) -> &str {
+    rule.principal.strip_prefix("User:").filter(|user| !user.starts_with("User:")).unwrap_or(&rule.principal)
+}
+
+fn describe(bundle: &[AccessRule]) -> String {
+    let rule = &bundle[0];
+    let operations: Vec<String> = bundle.iter().map(|rule| rule.operation.to_string()).collect();
+    let host = if rule.host == "*" { String::new() } else { format!(" from {}", rule.host) };
+    format!(
+        "{} {} {} on {} {}{host}",
+        permission(rule),
+        user(rule),
+        operations.join(","),
+        rule.resource,
+        rule.pattern()
+    )
+}
+
+/// Returns the entries of the rules for the selected resources.
+pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let mut entries = Vec::new();
+    for bundle in bundled(cluster.acls.iter().filter(|rule| is_within(rule, selected))) {
+        let rule = &bundle[0];
+        let mut entry = TableBuilder::default();
+        entry.text("user", user(rule));
+        match RESOURCES.iter().find(|(_, resource)| *resource == rule.resource) {
+            Some((key, _)) => entry.text(key, rule.pattern()),
+            None => entry.text("cluster", true),
+        }
+        if !rule.prefixed && rule.name != "*" && rule.name.ends_with('*') {
+            entry.text("literal", true);
+        }
+        entry.texts(permission(rule), bundle.iter().map(|rule| rule.operation));
+        if rule.host != "*" {
+            entry.text("host", &rule.host);
+        }
+        entries.push(entry.build());
+    }
+    entries
+}

@@ -1,0 +1,236 @@
+//! Makes the changes of a plan. No other module of `apply` changes the cluster.
+
+use super::REQUESTS_AT_ONCE;
+use super::plan::Change;
+use super::schemas::Members;
+use super::settings::SettingsChange;
+use crate::exit::{Exit, Failure};
+use futures::future::join_all;
+use std::collections::BTreeMap;
+use std::mem::discriminant;
+use std::time::Duration;
+use strandline_backup::schemas::scopes;
+use strandline_client::schemas::{SchemaContent, ScopeSettings};
+use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota};
+use strandline_gateway::preview;
+use strandline_gateway::queues::{begin, letter_bytes_max};
+
+/// The calls for one change. [`Change::name`] names the object.
+pub enum Operation {
+    CreateTopic(NewTopic),
+    /// Creates a topic that can take the largest records of `sources`.
+    CreateDeadLetterTopic {
+        topic: NewTopic,
+        sources: Vec<String>,
+    },
+    AlterTopic(TopicAlteration),
+    DeleteTopic,
+    /// Changes the settings of a group, creates it as a queue if `create` is set, and lets it begin in `topics`.
+    PutGroup {
+        settings: SettingsChange,
+        create: bool,
+        topics: Vec<String>,
+    },
+    /// Deletes the progress of a queue in these topics.
+    LeaveTopics(Vec<String>),
+    /// Deletes a queue and these keys of its settings.
+    DeleteQueue(Vec<String>),
+    ConfigureScope {
+        scope: String,
+        current: Members,
+        wanted: Members,
+    },
+    RegisterSchema(SchemaContent),
+    DeleteSubject,
+    ReplaceQuota(Quota),
+    AddUser {
+        password: String,
+    },
+    SetPassword {
+        password: String,
+    },
+    RemoveUser,
+    AddAcls(Vec<AccessRule>),
+    RemoveAcls(Vec<AccessRule>),
+}
+
+/// The changes of a topic that exists.
+pub struct TopicAlteration {
+    pub more_replicas: Option<u32>,
+    pub settings: SettingsChange,
+    pub fewer_replicas: Option<u32>,
+    pub partitions: Option<u32>,
+}
+
+/// Whether two neighbours in a plan may run at the same time.
+fn are_independent(first: &Change, second: &Change) -> bool {
+    use Operation::{AddAcls, ConfigureScope, DeleteSubject, RegisterSchema, RemoveAcls};
+    match (&first.operation, &second.operation) {
+        (ConfigureScope { .. } | RegisterSchema(_) | DeleteSubject, _) => false,
+        (AddAcls(first), AddAcls(second)) | (RemoveAcls(first), RemoveAcls(second)) => {
+            first[0].allow == second[0].allow
+        }
+        (first, second) => discriminant(first) == discriminant(second),
+    }
+}
+
+/// The connection and the options of one run.
+pub struct Executor<'a> {
+    pub client: &'a Client,
+    pub may_lose_records: bool,
+    pub timeout: Duration,
+}
+
+impl Executor<'_> {
+    /// Makes the changes, and stops at the first failure.
+    pub async fn run(&self, changes: &[Change]) -> Result<(), Failure> {
+        let mut done = 0;
+        for batch in changes.chunk_by(are_independent).flat_map(|run| run.chunks(REQUESTS_AT_ONCE)) {
+            let results = join_all(batch.iter().map(|change| self.make(change))).await;
+            done += results.iter().filter(|result| result.is_ok()).count();
+            for (change, result) in batch.iter().zip(results) {
+                result.map_err(|failure| stopped(failure, change, done, changes.len()))?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn make(&self, change: &Change) -> Result<(), Failure> {
+        let admin = &self.client.admin();
+        let name = change.name.as_str();
+        match &change.operation {
+            Operation::CreateTopic(topic) => create_topic(admin, topic.clone()).await?,
+            Operation::CreateDeadLetterTopic { topic, sources } => {
+                create_dead_letter_topic(admin, topic.clone(), sources).await?
+            }
+            Operation::AlterTopic(alteration) => alter_topic(admin, name, alteration).await?,
+            Operation::DeleteTopic => self.delete_topic(name).await?,
+            Operation::PutGroup { settings, create, topics } => {
+                // The settings come first, because they decide where the group begins.
+                if !settings.is_empty() {
+                    admin.alter_group_configs(name, settings.set.clone(), settings.unset.clone()).await?;
+                }
+                if *create {
+                    admin.create_queue(name, BTreeMap::new()).await?;
+                }
+                for topic in topics {
+                    begin(self.client, topic, name, self.timeout).await?;
+                }
+            }
+            Operation::LeaveTopics(topics) => admin.delete_queue_offsets(name, topics.clone()).await?,
+            Operation::DeleteQueue(keys) => {
+                admin.delete_queue(name).await?;
+                if !keys.is_empty() {
+                    admin.alter_group_configs(name, BTreeMap::new(), keys.clone()).await?;
+                }
+            }
+            Operation::ConfigureScope { scope, current, wanted } => {
+                self.configure_scope(scope, current, wanted).await?
+            }
+            Operation::RegisterSchema(content) => {
+                self.client.schemas().register(name, content).await?;
+            }
+            Operation::DeleteSubject => {
+                self.client.schemas().delete(name, None, false).await?;
+            }
+            Operation::ReplaceQuota(quota) => admin.replace_quota(quota).await?,
+            Operation::AddUser { password } => admin.add_user(name, password).await?,
+            Operation::SetPassword { password } => admin.set_password(name, password).await?,
+            Operation::RemoveUser => {
+                // The user's ACLs may be outside of the prefixes.
+                admin.remove_user(name, true).await?;
+            }
+            Operation::AddAcls(rules) => admin.add_access_rules(rules).await?,
+            Operation::RemoveAcls(rules) => {
+                let filters: Vec<AccessFilter> = rules.iter().map(AccessFilter::from).collect();
+                admin.remove_access_rules(&filters, false).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn delete_topic(&self, name: &str) -> Result<(), Failure> {
+        let admin = self.client.admin();
+        if !self.may_lose_records && preview::delete_topic(&admin, name).await?.records != Some(0) {
+            return Err(Failure::new(
+                Exit::Refused,
+                format_args!("topic {name} is no longer empty, which needs --yes"),
+            ));
+        }
+        Ok(admin.delete_topic(name).await?)
+    }
+
+    async fn configure_scope(&self, scope: &str, current: &Members, wanted: &Members) -> Result<(), Failure> {
+        let schemas = self.client.schemas();
+        if wanted.is_empty() {
+            schemas.remove_settings(scope).await?;
+            return Ok(());
+        }
+        for (key, value) in wanted {
+            if !scopes::is_same(current.get(key), Some(value)) {
+                let settings = scopes::with_one(key, value).map_err(Failure::usage)?;
+                schemas.set_settings(scope, &settings, &[]).await?;
+            }
+        }
+        let removed = current.keys().filter(|key| !wanted.contains_key(*key));
+        let unset: Vec<&str> = removed.filter_map(|key| scopes::field(key)).collect();
+        if !unset.is_empty() {
+            schemas.set_settings(scope, &ScopeSettings::default(), &unset).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn create_topic(admin: &Admin, topic: NewTopic) -> Result<(), Failure> {
+    match admin.create_topic(topic).await {
+        // Another run may have been faster. The comparison at the end judges its topic.
+        Err(error) if error.code() != Some(ErrorCode::TopicExists) => Err(error.into()),
+        _ => Ok(()),
+    }
+}
+
+async fn create_dead_letter_topic(
+    admin: &Admin,
+    mut topic: NewTopic,
+    sources: &[String],
+) -> Result<(), Failure> {
+    let mut limits = Vec::new();
+    for source in sources {
+        limits.push(letter_bytes_max(admin, source).await?);
+    }
+    if let Some(bytes) = limits.iter().max() {
+        topic = topic.config("max.message.bytes", bytes.to_string());
+    }
+    create_topic(admin, topic).await
+}
+
+/// Changes a topic in an order in which `min.insync.replicas` never exceeds the number of replicas.
+async fn alter_topic(admin: &Admin, name: &str, alteration: &TopicAlteration) -> Result<(), Failure> {
+    if let Some(replicas) = alteration.more_replicas {
+        admin.set_replication(name, replicas, false).await?;
+    }
+    let settings = alteration.settings.clone();
+    if !settings.is_empty() {
+        admin.alter_topic(name, settings.set, settings.unset).await?;
+    }
+    if let Some(replicas) = alteration.fewer_replicas {
+        admin.set_replication(name, replicas, false).await?;
+    }
+    if let Some(total) = alteration.partitions {
+        admin.add_partitions(name, total.cast_signed()).await?;
+    }
+    Ok(())
+}
+
+/// Describes a failure in the middle of a run. Most exit codes would promise that nothing was done.
+fn stopped(mut failure: Failure, change: &Change, done: usize, total: usize) -> Failure {
+    if let Some(location) = &change.location {
+        failure = failure.context(location);
+    }
+    if failure.exit != Exit::OutcomeUnknown {
+        failure = failure.with_exit(Exit::Failure);
+    }
+    failure.hint(format_args!(
+        "{done} of {total} changes were made; remove the cause, and repeat the command for the rest"
+    ))
+}

@@ -1,0 +1,309 @@
+//! The sections `queues` and `groups`. A queue is a share group with its topics; of other groups, a file has only the
+//! settings.
+
+use super::declaration::{Declaration, Prefixes, declare};
+use super::document::{Fields, Location, Node, TableBuilder};
+use super::execute::Operation;
+use super::plan::{Action, Change, Comparison, Plan};
+use super::settings::{self, Settings, SettingsChange};
+use super::state::ClusterState;
+use super::topics::{self, DeclaredTopic};
+use crate::commands::watch::count;
+use crate::exit::{Exit, Failure};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline_client::{Admin, NewTopic};
+use strandline_gateway::queues::{
+    DEAD_LETTERS_ENABLE, check_takes_letters, default_settings, for_dead_letters,
+};
+use strandline_metadata::Rejection;
+use strandline_metadata::configs::ConfigKind;
+use strandline_metadata::machine::check_group_id;
+use strandline_metadata::share::{DEAD_LETTER_TOPIC, find_group_key, validate_group_configs};
+use strandline_node::config::plain_number;
+
+/// A group of the file.
+pub struct DeclaredGroup {
+    location: Location,
+    is_queue: bool,
+    topics: BTreeSet<String>,
+    /// For a queue, these include the defaults of `strandline queue create`.
+    settings: Settings,
+}
+
+impl DeclaredGroup {
+    fn dead_letter_topic(&self) -> Option<&String> {
+        self.settings.get(DEAD_LETTER_TOPIC).filter(|name| self.is_queue && !name.is_empty())
+    }
+}
+
+/// Adds the queues of a section.
+pub fn read_queues(section: &Node, groups: &mut BTreeMap<String, DeclaredGroup>) -> Result<(), Failure> {
+    for fields in Fields::of_named(section, &["group", "topics", "config"])? {
+        let name = fields.require("group")?.text()?;
+        declare(groups, name, read_group(name, &fields, true)?, &fields.location)?;
+    }
+    Ok(())
+}
+
+/// Adds the groups of a section.
+pub fn read_groups(section: &Node, groups: &mut BTreeMap<String, DeclaredGroup>) -> Result<(), Failure> {
+    for fields in Fields::of_named(section, &["name", "config"])? {
+        let name = fields.require("name")?.text()?;
+        declare(groups, name, read_group(name, &fields, false)?, &fields.location)?;
+    }
+    Ok(())
+}
+
+fn read_group(name: &str, fields: &Fields, is_queue: bool) -> Result<DeclaredGroup, Failure> {
+    let location = &fields.location;
+    check_group_id(name)
+        .map_err(|why| location.mistake(format_args!("invalid group name {name:?}: {why}")))?;
+    let topics = fields.items("topics").iter().map(|topic| topic.parse(topics::parse_name));
+    let topics = topics.collect::<Result<BTreeSet<String>, Failure>>()?;
+    let mut settings = if is_queue { default_settings(name) } else { Settings::new() };
+    settings.extend(settings::read(fields, normalize)?);
+    validate_group_configs(&settings::shared(&settings)).map_err(|error| location.mistake(error))?;
+    if let Some(topic) = settings.get(DEAD_LETTER_TOPIC).filter(|topic| topics.contains(*topic)) {
+        return Err(location.mistake(format_args!("topic {topic} cannot take its own dead letters")));
+    }
+    Ok(DeclaredGroup { location: location.clone(), is_queue, topics, settings })
+}
+
+fn normalize(key: &str, text: &str) -> Result<String, Rejection> {
+    let row = find_group_key(key)?;
+    let text = text.trim();
+    let value = match row.kind {
+        ConfigKind::Boolean => text.to_ascii_lowercase(),
+        ConfigKind::Number { .. } => plain_number(key, text).unwrap_or_else(|| text.to_owned()),
+        _ => text.to_owned(),
+    };
+    row.check(&value)?;
+    Ok(value)
+}
+
+/// Returns the topics that the queues of a file read, and their dead-letter topics.
+pub fn needed_topics(file: &Declaration) -> BTreeSet<&String> {
+    file.groups.values().flat_map(|group| group.topics.iter().chain(group.dead_letter_topic())).collect()
+}
+
+fn own_settings(cluster: &ClusterState, group: &str) -> Settings {
+    cluster.group_settings.get(group).cloned().unwrap_or_default()
+}
+
+/// Returns the settings of a queue, with the values in force of the keys for which a file has other defaults.
+fn queue_settings(cluster: &ClusterState, group: &str) -> Settings {
+    let mut settings = own_settings(cluster, group);
+    for key in default_settings(group).into_keys() {
+        let default = find_group_key(&key).expect("a key of the table").default;
+        settings.entry(key).or_insert_with(|| default.to_owned());
+    }
+    settings
+}
+
+/// Plans the new and the changed groups, and the missing topics of queues.
+pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, .. } = comparison;
+    if file.groups.is_empty() {
+        return Ok(());
+    }
+    plan_job_topics(comparison, plan).await?;
+    plan_dead_letter_topics(comparison, plan).await?;
+    let consumer_groups = client.admin().list_groups().await?;
+    for (name, group) in &file.groups {
+        let queue = cluster.queues.get(name).filter(|_| group.is_queue);
+        let create = group.is_queue && queue.is_none();
+        if create && consumer_groups.iter().any(|other| other.group == *name) {
+            let message = format!("{name} is a consumer group; choose another name for the queue");
+            return Err(group.location.locate(Failure::new(Exit::Refused, message)));
+        }
+        let current =
+            if queue.is_some() { queue_settings(cluster, name) } else { own_settings(cluster, name) };
+        let unread =
+            group.topics.iter().filter(|topic| queue.is_none_or(|queue| !queue.topics.contains(topic)));
+        let topics: Vec<String> = unread.cloned().collect();
+        let mut details: Vec<String> = topics.iter().map(|topic| format!("reads topic {topic}")).collect();
+        details.extend(settings::describe(&current, &group.settings));
+        if !create && details.is_empty() {
+            continue;
+        }
+        let action = if create { Action::Create } else { Action::Alter };
+        let kind = if group.is_queue { "queue" } else { "group" };
+        let settings = SettingsChange::between(&current, &group.settings);
+        let change = Change::new(action, kind, name, Operation::PutGroup { settings, create, topics });
+        plan.changes.push(change.at(&group.location).with_details(details));
+    }
+    Ok(())
+}
+
+/// Returns the settings that a topic will have; `None` if neither the file nor the cluster has it.
+fn topic_settings<'a>(comparison: &Comparison<'a>, name: &str) -> Option<&'a Settings> {
+    let declared = comparison.file.topics.get(name).map(|topic| &topic.settings);
+    declared.or(comparison.cluster.topics.get(name).map(|topic| &topic.settings))
+}
+
+/// Returns the checked request for a topic that only a queue names. It has the replicas of the queue's other topics.
+async fn implied_topic(
+    comparison: &Comparison<'_>,
+    name: &str,
+    queue: &DeclaredGroup,
+) -> Result<NewTopic, Failure> {
+    let topic = DeclaredTopic {
+        location: queue.location.clone(),
+        partitions: None,
+        replication: queue
+            .topics
+            .iter()
+            .filter_map(|topic| comparison.file.topics.get(topic)?.replication)
+            .max(),
+        settings: Settings::from([("cleanup.policy".to_owned(), "delete".to_owned())]),
+    };
+    let request = topic.request(name);
+    let checked = comparison.client.admin().create_topic(request.clone().validate_only()).await;
+    checked.map_err(|error| queue.location.locate(error))?;
+    Ok(request)
+}
+
+async fn plan_job_topics(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let groups = &comparison.file.groups;
+    // One queue may read the dead letters of another.
+    let mut planned: BTreeSet<&String> =
+        groups.values().filter_map(DeclaredGroup::dead_letter_topic).collect();
+    for (group, queue) in groups {
+        for name in &queue.topics {
+            if topic_settings(comparison, name).is_some() || !planned.insert(name) {
+                continue;
+            }
+            let operation = Operation::CreateTopic(implied_topic(comparison, name, queue).await?);
+            let change = Change::new(Action::Create, "topic", name, operation).at(&queue.location);
+            plan.changes.push(change.with_details(vec![format!("for the jobs of queue {group}")]));
+        }
+    }
+    Ok(())
+}
+
+async fn plan_dead_letter_topics(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let groups = &comparison.file.groups;
+    let mut missing = BTreeMap::new();
+    for (group, queue) in groups {
+        let Some(name) = queue.dead_letter_topic() else { continue };
+        let Some(settings) = topic_settings(comparison, name) else {
+            missing.insert(name, (group, queue));
+            continue;
+        };
+        let mut settings = settings.clone();
+        settings.entry(DEAD_LETTERS_ENABLE.to_owned()).or_insert_with(|| "false".to_owned());
+        check_takes_letters(name, &settings).map_err(|failure| {
+            queue.location.locate(failure).hint(format_args!(
+                "set that in the topic's `config`, or name another topic in {DEAD_LETTER_TOPIC}"
+            ))
+        })?;
+    }
+    for (&name, &(group, queue)) in &missing {
+        let writers = groups.values().filter(|other| other.dead_letter_topic() == Some(name));
+        let sources =
+            writers.flat_map(|writer| &writer.topics).filter(|source| !missing.contains_key(source));
+        let operation = Operation::CreateDeadLetterTopic {
+            topic: for_dead_letters(implied_topic(comparison, name, queue).await?),
+            sources: sources.cloned().collect(),
+        };
+        let change = Change::new(Action::Create, "topic", name, operation).at(&queue.location);
+        plan.changes.push(change.with_details(vec![format!("for the dead letters of queue {group}")]));
+    }
+    Ok(())
+}
+
+/// Returns the queue for which `strandline queue redrive` keeps its progress in this group.
+fn redriven_queue<'a>(cluster: &ClusterState, group: &'a str) -> Option<&'a str> {
+    group.strip_suffix(".redrive").filter(|queue| cluster.queues.contains_key(*queue))
+}
+
+/// Plans the deletion of the queues, their topics' progress and the settings that the file lacks.
+pub async fn prune(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, pruned } = comparison;
+    let admin = &client.admin();
+    let names: BTreeSet<&String> = cluster.queues.keys().chain(cluster.group_settings.keys()).collect();
+    for name in names.into_iter().filter(|name| pruned.cover(name)) {
+        if redriven_queue(cluster, name)
+            .is_some_and(|queue| file.groups.contains_key(queue) || !pruned.cover(queue))
+        {
+            continue;
+        }
+        let settings = SettingsChange::between(&own_settings(cluster, name), &Settings::new());
+        match (cluster.queues.get(name), file.groups.get(name)) {
+            (Some(queue), Some(declared)) if declared.is_queue => {
+                let mut topics = queue.topics.clone();
+                topics.retain(|topic| !declared.topics.contains(topic));
+                if !topics.is_empty() {
+                    let change =
+                        Change::new(Action::Alter, "queue", name, Operation::LeaveTopics(topics.clone()));
+                    plan.changes.push(with_lost_jobs(admin, change, &topics).await?);
+                }
+            }
+            (_, Some(_)) => {}
+            (Some(queue), None) => {
+                let change =
+                    Change::new(Action::Delete, "queue", name, Operation::DeleteQueue(settings.unset));
+                plan.changes.push(with_lost_jobs(admin, change, &queue.topics).await?);
+            }
+            (None, None) => {
+                let details = settings::describe(&own_settings(cluster, name), &Settings::new());
+                let operation = Operation::PutGroup { settings, create: false, topics: Vec::new() };
+                plan.changes.push(Change::new(Action::Alter, "group", name, operation).with_details(details));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Adds the unfinished jobs of these topics to a change that deletes the queue's progress in them.
+async fn with_lost_jobs(admin: &Admin, mut change: Change, topics: &[String]) -> Result<Change, Failure> {
+    let queue = admin.describe_queue(&change.name).await?;
+    if !queue.members.is_empty() {
+        return Err(Failure::new(Exit::Refused, format_args!("cannot {change}, because it has members"))
+            .hint("stop the members first; `strandline queue describe GROUP` shows them"));
+    }
+    for topic in topics {
+        let partitions = queue.partitions.iter().filter(|it| *it.partition.topic == **topic);
+        let unfinished: Option<u64> = partitions.map(|it| it.status.as_ref().map(|status| status.lag)).sum();
+        let jobs = match unfinished {
+            Some(number) => count(number as usize, "unfinished job"),
+            None => "an unknown number of unfinished jobs".to_owned(),
+        };
+        change.details.push(format!("Deletes its progress in topic {topic}, with {jobs}."));
+        change.loses_records |= unfinished != Some(0);
+    }
+    Ok(change)
+}
+
+/// Returns the entries of the selected queues.
+pub fn export_queues(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let mut entries = Vec::new();
+    for (name, queue) in &cluster.queues {
+        if !selected.cover(name) || redriven_queue(cluster, name).is_some() {
+            continue;
+        }
+        let mut entry = TableBuilder::default();
+        entry.text("group", name);
+        entry.texts("topics", queue.topics.iter().filter(|topic| cluster.topics.contains_key(*topic)));
+        entry.table(
+            "config",
+            SettingsChange::between(&default_settings(name), &queue_settings(cluster, name)).set,
+        );
+        entries.push(entry.build());
+    }
+    entries
+}
+
+/// Returns the entries of the selected groups that have settings and are not queues.
+pub fn export_groups(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let mut entries = Vec::new();
+    for (name, settings) in &cluster.group_settings {
+        if selected.cover(name) && !cluster.queues.contains_key(name) {
+            let mut entry = TableBuilder::default();
+            entry.text("name", name);
+            entry.table("config", settings.clone());
+            entries.push(entry.build());
+        }
+    }
+    entries
+}

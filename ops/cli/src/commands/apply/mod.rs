@@ -1,0 +1,178 @@
+//! `strandline apply`, which makes a cluster match a file, and [`export`], which writes such a file.
+//!
+//! ```text
+//! text ─▶ document ─▶ Declaration ─┬─▶ Plan ─▶ execute ─▶ a second Plan, which must be empty
+//!                     ClusterState ┘
+//! ```
+//!
+//! Each kind of object has one module that reads, plans and exports it. Planning makes all checks and changes
+//! nothing. No state is kept between runs, so the plan after an interruption is the remaining work.
+
+mod acls;
+mod declaration;
+mod document;
+mod execute;
+pub mod export;
+mod groups;
+mod plan;
+mod quotas;
+mod report;
+mod schemas;
+mod settings;
+mod state;
+mod topics;
+mod users;
+
+pub use declaration::Declaration;
+
+use super::connect;
+use super::watch::count;
+use crate::cli::Global;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use declaration::Prefixes;
+use plan::Plan;
+use serde_json::json;
+use std::path::PathBuf;
+use std::time::Duration;
+use strandline_client::{Client, ClientBuilder};
+use tokio::time::Instant;
+
+/// Requests that are under way at the same time.
+const REQUESTS_AT_ONCE: usize = 32;
+/// Time limit of each operation of `strandline dev --apply`.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// Pause between comparisons after the changes.
+const COMPARE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Make the cluster match a TOML or YAML file of topics, queues, schemas, users, ACLs and quotas
+///
+/// Checks the whole file, prints the plan, carries it out, and compares the cluster with the file again. A wrong
+/// file changes nothing, and an interrupted run can be repeated. `strandline export` writes such a file.
+///
+/// An object of the file gets exactly its settings: a key that the file leaves out returns to its default.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+    strandline apply shop.yaml --dry-run
+    strandline apply shop.yaml
+    strandline apply shop.yaml --prune --yes
+
+A small file:
+    prefixes: [shop.]
+    topics:
+      - name: shop.orders
+        partitions: 12
+        config: { retention.ms: 30d }
+    acls:
+      - { user: billing, topic: shop.orders, allow: [read] }
+
+Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or --yes is missing, and with 8 if
+--dry-run finds differences.")]
+pub struct ApplyArgs {
+    /// The file, or - for standard input
+    file: PathBuf,
+    /// Only show the plan and the records that it would delete; exit with 8 unless the plan is empty
+    #[arg(long)]
+    dry_run: bool,
+    /// Only check the syntax, names and settings of the file, without a cluster
+    #[arg(long)]
+    check: bool,
+    /// Delete the objects that the file lacks, if their names begin with one of its `prefixes`
+    #[arg(long)]
+    prune: bool,
+    /// Allow changes that delete records or drop unfinished jobs, such as a shorter retention
+    #[arg(long)]
+    yes: bool,
+}
+
+pub async fn run(args: ApplyArgs, global: &Global, out: Output) -> Result<(), Failure> {
+    let file = read_in_background(args.file).await?;
+    let name = &file.name;
+    if args.prune && file.prefixes.is_empty() {
+        return Err(Failure::usage(format_args!("--prune needs `prefixes` in {name}; nothing was changed"))
+            .hint(
+                "list the beginnings of the names that the file owns, such as \"shop.\", or \"*\" for all",
+            ));
+    }
+    if args.check {
+        return out.show(&json!({ "file": name, "valid": true }), || format!("{name} is valid"));
+    }
+    let pruned = if args.prune { file.prefixes.clone() } else { Prefixes::default() };
+    let client = connect(global).await?;
+    let plan = Plan::compare(&client, &file, &pruned).await?;
+    // Neither the changes nor the exit code may depend on a reader of the output, such as `head`.
+    if !out.json && !plan.changes.is_empty() {
+        let _ = out.line(&report::text(&plan));
+    }
+    report::print_warnings(&plan, out);
+
+    let changes = count(plan.changes.len(), "change");
+    let outcome = if plan.changes.is_empty() {
+        Ok(format!("no changes: the cluster matches {name}"))
+    } else if args.dry_run {
+        Err(Failure::new(Exit::Warning, format_args!("the cluster differs from {name}: {changes} to make")))
+    } else {
+        let done = carry_out(&client, &file, &pruned, &plan, args.yes, global.timeout).await;
+        done.map(|()| format!("made {changes}: the cluster matches {name}"))
+    };
+    if out.json {
+        let _ = out.json_line(&report::json(&plan, args.dry_run, outcome.is_ok()));
+        return outcome.map(drop);
+    }
+    out.line(&outcome?)
+}
+
+/// Applies a file to the cluster of `strandline dev`. Deletes nothing.
+pub async fn at_start(file: &Declaration, client: ClientBuilder, out: Output) -> Result<(), Failure> {
+    let client = client.request_timeout(START_TIMEOUT).operation_timeout(START_TIMEOUT).build()?;
+    let pruned = Prefixes::default();
+    let plan = Plan::compare(&client, file, &pruned).await?;
+    report::print_warnings(&plan, out);
+    carry_out(&client, file, &pruned, &plan, false, START_TIMEOUT).await?;
+    out.remark(&format!("applied {}: {}", file.name, count(plan.changes.len(), "change")));
+    Ok(())
+}
+
+/// Reads in another thread, because a pipe may block forever and Ctrl-C must still end the command.
+async fn read_in_background(path: PathBuf) -> Result<Declaration, Failure> {
+    let (sender, file) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || {
+        let _ = sender.send(Declaration::read(&path));
+    });
+    file.await.map_err(|error| Failure::new(Exit::Failure, error))?
+}
+
+/// Makes the changes, and succeeds only if the cluster then matches the file.
+async fn carry_out(
+    client: &Client,
+    file: &Declaration,
+    pruned: &Prefixes,
+    plan: &Plan,
+    may_lose_records: bool,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    if !may_lose_records && let Some(change) = plan.changes.iter().find(|change| change.loses_records) {
+        let message = format!("the plan loses records, first with `{change}`; nothing was changed");
+        return Err(Failure::new(Exit::Refused, message).hint("`strandline apply --yes` accepts the loss"));
+    }
+    execute::Executor { client, may_lose_records, timeout }.run(&plan.changes).await?;
+
+    // The node that responds may not have applied the last changes yet.
+    let began = Instant::now();
+    loop {
+        let rest = Plan::compare(client, file, pruned).await.map_err(|failure| {
+            failure.context("the changes were made, but the comparison failed").with_exit(Exit::Failure)
+        })?;
+        if rest.changes.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() >= timeout {
+            let message =
+                format!("the changes were made, but the cluster still differs:\n{}", report::text(&rest));
+            return Err(Failure::new(Exit::Failure, message)
+                .hint("another program may be changing the same objects; repeat the command"));
+        }
+        tokio::time::sleep(COMPARE_INTERVAL).await;
+    }
+}

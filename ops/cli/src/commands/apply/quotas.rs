@@ -1,0 +1,159 @@
+//! The section `quotas`.
+
+use super::declaration::{Prefixes, declare};
+use super::document::{Fields, Location, Node, TableBuilder};
+use super::execute::Operation;
+use super::plan::{Action, Change, Comparison, Plan};
+use super::settings::{self, Settings};
+use super::state::ClusterState;
+use crate::cli::parse_size;
+use crate::exit::Failure;
+use std::collections::BTreeMap;
+use strandline_client::{Quota, QuotaName};
+use strandline_metadata::quotas::{CONSUMER_BYTE_RATE, KEYS as RATES, MAX_NAME_BYTES, PRODUCER_BYTE_RATE};
+
+const KEYS: [&str; 6] =
+    ["user", "client_id", "default_user", "default_client_id", PRODUCER_BYTE_RATE, CONSUMER_BYTE_RATE];
+
+/// A quota of the file.
+pub struct DeclaredQuota {
+    location: Location,
+    quota: Quota,
+}
+
+/// Adds the quotas of a section, under the descriptions of their users and client ids.
+pub fn read(section: &Node, quotas: &mut BTreeMap<String, DeclaredQuota>) -> Result<(), Failure> {
+    for entry in section.items() {
+        let fields = Fields::of(entry, &KEYS)?;
+        let location = &fields.location;
+        let mut quota = Quota {
+            user: read_name(&fields, "user")?,
+            client_id: read_name(&fields, "client_id")?,
+            limits: BTreeMap::new(),
+        };
+        for key in RATES {
+            if let Some(rate) = fields.get(key) {
+                quota.limits.insert(key.to_owned(), rate.parse(parse_rate)?);
+            }
+        }
+        if quota.user.is_none() && quota.client_id.is_none() {
+            return Err(location
+                .mistake("this quota needs `user`, `client_id`, `default_user` or `default_client_id`"));
+        }
+        if quota.limits.is_empty() {
+            return Err(location
+                .mistake(format_args!("this quota needs `{PRODUCER_BYTE_RATE}` or `{CONSUMER_BYTE_RATE}`")));
+        }
+        let name = describe(&quota);
+        declare(quotas, &name, DeclaredQuota { location: location.clone(), quota }, location)?;
+    }
+    Ok(())
+}
+
+fn read_name(fields: &Fields, key: &str) -> Result<Option<QuotaName>, Failure> {
+    let default_key = format!("default_{key}");
+    if fields.flag(&default_key)? {
+        fields.refuse_both(key, &default_key)?;
+        return Ok(Some(QuotaName::Default));
+    }
+    let Some(node) = fields.get(key) else { return Ok(None) };
+    let name = node.text()?;
+    if name.len() > MAX_NAME_BYTES {
+        return Err(node.location.mistake(format_args!("a name has at most {MAX_NAME_BYTES} bytes")));
+    }
+    Ok(Some(QuotaName::Named(name.to_owned())))
+}
+
+fn parse_rate(text: &str) -> Result<u64, String> {
+    let size = text.strip_suffix("/s").unwrap_or(text);
+    // `500.000` may mean half a million.
+    if size.contains('.') && size.ends_with(|c: char| c.is_ascii_digit()) {
+        return Err(format!("`{text}` is not a whole number; a fraction needs a unit, as in 1.5MB"));
+    }
+    match parse_size(size)? {
+        0 => Err("a rate is at least 1; leave the key out for no limit".to_owned()),
+        rate => Ok(rate),
+    }
+}
+
+/// Returns the user and the client id that a quota has, with their keys.
+fn names(quota: &Quota) -> impl Iterator<Item = (&'static str, &QuotaName)> {
+    let both = [("user", &quota.user), ("client_id", &quota.client_id)];
+    both.into_iter().filter_map(|(key, name)| Some((key, name.as_ref()?)))
+}
+
+/// Returns a text that no other quota has.
+fn describe(quota: &Quota) -> String {
+    let parts = names(quota).map(|(key, name)| match name {
+        QuotaName::Default => format!("default_{key}"),
+        QuotaName::Named(name) => format!("{key} {name:?}"),
+    });
+    parts.collect::<Vec<_>>().join(", ")
+}
+
+fn rates(quota: &Quota) -> Settings {
+    quota.limits.iter().map(|(key, rate)| (key.clone(), rate.to_string())).collect()
+}
+
+/// Plans the new and the changed quotas.
+pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) {
+    let existing: BTreeMap<String, Settings> =
+        comparison.cluster.quotas.iter().map(|quota| (describe(quota), rates(quota))).collect();
+    for (name, DeclaredQuota { location, quota }) in &comparison.file.quotas {
+        if names(quota).any(|(_, name)| matches!(name, QuotaName::Named(name) if name.ends_with('*'))) {
+            plan.warnings.push(format!(
+                "{location}: * is not a wildcard in a quota; `default_user` and `default_client_id` stand for all"
+            ));
+        }
+        let current = existing.get(name).cloned().unwrap_or_default();
+        let details = settings::describe(&current, &rates(quota));
+        if !details.is_empty() {
+            let action = if current.is_empty() { Action::Create } else { Action::Alter };
+            let change = Change::new(action, "quota", name, Operation::ReplaceQuota(quota.clone()));
+            plan.changes.push(change.at(location).with_details(details));
+        }
+    }
+}
+
+/// Plans the removal of the quotas that the file lacks.
+pub fn prune(comparison: &Comparison<'_>, plan: &mut Plan) {
+    for quota in comparison.cluster.quotas.iter().filter(|quota| is_within(quota, comparison.pruned)) {
+        let name = describe(quota);
+        if !comparison.file.quotas.contains_key(&name) {
+            let unlimited = Quota { limits: BTreeMap::new(), ..quota.clone() };
+            plan.changes.push(Change::new(
+                Action::Delete,
+                "quota",
+                &name,
+                Operation::ReplaceQuota(unlimited),
+            ));
+        }
+    }
+}
+
+/// Whether the prefixes cover the quota's user or, if it has none, its client id.
+fn is_within(quota: &Quota, prefixes: &Prefixes) -> bool {
+    match quota.user.as_ref().or(quota.client_id.as_ref()) {
+        Some(QuotaName::Named(name)) => prefixes.cover(name),
+        _ => prefixes.cover_everything(),
+    }
+}
+
+/// Returns the entries of the selected quotas.
+pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let mut entries = Vec::new();
+    for quota in cluster.quotas.iter().filter(|quota| is_within(quota, selected)) {
+        let mut entry = TableBuilder::default();
+        for (key, name) in names(quota) {
+            match name {
+                QuotaName::Default => entry.text(&format!("default_{key}"), true),
+                QuotaName::Named(name) => entry.text(key, name),
+            }
+        }
+        for (key, rate) in &quota.limits {
+            entry.text(key, rate);
+        }
+        entries.push(entry.build());
+    }
+    entries
+}

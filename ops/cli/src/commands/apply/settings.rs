@@ -1,0 +1,90 @@
+//! The `config` of a topic or a group.
+
+use super::declaration::declare;
+use super::document::{Fields, Node, Value};
+use crate::exit::Failure;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_metadata::Rejection;
+
+/// Keys with their values in the form that the cluster stores.
+pub type Settings = BTreeMap<String, String>;
+
+/// Checks the value of a key, and returns its stored form.
+type Normalize = fn(&str, &str) -> Result<String, Rejection>;
+
+/// Reads the member `config`.
+pub fn read(fields: &Fields, normalize: Normalize) -> Result<Settings, Failure> {
+    let mut settings = Settings::new();
+    if let Some(config) = fields.get("config") {
+        add_members(&mut settings, "", config, normalize)?;
+    }
+    Ok(settings)
+}
+
+fn add_members(
+    settings: &mut Settings,
+    prefix: &str,
+    table: &Node,
+    normalize: Normalize,
+) -> Result<(), Failure> {
+    for (name, node) in table.members()? {
+        let key = format!("{prefix}{name}");
+        let text = match &node.value {
+            // TOML reads `retention.ms` without quotes as a table `retention`.
+            Value::Table(members) if !members.is_empty() => {
+                add_members(settings, &format!("{key}."), node, normalize)?;
+                continue;
+            }
+            Value::List(items) => items.iter().map(Node::text).collect::<Result<Vec<_>, _>>()?.join(","),
+            Value::Null => return Err(node.location.mistake(format_args!("`{key}` has no value"))),
+            _ => node.text()?.to_owned(),
+        };
+        let value = normalize(&key, &text).map_err(|error| node.location.mistake(error))?;
+        declare(settings, &key, value, &node.location)?;
+    }
+    Ok(())
+}
+
+/// Converts settings for the checks of the metadata.
+pub fn shared(settings: &Settings) -> BTreeMap<Arc<str>, Arc<str>> {
+    settings.iter().map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect()
+}
+
+/// The request that turns some settings into others.
+#[derive(Clone)]
+pub struct SettingsChange {
+    pub set: Settings,
+    pub unset: Vec<String>,
+}
+
+impl SettingsChange {
+    /// Compares two sets of settings.
+    pub fn between(current: &Settings, wanted: &Settings) -> SettingsChange {
+        let mut set = wanted.clone();
+        set.retain(|key, value| current.get(key) != Some(&*value));
+        let unset = current.keys().filter(|key| !wanted.contains_key(*key)).cloned().collect();
+        SettingsChange { set, unset }
+    }
+
+    /// Whether the settings are equal.
+    pub fn is_empty(&self) -> bool {
+        self.set.is_empty() && self.unset.is_empty()
+    }
+}
+
+/// Returns a line for each key that differs.
+pub fn describe(current: &Settings, wanted: &Settings) -> Vec<String> {
+    let change = SettingsChange::between(current, wanted);
+    let mut lines = Vec::new();
+    for (key, value) in &change.set {
+        lines.push(match current.get(key) {
+            Some(before) => format!("{key}: {before} → {value}"),
+            None => format!("{key}: {value}"),
+        });
+    }
+    for key in &change.unset {
+        lines.push(format!("{key}: {} → the default", current[key]));
+    }
+    lines
+}

@@ -1,0 +1,187 @@
+//! The section `users`. Passwords are neither in the file nor in any output.
+
+use super::declaration::{Prefixes, declare, read_named_file};
+use super::document::{Fields, Location, Node, TableBuilder};
+use super::execute::Operation;
+use super::plan::{Action, Change, Comparison, Plan};
+use super::state::ClusterState;
+use crate::exit::Failure;
+use std::collections::{BTreeMap, BTreeSet};
+use std::env::{self, VarError};
+use std::num::NonZeroU32;
+use std::path::Path;
+use strandline_client::StoredCredential;
+use strandline_client::scram::{Keys, ScramMechanism};
+use strandline_metadata::CredentialChange;
+use strandline_metadata::access::{check_new_user, is_reserved};
+
+/// A user of the file.
+pub struct DeclaredUser {
+    location: Location,
+    password: Password,
+}
+
+enum Password {
+    Known(String),
+    /// The file names this variable, which is not set.
+    Unset(String),
+    /// The file names no source.
+    Unmanaged,
+}
+
+/// Adds the users of a section. Their files are relative to `directory`.
+pub fn read(
+    section: &Node,
+    directory: &Path,
+    users: &mut BTreeMap<String, DeclaredUser>,
+) -> Result<(), Failure> {
+    for fields in Fields::of_named(section, &["name", "password_file", "password_env"])? {
+        let name = fields.require("name")?.text()?;
+        let user =
+            DeclaredUser { location: fields.location.clone(), password: read_password(&fields, directory)? };
+        declare(users, name, user, &fields.location)?;
+    }
+    Ok(())
+}
+
+fn read_password(fields: &Fields, directory: &Path) -> Result<Password, Failure> {
+    fields.refuse_both("password_file", "password_env")?;
+    if let Some(node) = fields.get("password_file") {
+        return single_line(&read_named_file(node, directory)?, &node.location);
+    }
+    let Some(node) = fields.get("password_env") else { return Ok(Password::Unmanaged) };
+    let variable = node.text()?;
+    if variable.is_empty() || !variable.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)) {
+        return Err(node
+            .location
+            .mistake("`password_env` takes the name of a variable, without $ or braces"));
+    }
+    match env::var(variable) {
+        Ok(text) => single_line(&text, &node.location),
+        Err(VarError::NotPresent) => Ok(Password::Unset(variable.to_owned())),
+        Err(VarError::NotUnicode(_)) => {
+            Err(node.location.mistake(format_args!("{variable} is not text in UTF-8")))
+        }
+    }
+}
+
+fn single_line(text: &str, location: &Location) -> Result<Password, Failure> {
+    match text.trim_end_matches(['\r', '\n']) {
+        "" => Err(location.mistake("the password is empty")),
+        password if password.contains('\n') => Err(location.mistake("the password has more than one line")),
+        password => Ok(Password::Known(password.to_owned())),
+    }
+}
+
+/// Plans the new users and the changed passwords.
+pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, .. } = comparison;
+    let admin = client.admin();
+    // Reading the hashes needs the same permission as setting a password, so this checks that too.
+    let mut credentials: BTreeMap<String, Vec<StoredCredential>> = BTreeMap::new();
+    if let Some(user) = file.users.values().find(|user| matches!(user.password, Password::Known(_))) {
+        let stored = admin.export_users().await.map_err(|error| user.location.locate(error))?;
+        credentials.extend(stored.into_iter().map(|user| (user.name, user.credentials)));
+    }
+    for (name, user) in &file.users {
+        let location = &user.location;
+        if !cluster.users.contains(name) {
+            plan.changes.push(creation(name, user)?);
+            continue;
+        }
+        match &user.password {
+            Password::Unmanaged => {}
+            Password::Unset(variable) => {
+                plan.warnings
+                    .push(format!("{location}: {variable} is not set, so user {name} keeps its password"));
+            }
+            Password::Known(password) => {
+                if credentials.get(name).is_some_and(|all| all.iter().all(|stored| accepts(stored, password)))
+                {
+                    continue;
+                }
+                if admin.who_am_i().await?.principal == format!("User:{name}") {
+                    return Err(location
+                        .mistake(format_args!("a new password for {name} would end the login of this run"))
+                        .hint("change it with `strandline user password`, or log in as another user"));
+                }
+                let operation = Operation::SetPassword { password: password.clone() };
+                let details =
+                    vec!["a new password; programs with the old one lose their connections".to_owned()];
+                plan.changes.push(
+                    Change::new(Action::Alter, "user", name, operation).at(location).with_details(details),
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+fn creation(name: &str, user: &DeclaredUser) -> Result<Change, Failure> {
+    let location = &user.location;
+    check_name(name).map_err(|why| location.mistake(why))?;
+    match &user.password {
+        Password::Known(password) => {
+            let operation = Operation::AddUser { password: password.clone() };
+            Ok(Change::new(Action::Create, "user", name, operation).at(location))
+        }
+        Password::Unset(variable) => Err(location
+            .mistake(format_args!("the new user {name} needs a password; set the variable {variable}"))),
+        Password::Unmanaged => {
+            Err(location.mistake(format_args!("the new user {name} needs `password_file` or `password_env`")))
+        }
+    }
+}
+
+fn check_name(name: &str) -> Result<(), String> {
+    if is_reserved(name) {
+        return Err(format!("the user name {name} is reserved"));
+    }
+    let mechanism = strandline_metadata::ScramMechanism::Sha256;
+    let change = CredentialChange { user: name.into(), mechanism, credential: None };
+    change.check().and_then(|()| check_new_user(name)).map_err(|error| error.to_string())
+}
+
+/// Whether a stored credential was made from this password.
+fn accepts(credential: &StoredCredential, password: &str) -> bool {
+    let mechanism = match credential.mechanism.as_str() {
+        "SCRAM-SHA-256" => ScramMechanism::ScramSha256,
+        _ => ScramMechanism::ScramSha512,
+    };
+    let Some(iterations) = NonZeroU32::new(credential.iterations) else { return false };
+    let keys = Keys::derive(mechanism, password, &credential.salt, iterations);
+    let (stored_key, _) = keys.for_server();
+    credential.stored_key == stored_key
+}
+
+/// Plans the removal of the users that the file lacks.
+pub fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) {
+    let &Comparison { file, cluster, pruned, .. } = comparison;
+    for name in cluster.users.iter().filter(|name| pruned.cover(name) && !file.users.contains_key(*name)) {
+        if own_principal == format!("User:{name}") {
+            plan.warnings.push(format!("user {name} is not pruned, because this run logs in with it"));
+        } else {
+            plan.changes.push(Change::new(Action::Delete, "user", name, Operation::RemoveUser));
+        }
+    }
+}
+
+/// Returns the entries of the selected users, each with its own variable for the password.
+pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
+    let mut variables = BTreeSet::new();
+    let mut entries = Vec::new();
+    for name in cluster.users.iter().filter(|name| selected.cover(name)) {
+        let stem = name.to_ascii_uppercase().replace(|c: char| !c.is_ascii_alphanumeric(), "_");
+        let mut variable = format!("PASSWORD_{stem}");
+        let mut number = 1;
+        while !variables.insert(variable.clone()) {
+            number += 1;
+            variable = format!("PASSWORD_{stem}_{number}");
+        }
+        let mut entry = TableBuilder::default();
+        entry.text("name", name);
+        entry.text("password_env", variable);
+        entries.push(entry.build());
+    }
+    entries
+}

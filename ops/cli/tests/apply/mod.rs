@@ -1,0 +1,86 @@
+//! `strandline apply`, `export` and `dev --apply`.
+
+use crate::common::{Cli, Dev, Single, assert_says, run_with_input};
+
+const EVERYTHING: &str = include_str!("everything.yaml");
+const VARIABLE: &str = "PASSWORD_SHOP_BILLING";
+const PASSWORD: &str = "first-secret";
+
+/// Applies a text, expects an exit code, and returns all output.
+fn apply(cli: &Cli, text: &str, flags: &[&str], code: i32) -> String {
+    let mut command = cli.command(&["apply", "-"]);
+    command.args(flags).env(VARIABLE, PASSWORD).env("OTHER_PASSWORD", "second-secret");
+    let output = run_with_input(command, text);
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert_eq!(output.status.code(), Some(code), "{text}\n{printed}");
+    assert!(!printed.contains("-secret"), "{printed}");
+    printed
+}
+
+#[test]
+fn an_export_of_every_kind_of_object_gives_an_empty_cluster_the_same_objects() {
+    // The node stores this default with each topic, which must not count as a difference.
+    let source = Single::start(&["--min-insync-replicas", "1"]);
+    let cli = &source.cli;
+    // An interrupted run has left a part.
+    cli.ok(&["topic", "create", "shop.mail"]);
+    apply(cli, EVERYTHING, &["--dry-run"], 8);
+    apply(cli, EVERYTHING, &[], 0);
+    assert_says(&apply(cli, EVERYTHING, &["--prune"], 0), &["no changes"]);
+
+    let yaml = cli.ok(&["export"]);
+    let kinds = [
+        "dlq.shop.senders",
+        "share.ordering",
+        "shop.readers",
+        "unchecked",
+        VARIABLE,
+        "192.0.2.1",
+        "default_client_id",
+    ];
+    assert_says(&yaml, &kinds);
+    let toml = source.dir.path().join("export.toml").display().to_string();
+    cli.ok(&["export", &toml]);
+    let target = Dev::start_with_env(1, &["--apply", &toml], &[(VARIABLE, PASSWORD)]);
+    assert_eq!(target.ok(&["export"]), yaml);
+    apply(&target.cli(), &yaml, &["--dry-run"], 0);
+}
+
+#[test]
+fn a_file_changes_and_deletes_only_what_it_may() {
+    let single = Single::start(&[]);
+    let cli = &single.cli;
+    apply(cli, EVERYTHING, &[], 0);
+    cli.ok(&["topic", "create", "other"]);
+    cli.produce_ok(&["shop.orders"], "a\nb\n");
+    let before = cli.ok(&["export"]);
+
+    for (wrong, code, cause) in [
+        ("- {name: shop.orders, partitions: 1}", 6, "cannot shrink"),
+        ("schemas: [{subject: shop.size, type: avro, text: '\"long\"'}]", 6, "not compatible"),
+        ("schemas: [{subject: new, compatibility: none, type: avro, text: '{'}]", 2, "invalid AVRO"),
+        ("users: [{name: new, password_env: UNSET_PASSWORD}]", 2, "UNSET_PASSWORD"),
+        ("acls: [{user: a, topic: 'a*b', allow: read}]", 2, "no topic matches"),
+    ] {
+        assert_says(&apply(cli, &format!("topics:\n- new\n{wrong}"), &[], code), &["input:3: ", cause]);
+    }
+    // Without its key, the topic would return to the shorter default retention.
+    assert_says(&apply(cli, "topics: [new, shop.orders]", &[], 6), &["older than 7 days", "--yes"]);
+    assert_says(&apply(cli, "topics: [new]", &["--prune", "--yes"], 2), &["needs `prefixes`"]);
+    let nothing = "prefixes: [shop., dlq.shop.]";
+    apply(cli, nothing, &["--yes"], 0);
+    assert_says(&apply(cli, nothing, &["--prune"], 6), &["Deletes 2 records"]);
+    assert_eq!(cli.ok(&["export"]), before);
+
+    let changed = EVERYTHING
+        .replace("partitions: 2", "partitions: 3")
+        .replace("share.ordering: key,", "")
+        .replace("producer_byte_rate", "consumer_byte_rate")
+        .replace(VARIABLE, "OTHER_PASSWORD");
+    assert_says(&apply(cli, &changed, &[], 0), &["a new password", "made 4 changes"]);
+
+    apply(cli, nothing, &["--prune", "--yes"], 0);
+    let rest = cli.ok(&["export"]);
+    assert!(!rest.contains("shop."), "{rest}");
+    assert_says(&rest, &["name: other", "cluster: true", "default_client_id"]);
+}
