@@ -75,14 +75,14 @@ def strandline(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     mark = request.node.get_closest_marker("strandline")
     if mark and mark.kwargs:
         raise StrandlineError('the mark takes flags, not keywords: @pytest.mark.strandline("--nodes", 1)')
-    with start(*(mark.args if mark else ())) as cluster:
+    with start(*_with_file(request.config, mark.args if mark else ())) as cluster:
         yield cluster
 
 
 @pytest.fixture(scope="session")
-def strandline_session() -> Iterator[Cluster]:
+def strandline_session(pytestconfig: pytest.Config) -> Iterator[Cluster]:
     """Three Strandline nodes that all tests share, with their topics and faults."""
-    with start() as cluster:
+    with start(*_with_file(pytestconfig, ())) as cluster:
         yield cluster
 
 
@@ -113,6 +113,15 @@ def program() -> str:
     raise StrandlineError("cannot find the program strandline; install its wheel, or add it to the PATH")
 
 
+def _with_file(config: pytest.Config, flags: tuple[object, ...]) -> tuple[object, ...]:
+    """Adds the file of the option `strandline_apply`, unless the flags name another."""
+    file = config.getini("strandline_apply")
+    if not file or any(str(flag).partition("=")[0] == "--apply" for flag in flags):
+        return flags
+    directory = config.inipath.parent if config.inipath else config.rootpath
+    return ("--apply", directory / file, *flags)
+
+
 def _environment() -> dict[str, str]:
     return {name: value for name, value in os.environ.items() if name not in CLIENT_VARIABLES}
 
@@ -132,6 +141,10 @@ def _wait_until_ready(dev: subprocess.Popen[bytes], output: int, timeout: float)
         if time.monotonic() > deadline:
             raise StrandlineError(f"the cluster was not ready within {timeout} s:\n{text}")
         time.sleep(0.02)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addini("strandline_apply", "file of `strandline apply` with which the clusters of the fixtures begin")
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -65,3 +65,20 @@ def test_a_failed_test_shows_the_log_of_each_node(pytester):
     result = pytester.runpytest_subprocess("--strict-markers")
     result.assert_outcomes(failed=1)
     result.stdout.fnmatch_lines(["*log of Strandline node 1*", "*INFO*"])
+
+
+def test_a_cluster_begins_with_the_file_of_the_configuration_or_of_the_mark(pytester):
+    pytester.makeini("[pytest]\nstrandline_apply = shop.yaml")
+    pytester.makefile(".yaml", shop="topics: [orders]", other="topics: [mail]")
+    pytester.makepyfile("""
+        import pytest
+
+        @pytest.mark.strandline("--nodes", 1)
+        def test_configuration(strandline):
+            assert "orders" in strandline.run("topic", "list")
+
+        @pytest.mark.strandline("--nodes", 1, "--apply", "other.yaml")
+        def test_mark(strandline):
+            assert "mail" in strandline.run("topic", "list")
+    """)
+    pytester.runpytest_subprocess().assert_outcomes(passed=2)

@@ -82,6 +82,18 @@ restart:
   # Allows an upgrade while a pod is not ready. Kubernetes may then stop a second pod, and the cluster may lose its majority.
   allowNotReady: false
 
+# A job runs `strandline apply` after each installation and upgrade.
+apply:
+  # The text of the file, in TOML or YAML: `--set-file apply.file=shop.yaml`. Empty for no job.
+  file: ""
+  # The texts of the schemas that it names, by their relative paths.
+  files: {}
+  # Secret whose keys become the variables that `password_env` names.
+  secretName: ""
+  # The flags --prune and --yes.
+  prune: false
+  deleteRecords: false
+
 disruptionBudget:
   enabled: true
   maxUnavailable: 1
