@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_storage::CommitMode;
 use strandline_storage::disk::{
     DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, SimDisk,
 };
@@ -42,11 +43,21 @@ struct State {
     clock: Duration,
     /// Size of the disk, as far as segments of logs count.
     log_limit: Option<u64>,
+    commit_mode: Option<CommitMode>,
 }
 
 impl Device {
     pub fn new(disk: SimDisk, pace: DiskPace) -> Device {
         Device { disk, pace, state: Arc::default() }
+    }
+
+    pub fn commit_mode(&self) -> CommitMode {
+        self.state.lock().commit_mode.unwrap_or(CommitMode::Measured)
+    }
+
+    /// Sets where the node makes records durable from its next start on. By itself, it takes few batches of a run for bulk.
+    pub fn set_commit_mode(&self, mode: CommitMode) {
+        self.state.lock().commit_mode = Some(mode);
     }
 
     pub fn bad_sectors(&self) -> BadSectors {

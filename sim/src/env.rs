@@ -19,6 +19,7 @@ use strandline_node::config::NodeConfig;
 use strandline_node::env::{Env, Listener};
 use strandline_raft::io::{BoxedIo, Connect};
 use strandline_raft::{MemoryStateStore, StateStore};
+use strandline_storage::CommitMode;
 use strandline_storage::disk::{Disk, SimDisk};
 use strandline_storage::worker::WorkerHost;
 use strandline_testbed::bucket::{SMALL_SIZES, SimBucket};
@@ -92,6 +93,10 @@ impl std::fmt::Debug for SimEnv {
 impl Env for SimEnv {
     fn disk(&self) -> Arc<dyn Disk> {
         Arc::new(self.device.clone())
+    }
+
+    fn commit_mode(&self) -> CommitMode {
+        self.device.commit_mode()
     }
 
     fn workers(&self) -> Arc<dyn WorkerHost> {

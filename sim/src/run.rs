@@ -248,6 +248,7 @@ pub fn run(options: RunOptions, watcher: &mut dyn Watcher) -> RunReport {
         (plan.kafka, plan.http, plan.access, plan.registry) = (None, None, None, None);
         plan.transactions = None;
         plan.balance_delay = None;
+        plan.commit_mode = strandline_storage::CommitMode::Measured;
         (scenario.setup)(&mut plan);
     }
     let conditions = options.conditions();

@@ -25,6 +25,7 @@ use std::time::Duration;
 use strandline_client::{Assignor, Compression};
 use strandline_node::config::{FormCluster, HostPort, NodeConfig};
 use strandline_record::BrokerId;
+use strandline_storage::CommitMode;
 
 #[derive(Clone, Debug)]
 pub struct RunPlan {
@@ -60,6 +61,8 @@ pub struct RunPlan {
     /// Files are damaged at any time. `None`: only bits of logs flip, while all replicas are in sync.
     pub damage: Option<Reach>,
     pub pace: Pace,
+    /// `Alternating` treats most batches as bulk: they are synced in their segments while others pass them.
+    pub commit_mode: CommitMode,
     /// `auto.balance.delay.ms`. `None`: the default, which few runs outlast without a fault.
     pub balance_delay: Option<Duration>,
     /// Nodes that begin with another release than the newest, each with its newest metadata version.
@@ -179,6 +182,9 @@ pub fn draw_run_plan(seed: Seed, limits: Limits) -> RunPlan {
         has_queues: false,
         tiering: None,
         damage: None,
+        commit_mode: *[CommitMode::Measured, CommitMode::Alternating]
+            .choose(&mut seed.fork("commits").rng())
+            .expect("it is not empty"),
         pace: Pace::draw(seed.fork("pace")),
         balance_delay: [Some(1), Some(3), None]
             .choose(&mut seed.fork("balancing").rng())

@@ -16,7 +16,7 @@ pub enum CommitMode {
     Journal,
     /// Synced in their segments.
     Segments,
-    /// Sometimes here and sometimes there, for tests of recovery.
+    /// Sometimes here and sometimes there, whatever their size, for tests and simulations.
     Alternating,
 }
 

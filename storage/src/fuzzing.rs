@@ -147,8 +147,8 @@ fn made_up_group(numbers: &mut Numbers, number: u64) -> Vec<u8> {
         })
         .collect();
     let place = if numbers.next().is_multiple_of(3) { Place::Segments } else { Place::Journal };
-    format::encode_group(&mut BlockBuffer::default(), DIRECTORY, generation, number, place, entries.iter())
-        .to_vec()
+    let entries = entries.iter().map(|entry| (entry, place));
+    format::encode_group(&mut BlockBuffer::default(), DIRECTORY, generation, number, entries).to_vec()
 }
 
 /// Writes the files described by the input to a disk and opens it. The result must be an error or a usable

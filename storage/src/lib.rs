@@ -70,6 +70,7 @@ pub use due::DueScan;
 pub use error::{AppendError, BindError, LogError, OpenError, ReadError, RepairError};
 pub use high_watermarks::KnownHighWatermark;
 pub use journal::JournalCursor;
+pub use journal::LARGE_WRITE_BYTES;
 pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
     FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches, first_at_least,

@@ -240,7 +240,7 @@ impl Shared {
     pub fn end_process(&self, error: io::Error) {
         self.fail();
         self.write_failure.lock().get_or_insert(error);
-        self.journal.wake();
+        self.journal.wake_writer();
     }
 
     pub fn take_write_failure(&self) -> Option<io::Error> {

@@ -5,7 +5,7 @@ use crate::compaction::CompactionWorker;
 use crate::config::StoreConfig;
 use crate::disk::Disk;
 use crate::error::{BindError, OpenError};
-use crate::journal::{JournalWriter, Op, SegmentSync, WriteBack};
+use crate::journal::{BulkWorker, JournalWriter, NewEntry, Op, Seq, WriteBack};
 use crate::log::{Health, LogRecord, PartitionLog};
 use crate::meta::Meta;
 use crate::reclaim::Reclaim;
@@ -74,10 +74,10 @@ impl Store {
         }
         let scrub_progress = Mutex::new(scrub_progress::read(&*shared.disk, dir).unwrap_or_default());
         let store = Store { shared: shared.clone(), meta: Mutex::new(meta), clean_epoch, scrub_progress };
-        let sync = SegmentSync::start(&shared, host);
+        let bulk = host.spawn(Box::new(BulkWorker::new(shared.clone())));
         let write_back = WriteBack::start(&shared, host);
-        let journal = host.spawn(Box::new(JournalWriter::new(shared.clone(), next_group, sync, write_back)));
-        shared.journal.set_waker(journal);
+        let journal = host.spawn(Box::new(JournalWriter::new(shared.clone(), next_group, write_back)));
+        shared.journal.set_wakers(journal, bulk);
         let background = host.spawn(Box::new(CheckpointWorker::new(shared.clone())));
         assert!(shared.background.set(background).is_ok(), "a store is opened once");
         shared.compaction.set_waker(host.spawn(Box::new(CompactionWorker::new(shared.clone()))));
@@ -217,7 +217,7 @@ impl Store {
         };
         let create = Op::Create { start: record.start, next_number: record.next_number };
         let log = Arc::new(PartitionLog::from_record(self.shared.clone(), record, Some(config.clone())));
-        log.lock().applied_seq = self.shared.journal.push(tp, 0, create, None);
+        log.lock().applied_seq = self.shared.journal.push(NewEntry::plain(tp, Seq::Known(0), create));
         logs.open.insert(tp, log.clone());
         drop((logs, directories));
         self.shared.journal.wake();
@@ -244,8 +244,10 @@ impl Store {
         logs.next_number = logs.next_number.max(inner.numbers_end());
         mark(&mut logs);
         // Replay would remove the files of a log that is set aside. After a crash before the checkpoint, it is open again.
-        if !logs.quarantining.contains(&tp) {
-            self.shared.journal.push(tp, inner.applied_seq, Op::Delete, None);
+        if logs.quarantining.contains(&tp) {
+            self.shared.journal.release_log(tp);
+        } else {
+            self.shared.journal.push(NewEntry::plain(tp, inner.applied_seq.clone(), Op::Delete));
         }
         let segments: Vec<_> = inner.segments.drain(..).collect();
         drop(inner);

@@ -183,14 +183,16 @@ impl ManualHost {
         }
     }
 
-    /// Runs only the woken workers with this name.
+    /// Like [`run_all`](Self::run_all), but only for the workers whose names begin with `name`.
     pub fn run_named(&self, name: &str) -> io::Result<()> {
-        for (pending, worker) in self.workers.lock().iter_mut() {
-            while worker.name() == name && pending.swap(false, Ordering::AcqRel) {
-                worker.run()?;
+        let mut workers = self.workers.lock();
+        loop {
+            let mut named = workers.iter_mut().filter(|(_, worker)| worker.name().starts_with(name));
+            match named.find(|(pending, _)| pending.swap(false, Ordering::AcqRel)) {
+                Some((_, worker)) => worker.run()?,
+                None => return Ok(()),
             }
         }
-        Ok(())
     }
 
     /// Fixes the work of the next round of the worker with this name, like a host on which a round takes time.
@@ -199,6 +201,15 @@ impl ManualHost {
             pending.store(false, Ordering::Release);
             worker.begin();
         }
+    }
+
+    /// Runs one round of the worker with this name, whether or not it was woken.
+    pub fn finish_named(&self, name: &str) -> io::Result<()> {
+        let mut workers = self.workers.lock();
+        workers
+            .iter_mut()
+            .filter(|(_, worker)| worker.name() == name)
+            .try_for_each(|(_, worker)| worker.run())
     }
 
     /// Runs every worker that has a period, as if it had elapsed, and then all that were woken.

@@ -1,17 +1,17 @@
-//! Bulk that is synced in its segments: a sync that does not return holds up no append.
+//! Bulk that is synced in its segments: small appends pass it, and a sync that does not return holds up no append.
 
 use crate::common::forward::forward_to_disk;
-use crate::common::{Node, ROOT, batch, log_config, store_config, tp};
+use crate::common::{COMMIT_MODE, Node, ROOT, batch, check_consistent, log_config, store_config, tp};
 use std::io;
 use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
-use strandline_storage::disk::{Disk, DiskCondition, DiskFile, OpenMode, SimDisk};
+use strandline_storage::disk::{Disk, DiskFile, OpenMode, RealDisk, SimDisk};
 use strandline_storage::worker::ThreadHost;
-use strandline_storage::{CommitMode, Store, StoreConfig};
+use strandline_storage::{CommitMode, LARGE_WRITE_BYTES, Store, StoreConfig};
 
-/// A disk with threads, on which a sync of the segments returns only when the test says so.
+/// A disk with threads, on which the sync of a new segment returns only when the test says so.
 #[derive(Debug)]
 struct SlowDisk {
     disk: SimDisk,
@@ -23,17 +23,17 @@ impl Disk for SlowDisk {
         self.disk.open(path, mode)
     }
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.disk.sync_dir(path)
-    }
-    fn sync_filesystem(&self, path: &Path) -> io::Result<()> {
-        if path.ends_with("logs") {
+        if path.ends_with("logs") && std::thread::current().name() == Some("journal bulk") {
             let returns = self.returns.0.lock().unwrap();
             drop(self.returns.1.wait_while(returns, |returns| !*returns).unwrap());
         }
+        self.disk.sync_dir(path)
+    }
+    fn sync_filesystem(&self, path: &Path) -> io::Result<()> {
         self.disk.sync_filesystem(path)
     }
-    fn condition(&self) -> Option<DiskCondition> {
-        Some(DiskCondition::default())
+    fn clock(&self) -> Duration {
+        RealDisk::new().clock()
     }
     forward_to_disk!();
 }
@@ -44,7 +44,8 @@ fn records_are_durable_although_the_sync_of_the_segments_does_not_return() {
     let returns = Arc::new((Mutex::new(true), Condvar::new()));
     let slow = Arc::new(SlowDisk { disk: disk.clone(), returns: returns.clone() });
     let host = ThreadHost::new(Arc::new(|worker, error| panic!("{worker}: {error}")));
-    let config = StoreConfig { commit_mode: CommitMode::Segments, ..store_config() };
+    let config =
+        StoreConfig { commit_mode: CommitMode::Segments, journal_file_bytes: 1 << 20, ..store_config() };
     let (store, _) = Store::open(slow, Path::new(ROOT), config, &host, 0).unwrap();
     store.allow_segment_commits();
     let log = store.open_log(tp(0), &log_config()).unwrap();
@@ -59,11 +60,106 @@ fn records_are_durable_although_the_sync_of_the_segments_does_not_return() {
     let mut end = Offset(0);
     for is_fast in [true, false, false, true, true] {
         set(is_fast);
-        end = log.check_and_append(&batch(1, 3, 500), LeaderEpoch(1), 0).unwrap().last_offset.plus(1);
+        // Each batch begins a segment.
+        end = log.check_and_append(&batch(1, 3, 1000), LeaderEpoch(1), 0).unwrap().last_offset.plus(1);
         while flushed.recv_timeout(Duration::from_secs(20)).expect("the append becomes durable") < end {}
     }
     drop((log, store, host));
     disk.power_loss();
     let node = Node::open(&disk);
     assert_eq!((node.report.damaged.len(), node.log(0).log_end()), (0, end));
+}
+
+const BULK: i32 = 0;
+const SMALL: i32 = 1;
+
+fn append(node: &Node, log: i32, bytes: usize) {
+    node.log(log).check_and_append(&batch(1, 1, bytes), LeaderEpoch(1), 0).unwrap();
+}
+
+/// Returns a store in which a small append has become durable before two earlier ones of another log.
+fn after_a_small_append_has_passed(seed: u64) -> Node {
+    COMMIT_MODE.set(CommitMode::Measured);
+    let node = Node::open(&SimDisk::new(seed));
+    append(&node, BULK, LARGE_WRITE_BYTES);
+    append(&node, BULK, 10);
+    append(&node, SMALL, 10);
+    node.host.finish_named("journal").unwrap();
+    node
+}
+
+#[test]
+fn a_small_append_passes_the_bulk_of_other_logs_but_not_that_of_its_own() {
+    let node = after_a_small_append_has_passed(1);
+    assert_eq!(node.log(SMALL).flushed_end(), Offset(1));
+    assert_eq!(node.log(BULK).flushed_end(), Offset(0));
+    node.run();
+    assert_eq!(node.log(BULK).flushed_end(), Offset(2));
+    assert_eq!(node.store.journal_pending_bytes(), 0);
+}
+
+#[test]
+fn a_truncation_follows_the_held_appends_of_its_log() {
+    let node = after_a_small_append_has_passed(1);
+    node.log(BULK).truncate_to(Offset(1)).unwrap();
+    node.host.run_named("journal").unwrap();
+    let node = Node::open(&node.power_loss());
+    assert_eq!(check_consistent(&node.log(BULK)).end, 1);
+}
+
+#[test]
+fn a_power_loss_at_any_step_of_a_checkpoint_beside_held_appends_loses_nothing() {
+    for step in 1.. {
+        let node = after_a_small_append_has_passed(step);
+        let bulk = node.log(BULK);
+        node.store.request_checkpoint();
+        node.disk.set_crash_at_op(node.disk.op_count() + step);
+        let is_complete = node.host.run_named("checkpoint").is_ok()
+            && bulk.check_and_append(&batch(1, 1, 10), LeaderEpoch(1), 0).is_ok()
+            && node.host.run_all().is_ok()
+            && !node.disk.is_crashed();
+        let flushed = bulk.flushed_end();
+        node.disk.clear_crash_point();
+        let node = Node::open(&node.power_loss());
+        assert!(node.report.damaged.is_empty(), "step {step}: {:?}", node.report);
+        assert_eq!(check_consistent(&node.log(SMALL)).end, 1, "step {step}");
+        assert!(check_consistent(&node.log(BULK)).end >= flushed.get(), "step {step}");
+        if is_complete {
+            assert_eq!(flushed, Offset(3));
+            break;
+        }
+    }
+}
+
+#[test]
+fn a_sync_does_not_cover_the_appends_that_follow_its_beginning() {
+    COMMIT_MODE.set(CommitMode::Segments);
+    // The files of few logs are synced one by one, those of more with their file system.
+    for logs in [1, 4] {
+        let node = Node::open(&SimDisk::new(1));
+        (0..logs).for_each(|log| append(&node, log, 10));
+        node.host.begin_named("journal bulk");
+        append(&node, BULK, 10);
+        node.host.finish_named("journal bulk").unwrap();
+        node.host.finish_named("journal").unwrap();
+        assert!((0..logs).all(|log| node.log(log).flushed_end() == Offset(1)));
+        let node = Node::open(&node.power_loss());
+        assert!((0..logs).all(|log| check_consistent(&node.log(log)).end == 1));
+    }
+}
+
+#[test]
+fn a_leader_stamps_a_batch_in_place_only_if_nobody_else_has_its_buffer() {
+    let node = Node::open(&SimDisk::new(1));
+    let log = node.log(0);
+    for is_shared in [false, true] {
+        let sent = bytes::Bytes::from(batch(1, 1, 100).to_vec());
+        let address = sent.as_ptr();
+        let checked = log.check_batches(&sent).unwrap();
+        let kept = is_shared.then_some(sent);
+        let offset = log.append_as_leader(checked, LeaderEpoch(1), 0).unwrap().base_offset;
+        let cached = log.read_slices(offset, 1000, log.log_end()).unwrap();
+        assert_eq!(cached[0].as_ptr() == address, !is_shared);
+        assert!(kept.is_none_or(|kept| kept == batch(1, 1, 100)));
+    }
 }

@@ -38,18 +38,24 @@ fn a_failed_sync_of_the_journal_is_fatal_never_retried_and_acknowledges_nothing(
 #[test]
 fn a_failed_sync_of_a_segment_acknowledges_nothing() {
     COMMIT_MODE.set(CommitMode::Segments);
-    let disk = SimDisk::new(1);
-    let node = Node::open(&disk);
-    append(&node, 0, 1, 10).unwrap();
-    node.run();
-    append(&node, 0, 2, 10).unwrap();
-    disk.inject(SimFault::eio(SimOp::SyncFilesystem));
-    let error = node.host.run_all().unwrap_err();
-    assert!(error.to_string().contains("sync failed"), "{error}");
-    assert!(node.store.is_failed());
-    assert_eq!(node.log(0).flushed_end(), Offset(1));
-    let node = Node::open(&node.power_loss());
-    assert_eq!(check_consistent(&node.log(0)).end, 1);
+    for (logs, fault) in
+        [(1, SimFault::eio(SimOp::Sync).on(".log")), (3, SimFault::eio(SimOp::SyncFilesystem))]
+    {
+        let disk = SimDisk::new(1);
+        let node = Node::open(&disk);
+        append(&node, 0, 1, 10).unwrap();
+        node.run();
+        for log in 0..logs {
+            append(&node, log, 2, 10).unwrap();
+        }
+        disk.inject(fault);
+        let error = node.host.run_all().unwrap_err();
+        assert!(error.to_string().contains("sync failed"), "{error}");
+        assert!(node.store.is_failed());
+        assert_eq!(node.log(0).flushed_end(), Offset(1));
+        let node = Node::open(&node.power_loss());
+        assert_eq!(check_consistent(&node.log(0)).end, 1);
+    }
 }
 
 #[test]
@@ -221,9 +227,9 @@ fn a_journal_without_space_does_not_sync_the_segments_again_and_again() {
     disk.set_capacity(Some(disk.used_bytes()));
     node.run();
     assert_eq!(node.log(0).flushed_end(), Offset(0));
-    let syncs = disk.counters().filesystem_syncs;
+    let syncs = disk.counters().syncs;
     (0..5).for_each(|_| node.host.pass_period().unwrap());
-    assert_eq!(disk.counters().filesystem_syncs, syncs);
+    assert_eq!(disk.counters().syncs, syncs);
     disk.set_capacity(None);
     node.host.pass_period().unwrap();
     assert_eq!(node.log(0).flushed_end(), Offset(1));

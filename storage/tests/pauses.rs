@@ -97,3 +97,12 @@ fn a_power_loss_at_any_step_of_a_checkpoint_with_pauses_loses_nothing() {
         }
     }
 }
+
+#[test]
+fn the_files_of_many_logs_are_written_back_in_steps_before_their_sync() {
+    let (node, _) = before_a_checkpoint(1, 30);
+    let segments = crate::common::files(&node.disk, ".log").len() as u64;
+    let before = node.disk.counters().write_backs;
+    node.host.run_named("checkpoint").unwrap();
+    assert!(node.disk.counters().write_backs - before > segments / 2, "most of these files are closed");
+}

@@ -30,6 +30,7 @@ use strandline_bucket::{Bucket, Sizes, Store};
 use strandline_metadata::MetadataVersion;
 use strandline_raft::io::{BoxedIo, Connect, first_connected};
 use strandline_raft::{SledStore, StateStore};
+use strandline_storage::CommitMode;
 use strandline_storage::disk::{Disk, RealDisk};
 use strandline_storage::worker::{ThreadHost, WorkerHost};
 
@@ -43,6 +44,10 @@ pub(crate) fn spawn<T: Send + 'static>(
 /// Everything outside of a node that it uses.
 pub trait Env: Send + Sync + Debug + 'static {
     fn disk(&self) -> Arc<dyn Disk>;
+    /// Where appended bytes become durable. A simulation has its small batches treated as bulk.
+    fn commit_mode(&self) -> CommitMode {
+        CommitMode::Measured
+    }
     /// Runs blocking work (journal, Raft log, background syncs).
     fn workers(&self) -> Arc<dyn WorkerHost>;
     /// Opens connections to `host:port`. The caller sets the deadline.

@@ -178,7 +178,7 @@ impl Broker {
         let all = self.produce_budget_units;
         let units = (bytes.div_ceil(BUDGET_UNIT) as u32).clamp(1, all - all / 4);
         let mut large = None;
-        if units > all / 16 {
+        if bytes >= strandline_storage::LARGE_WRITE_BYTES {
             large = Some(self.large_produce_budget.clone().acquire_many_owned(units).await.expect(OPEN));
         }
         let common = self.produce_budget.clone().acquire_many_owned(units).await.expect(OPEN);

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::{Action, FetchOutcome, FetchResponse, Follower, OffsetChanges};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
-use strandline_storage::{AppendError, FlushMode};
+use strandline_storage::{AppendError, FlushMode, LARGE_WRITE_BYTES};
 use strandline_wire::peer::replica_data_partition::Outcome as Wire;
 use strandline_wire::peer::{ReplicaDataPartition, ReplicaFetchPartition};
 
@@ -14,6 +14,9 @@ use strandline_wire::peer::{ReplicaDataPartition, ReplicaFetchPartition};
 const QUIET_MS: u64 = 5;
 /// Largest response after which the next request may wait for the flush, in bytes.
 const QUIET_BYTES_MAX: usize = 64 << 10;
+/// While more bytes than this wait for the journal, a partition with bulk asks for more only after its flush. So the
+/// backlog stays below the limit at which the whole stream stops.
+const BACKLOG_BYTES: usize = 24 << 20;
 
 pub struct Following {
     pub core: Follower,
@@ -282,8 +285,13 @@ impl Partition {
                     self.context.problems.clear(&over);
                 }
                 let awaits_flush = state.settings.log.flush == FlushMode::Ack;
+                let is_ahead_of_disk = batches.len() >= LARGE_WRITE_BYTES
+                    && self.context.store.journal_pending_bytes() > BACKLOG_BYTES;
                 match appended {
-                    Ok(_) if awaits_flush && following.is_quiet(data, self.context.now_ms()) => {
+                    Ok(_)
+                        if awaits_flush
+                            && (is_ahead_of_disk || following.is_quiet(data, self.context.now_ms())) =>
+                    {
                         following.holds_request = true;
                         NextFetch::AfterFlush
                     }

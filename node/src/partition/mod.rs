@@ -389,6 +389,15 @@ impl Partition {
         KnownHighWatermark { epoch, offset }
     }
 
+    /// Creates the directory of a new log, so that its first append does not wait for that.
+    pub async fn create_directory(&self) {
+        let log = self.log.clone();
+        if let Some(Err(error)) = self.context.reads.run(move || log.create_directory()).await {
+            // The first append tries again, and reports the error to its producer.
+            tracing::debug!(partition = %self.tp, %error, "cannot create the directory of the log");
+        }
+    }
+
     /// Loads what the next append needs from disk, so that the append itself does not wait for it.
     pub async fn prepare_append(&self) {
         if !self.log.is_ready_to_append()

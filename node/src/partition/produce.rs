@@ -12,7 +12,7 @@ use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::ProduceRefusal;
-use strandline_record::{IntakeRules, LeaderEpoch, Offset};
+use strandline_record::{HEADER_BYTES, IntakeRules, LeaderEpoch, Offset};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord, PartitionLog};
 
@@ -62,9 +62,14 @@ impl Partition {
         scope: &mut ProduceScope,
         completion: Completion,
     ) {
-        let offer = Offer { batch: &batch, acks, leader_epoch };
+        let head = batch[..batch.len().min(HEADER_BYTES)].to_vec();
+        let offer = Offer { head: &head, batch_bytes: batch.len(), acks, leader_epoch };
         // Checked before locking, so that a large batch delays neither followers nor consumers.
-        let verdict = BatchCheck::new(self, offer).run(scope).await;
+        let verdict = BatchCheck::new(self, &batch, offer).run(scope).await;
+        if scope.gives_up_buffer {
+            // The log copies a batch unless it gets the last reference.
+            drop(batch);
+        }
         let transaction = scope.transaction.as_ref();
         self.event(|state, deferred| match self.append(state, offer, verdict, transaction, deferred) {
             Ok(appended) => state.answer_when_durable(appended, acks, deadline_ms, completion, deferred),
@@ -81,8 +86,8 @@ impl Partition {
         transaction: Option<&Enlistment>,
         deferred: &mut DeferredActions,
     ) -> Result<Appended, ServeError> {
-        let fence = self.pass_fence(state, offer.batch, offer.leader_epoch)?;
-        state.check_order(offer.batch)?;
+        let fence = self.pass_fence(state, offer.head, offer.leader_epoch)?;
+        state.check_order(offer.head)?;
         let target = self.check_takes_batch(state, offer)?;
         if let FenceCheck::Repeated(first_copy) = fence {
             return Ok(first_copy.answer_again(target.log_start));
@@ -92,11 +97,11 @@ impl Partition {
             Verdict::Doubtful(batches, retry) => {
                 // The log reports refused ids only after it has checked the producer's sequence.
                 match self.write(state, offer, batches, transaction, target, deferred) {
-                    Err(ServeError::InvalidRecords(_)) => Err(state.postpone(offer.batch, retry)),
+                    Err(ServeError::InvalidRecords(_)) => Err(state.postpone(offer.head, retry)),
                     written => written,
                 }
             }
-            Verdict::Postponed(retry) => Err(state.postpone(offer.batch, retry)),
+            Verdict::Postponed(retry) => Err(state.postpone(offer.head, retry)),
             Verdict::Refused(error) => Err(self.append_error(error)),
         }
     }
@@ -119,7 +124,7 @@ impl Partition {
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
-        self.check_duplicates_are_known(&state.repair, offer.batch)?;
+        self.check_duplicates_are_known(&state.repair, offer.head)?;
         Ok(Target { epoch, log_start })
     }
 
@@ -136,7 +141,7 @@ impl Partition {
         if let Some(stamp) = batches.transactional() {
             let admitted = self.transaction_writer(state, deferred).admit_to_transaction(stamp, transaction);
             if let Err(refusal) = admitted {
-                let first_copy = repetition(&self.log, offer.batch, transaction, &refusal).ok_or(refusal)?;
+                let first_copy = repetition(&self.log, offer.head, transaction, &refusal).ok_or(refusal)?;
                 return Ok(first_copy.answer_again(target.log_start));
             }
         }
@@ -154,7 +159,7 @@ impl Partition {
         if outcome.written {
             let records = (end.0 - outcome.base_offset.0) as u64;
             let new_records = records.saturating_sub(outcome.repeats.len() as u64);
-            self.meters.produced.add(new_records, offer.batch.len());
+            self.meters.produced.add(new_records, offer.batch_bytes);
             self.log_grew(state, end, deferred);
         }
         Ok(Appended { answer: produced(outcome, target.log_start), end })

@@ -85,12 +85,17 @@ pub async fn watch_consumers(context: Arc<Context>) {
     context.unless_stopping(context.responses.watch(context.config.connections_max_idle)).await;
 }
 
-/// Loads the end of each log after a start or a truncation. Otherwise the first append would wait for the
-/// disk. One log is loaded at a time, so that reader threads stay free for clients.
+/// Loads the end of each log after a start or a truncation, and creates the directory of a new one. Otherwise the
+/// first append would wait for the disk.
+/// One log is loaded at a time, so that reader threads stay free for clients.
 pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
     while let Some(unloaded) = context.unless_stopping(broker.schedule().unloaded()).await {
         for partition in unloaded.into_iter().filter_map(|tp| broker.partition(tp)) {
-            if context.unless_stopping(partition.prepare_append()).await.is_none() {
+            let preparing = async {
+                partition.prepare_append().await;
+                partition.create_directory().await;
+            };
+            if context.unless_stopping(preparing).await.is_none() {
                 return;
             }
         }

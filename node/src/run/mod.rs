@@ -355,6 +355,7 @@ fn store_config(config: &NodeConfig, env: &dyn Env) -> StoreConfig {
     StoreConfig {
         journal_file_bytes: config.journal_file_bytes,
         journal_files_max: config.journal_files_max,
+        commit_mode: env.commit_mode(),
         tail_cache_bytes: config.tail_cache_bytes as usize,
         reserved_bytes: config.disk_reserved_bytes,
         dedupe_buffer_bytes: config.log_cleaner_dedupe_buffer_size as usize,

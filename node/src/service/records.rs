@@ -17,10 +17,13 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
 use strandline_record::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
+use strandline_storage::LARGE_WRITE_BYTES;
 use tokio::time::Instant;
 
-/// While more bytes than this wait for the journal, no further produce request is admitted.
-const MAX_JOURNAL_PENDING: usize = 48 << 20;
+/// While more bytes than this wait for the journal, no further large produce request is admitted.
+const MAX_PENDING_FOR_LARGE: usize = 48 << 20;
+/// The same for small requests, which must not wait for bulk.
+const MAX_PENDING_FOR_SMALL: usize = 64 << 20;
 const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// Partitions of one request that are searched at the same time, if searches may wait for a bucket.
@@ -31,8 +34,10 @@ impl Service {
     /// dropped. The front does not read from the client meanwhile.
     pub async fn admit_produce(&self, bytes: usize) -> ProduceRoom {
         let budget = self.broker.produce_budget(bytes).await;
+        let pending_max =
+            if bytes < LARGE_WRITE_BYTES { MAX_PENDING_FOR_SMALL } else { MAX_PENDING_FOR_LARGE };
         // Requests that are already answered (acks below all, or timed out) may still wait for the disk.
-        while self.context().store.journal_pending_bytes() > MAX_JOURNAL_PENDING {
+        while self.context().store.journal_pending_bytes() > pending_max {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         budget
@@ -83,6 +88,11 @@ impl<'a> Appends<'a> {
         self.acks = Acks::All;
         self.scope.transaction =
             Some(Enlistment::new(&self.service.broker, flow, transactional_id, batches).await);
+    }
+
+    /// Lets the log keep the buffer of the request's only batch, which fills it, and saves a copy.
+    pub fn give_up_buffer(&mut self) {
+        self.scope.gives_up_buffer = true;
     }
 
     /// Appends the next batch to a partition that the client may write to, or fails it with the error.

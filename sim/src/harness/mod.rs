@@ -311,7 +311,9 @@ impl Harness<'_> {
             self.world.provide_file(Path::new(access::PASSWORD_FILE), password.as_bytes());
         }
         for config in self.plan.node_configs() {
+            let id = config.node_id.0;
             self.world.add_node(config);
+            self.world.node(id).machine().device.set_commit_mode(self.plan.commit_mode);
         }
         for (id, release) in &self.plan.releases {
             self.world.node(*id).install(*release);

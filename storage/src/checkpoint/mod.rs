@@ -3,7 +3,8 @@
 //!
 //! ```text
 //!  1 note the journal's position, then each log (under its lock): its record and its unsynced files
-//!  2 sync those files; or the store's file systems, if they are many or not all of them are known
+//!  2 release the appends that the journal holds back, and sync those files; or the store's file systems,
+//!    if they are many or not all of them are known
 //!  3 write the checkpoint file, then its copy
 //!  4 only now: reuse journal files before that position, remove files that the logs dropped before step 1
 //! ```
@@ -17,6 +18,7 @@
 //! Invariants: while a checkpoint is the newest durable one, no byte that it lists changes, no file that it
 //! lists is removed, and no journal file from its position on is reused.
 
+mod head_start;
 mod manifest;
 mod pauses;
 
@@ -26,7 +28,7 @@ pub use pauses::Pauses;
 use crate::ballast;
 use crate::disk::{DiskFile, OpenMode, is_out_of_descriptors};
 use crate::files::{Written, check_kept};
-use crate::journal::JournalPosition;
+use crate::journal::{self, JournalPosition, Seq};
 use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_path};
 use crate::page_cache::{ColdRange, KeptPages};
 use crate::reclaim;
@@ -62,6 +64,7 @@ pub enum Kind {
 /// State of one log at the time it was noted.
 struct NotedLog {
     log: Arc<PartitionLog>,
+    applied_seq: Seq,
     end: Offset,
     journaled: bool,
     truncations: u64,
@@ -149,6 +152,7 @@ fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
 }
 
 fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::Result<bool> {
+    head_start::run(shared, shared.config.sync_files_max.saturating_mul(UNHURRIED_FILES_FACTOR))?;
     let is_urgent = shared.checkpoint_begins();
     let mut pauses = if is_urgent { Pauses::none(shared) } else { Pauses::begin(shared) };
     let position = shared.journal.begin_checkpoint();
@@ -158,7 +162,11 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
     for log in logs {
         notes.take(shared, kind, log);
     }
-    let Notes { logs: noted, records, deleted, mut unsynced } = notes;
+    let Notes { logs: noted, mut records, deleted, mut unsynced } = notes;
+    journal::release_held(shared)?;
+    for (record, noted) in records.iter_mut().zip(&noted) {
+        record.applied_seq = noted.applied_seq.get();
+    }
     unsynced.all |= progress.first;
     unsynced.all |= !shared.logs.lock().quarantining.is_empty();
     let cold = sync(shared, unsynced, &mut pauses)?;
@@ -250,13 +258,14 @@ impl Notes {
         }
         self.unsynced.take(shared, &mut inner, tp);
         let record = inner.record(tp);
+        let applied_seq = inner.applied_seq.clone();
         let end = record.end;
         let journaled = record.journaled;
         let truncations = inner.truncations;
         drop(inner);
         assert!(record.is_sound(), "a log keeps its invariants: {record:?}");
         self.records.push(record);
-        self.logs.push(NotedLog { log, end, journaled, truncations });
+        self.logs.push(NotedLog { log, applied_seq, end, journaled, truncations });
     }
 }
 
@@ -380,6 +389,10 @@ pub fn quarantine(shared: &Shared, name: &str) -> io::Result<()> {
     let from = shared.root.join(LOGS).join(name);
     if !shared.disk.exists(&from)? {
         return Ok(());
+    }
+    if shared.disk.read_dir(&from).is_ok_and(|files| files.is_empty()) {
+        // The log never had a record.
+        return shared.disk.remove_dir_all(&from);
     }
     let (orphaned, to) = orphaned_dir(shared, name)?;
     shared.disk.rename(&from, &to)?;

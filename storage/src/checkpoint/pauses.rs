@@ -28,12 +28,17 @@ impl<'a> Pauses<'a> {
 
     /// For work in the background that begins now.
     pub fn begin(shared: &'a Shared) -> Self {
+        Pauses::for_at_most(shared, PATIENCE)
+    }
+
+    /// Like [`Pauses::begin`], with another time after which the pauses end.
+    pub fn for_at_most(shared: &'a Shared, patience: Duration) -> Self {
         // A simulated disk does not know its condition, and its workers share one thread.
         if shared.disk.condition().is_none() {
             return Pauses::none(shared);
         }
         let now = shared.disk.clock();
-        Pauses { shared, until: Some(now + PATIENCE), working_since: now }
+        Pauses { shared, until: Some(now + patience), working_since: now }
     }
 
     /// Whether the checkpoint may still take its time.

@@ -17,6 +17,7 @@ mod pending;
 mod real;
 pub mod sim;
 mod spare;
+mod sync_turns;
 mod syncfs;
 mod watchdog;
 
@@ -178,6 +179,10 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     fn allocate(&self, len: u64) -> io::Result<()>;
     /// Makes data and length durable (`fdatasync`).
     fn sync_data(&self) -> io::Result<()>;
+    /// Like [`DiskFile::start_write_back`], but waits until the device has taken the bytes.
+    fn write_back(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.start_write_back(offset, len)
+    }
     /// Whether the file system has found a place on the device for these bytes. To be asked after a sync: ext4 drops dirty
     /// pages for which it finds none, and the sync succeeds.
     fn is_allocated(&self, _range: Range<u64>) -> io::Result<bool> {

@@ -4,6 +4,7 @@
 use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
 use super::spare::{Access, Spares};
+use super::sync_turns::SyncTurns;
 #[cfg(target_os = "linux")]
 use super::syncfs::is_ext4;
 use super::syncfs::{Watched, is_syncfs_reliable, sync_tree, syncfs};
@@ -96,7 +97,7 @@ fn open_file(path: &Path, options: &OpenOptions, access: Access) -> io::Result<F
 
 fn open_buffered(path: &Path, mode: OpenMode, access: Access) -> io::Result<Arc<dyn DiskFile>> {
     let file = open_file(path, &options(mode), access)?;
-    Ok(Arc::new(RealFile { file, path: path.into(), direct: AtomicBool::new(false) }))
+    Ok(Arc::new(RealFile::new(file, path, false)))
 }
 
 pub(super) fn open_directory(path: &Path) -> io::Result<File> {
@@ -116,7 +117,7 @@ impl Disk for RealDisk {
     fn open_direct(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         use std::os::unix::fs::OpenOptionsExt;
         match open_file(path, options(mode).custom_flags(libc::O_DIRECT), Access::WithSpares) {
-            Ok(file) => Ok(Arc::new(RealFile { file, path: path.into(), direct: AtomicBool::new(true) })),
+            Ok(file) => Ok(Arc::new(RealFile::new(file, path, true))),
             // The file system does not support direct writes.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.open(path, mode),
             Err(error) => Err(error),
@@ -273,9 +274,14 @@ struct RealFile {
     path: Arc<Path>,
     /// Whether writes bypass the page cache.
     direct: AtomicBool,
+    syncs: SyncTurns,
 }
 
 impl RealFile {
+    fn new(file: File, path: &Path, is_direct: bool) -> Self {
+        RealFile { file, path: path.into(), direct: AtomicBool::new(is_direct), syncs: SyncTurns::default() }
+    }
+
     fn failed(&self, operation: &'static str) -> impl FnOnce(io::Error) -> io::Error {
         move |source| failed(operation, &self.path, source)
     }
@@ -463,7 +469,27 @@ impl DiskFile for RealFile {
 
     fn sync_data(&self) -> io::Result<()> {
         let _in_progress = self.begin("fdatasync");
-        self.file.sync_data().map_err(self.failed("fdatasync"))
+        self.syncs.run(|| self.file.sync_data().map_err(self.failed("fdatasync")))
+    }
+
+    #[cfg(target_os = "linux")]
+    fn write_back(&self, offset: u64, len: u64) -> io::Result<()> {
+        self.start_write_back(offset, len)?;
+        let offset = file_offset(offset)?;
+        let len = file_offset(len)?;
+        let _in_progress = self.begin("sync_file_range");
+        // The wait receives write errors, as a sync does.
+        self.syncs.run(|| {
+            // SAFETY: a plain system call on a descriptor that is open.
+            let waited = check(unsafe {
+                libc::sync_file_range(self.file.as_raw_fd(), offset, len, libc::SYNC_FILE_RANGE_WAIT_BEFORE)
+            });
+            match waited {
+                // A sandbox lacks or forbids the call.
+                Err(error) if matches!(error.raw_os_error(), Some(libc::ENOSYS | libc::EPERM)) => Ok(()),
+                waited => waited.map_err(self.failed("write back")),
+            }
+        })
     }
 
     // Other file systems report the error with the sync, and some of them show long runs of zeros as holes.
@@ -583,7 +609,7 @@ mod tests {
         let path = dir.path().join("file");
         let options = &mut options(OpenMode::CreateNew);
         let file = open_file(&path, options, Access::WithSpares).expect("it opens");
-        let file = RealFile { file, path: path.into(), direct: AtomicBool::new(true) };
+        let file = RealFile::new(file, &path, true);
         file.disable_direct_writes().expect("flags are set");
         let mut buffer = BlockBuffer::default();
         let bytes = buffer.bytes(BLOCK);

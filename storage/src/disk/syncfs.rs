@@ -1,7 +1,7 @@
 //! Syncing a whole file system, and where one call does that reliably.
 
 use super::real::{check, open_directory};
-use parking_lot::Mutex;
+use super::sync_turns::SyncTurns;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,26 +13,19 @@ use std::sync::OnceLock;
 const RELIABLE_SYNCFS: [u32; 4] = [0xef53, 0x5846_5342, 0x9123_683e, 0xf2f5_2010];
 
 /// An open directory through which its file system is synced.
-///
-/// The kernel reports a write error once for each descriptor. If `logs/` is a separate file system, checkpoints and
-/// commits of bulk share one. So syncs take turns, and all fail after the first that did.
 #[derive(Debug)]
 pub(super) struct Watched {
     directory: File,
-    failure: Mutex<Option<(io::ErrorKind, String)>>,
+    turns: SyncTurns,
 }
 
 impl Watched {
     pub fn new(directory: File) -> Self {
-        Watched { directory, failure: Mutex::new(None) }
+        Watched { directory, turns: SyncTurns::default() }
     }
 
     pub fn sync(&self, sync: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        let mut failure = self.failure.lock();
-        if let Some((kind, reason)) = &*failure {
-            return Err(io::Error::new(*kind, reason.clone()));
-        }
-        sync(&self.directory).inspect_err(|error| *failure = Some((error.kind(), error.to_string())))
+        self.turns.run(|| sync(&self.directory))
     }
 }
 

@@ -1,24 +1,22 @@
-//! Chooses for each group where its bytes become durable.
+//! Chooses for each step of bulk where its bytes become durable.
 //!
 //! ```text
 //!   journal    every byte is written twice: here at once, in its segment later; one sync of one file
-//!   segments   every byte is written once; one sync of the whole file system, and one of a small group
+//!   segments   every byte is written once; one sync of a segment or of the file system, and one of a small group
 //! ```
 //! Small batches belong into the journal, and so does bulk that arrives no faster than the journal takes it: its sync
 //! returns sooner, and everything on the node waits for it. For a backlog of bulk, the choice follows what this disk
 //! has shown.
 
-use super::Pending;
-use super::format::{Op, Place};
+use super::format::Place;
 use super::write_back::ALLOWANCE_BYTES;
 use crate::config::CommitMode;
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 /// A group is bulk from this size on, if it also has [`FILE_BYTES`] for each file on average. Below, the sync of
 /// the file system costs more than writing the bytes twice.
-const BULK_BYTES: usize = 128 << 10;
-const FILE_BYTES: usize = 8 << 10;
+pub const BULK_BYTES: usize = 128 << 10;
+pub const FILE_BYTES: usize = 8 << 10;
 /// A group of this size is large, and so many bytes behind a group are a backlog.
 const BACKLOG_BYTES: usize = 1 << 20;
 /// A large group is part of a backlog if one of this many groups before it was large too.
@@ -51,18 +49,6 @@ pub struct Load {
 }
 
 impl Load {
-    pub fn of(group: &[Pending]) -> Self {
-        let mut bytes = 0;
-        let mut files = BTreeSet::new();
-        for Pending { entry, .. } in group {
-            if let Op::Append { number, bytes: appended, .. } = &entry.op {
-                bytes += appended.len();
-                files.insert((entry.tp, *number));
-            }
-        }
-        Load { bytes, files: files.len() }
-    }
-
     pub fn is_bulk(self) -> bool {
         self.bytes >= BULK_BYTES && self.bytes >= self.files * FILE_BYTES
     }

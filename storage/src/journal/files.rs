@@ -3,7 +3,7 @@
 //! When a file is written for the first time, every sync also costs a journal commit of the file system; a
 //! file that was filled with zeros before avoids that. The first file of a new store is used unprepared, so
 //! that the start need not wait. Once there is traffic, the next files are prepared in the background and the
-//! writer switches to them. A file is filled and synced in pieces, one after each small group: a device with a
+//! writer switches to them. A file is filled and synced in pieces, at a few times the journal's rate: a device with a
 //! write cache would otherwise hold up acknowledgements while it flushes a whole file. Only the missing end of a file
 //! is filled, since old groups serve as well as zeros. So no work is lost if a busy writer needs the file too early.
 //!

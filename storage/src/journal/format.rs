@@ -42,10 +42,12 @@
 //! Every later version must keep the positions of magic, version, generation and directory id, so that a
 //! program that does not know the version can tell that it must not continue.
 
+use super::checksum;
 pub use crate::disk::BLOCK;
 use crate::disk::BlockBuffer;
 use crate::numbers;
 use bytes::Bytes;
+use std::ops::Range;
 use strandline_record::{Offset, PartitionId, TopicId, TopicPartition, crc32c};
 use uuid::Uuid;
 
@@ -102,6 +104,15 @@ pub enum Op {
     },
 }
 
+impl Op {
+    /// The number of the segment file that an append was written to, and its bytes there.
+    pub fn written(&self) -> Option<(u64, Range<u64>)> {
+        let Op::Append { number, position, bytes, .. } = self else { return None };
+        let start = u64::from(*position);
+        Some((*number, start..start + bytes.len() as u64))
+    }
+}
+
 /// Batches that were synced in their segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reference {
@@ -113,12 +124,12 @@ pub struct Reference {
     pub crc: u32,
 }
 
-/// Where the bytes of a group's appends are made durable.
+/// Where the bytes of an append are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
     /// In the group itself.
     Journal,
-    /// In their segments; the group refers to them.
+    /// In their segment; the group refers to them.
     Segments,
 }
 
@@ -171,9 +182,14 @@ fn payload(op: &Op, place: Place) -> &[u8] {
     }
 }
 
+/// Size of an entry in its group, in bytes.
+pub fn entry_size(op: &Op, place: Place) -> usize {
+    ENTRY_BYTES + payload(op, place).len()
+}
+
 /// Size of a group of these entries, padding included.
-pub fn group_size<'a>(entries: impl Iterator<Item = &'a Entry>, place: Place) -> u64 {
-    let bytes: usize = entries.map(|entry| ENTRY_BYTES + payload(&entry.op, place).len()).sum();
+pub fn group_size<'a>(entries: impl Iterator<Item = (&'a Entry, Place)>) -> u64 {
+    let bytes: usize = entries.map(|(entry, place)| entry_size(&entry.op, place)).sum();
     padded((GROUP_HEADER_BYTES + bytes) as u64)
 }
 
@@ -183,30 +199,28 @@ pub fn encode_group<'a, 'b>(
     directory: Uuid,
     generation: u64,
     number: u64,
-    place: Place,
-    entries: impl ExactSizeIterator<Item = &'a Entry> + Clone,
+    entries: impl ExactSizeIterator<Item = (&'a Entry, Place)> + Clone,
 ) -> &'b [u8] {
     let count = entries.len();
     assert!((1..=ENTRIES_MAX).contains(&count), "a group has a bounded number of entries");
-    let group = buffer.bytes(group_size(entries.clone(), place) as usize);
+    let group = buffer.bytes(group_size(entries.clone()) as usize);
     let (head, mut rest) = group.split_at_mut(GROUP_HEADER_BYTES + count * ENTRY_BYTES);
     let (header, table) = head.split_at_mut(GROUP_HEADER_BYTES);
     let mut payload_bytes = 0;
     let mut version = WITHOUT_REFERENCES;
-    for (entry, slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
+    for ((entry, place), slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
         if file_number(&entry.op) >= numbers::COMPACTED {
             version = VERSION;
         }
         if let (Op::Append { bytes, .. }, Place::Segments) = (&entry.op, place) {
-            slot.copy_from_slice(&encode_entry(entry, place, bytes.len(), crc32c(bytes)));
+            slot.copy_from_slice(&encode_entry(entry, place, bytes.len(), checksum::of_batches(bytes)));
             version = version.max(WITH_REFERENCES);
             continue;
         }
         let payload = payload(&entry.op, place);
         let (copy, behind) = rest.split_at_mut(payload.len());
         copy.copy_from_slice(payload);
-        // The checksum is computed over the copy, which is in the processor's cache.
-        slot.copy_from_slice(&encode_entry(entry, place, payload.len(), crc32c(copy)));
+        slot.copy_from_slice(&encode_entry(entry, place, payload.len(), checksum::of_batches(copy)));
         payload_bytes += payload.len() as u64;
         rest = behind;
     }

@@ -1,7 +1,9 @@
 //! One journal for all logs of a node, which makes appended batches durable (group commit).
 //!
 //! ```text
-//!   logs ──push (in the log's lock)──► pending ──┐ the worker takes all there is, up to a bound
+//!   logs ──push (in the log's lock)─┬─ large ──► held ──► synced in the segment, or passed on in parts
+//!                                   └─ small ──► queue ◄──┘
+//!                                                │ the worker takes all there is, up to a bound
 //!                                                ▼
 //!      flushed ends move ◄── one fdatasync ◄── one write ── current file ──full──► next file
 //!                                                                                   │
@@ -11,6 +13,8 @@
 //! Invariants:
 //! * A log pushes its entry under its own lock, after the bytes are written to its segment. So the entries of
 //!   a log are in its order, and everything with a sequence number is in the page cache of a segment.
+//! * Entries are numbered as they join the queue, and written in that order. An entry may pass held appends of other
+//!   logs, but never those of its own.
 //! * A group is written only after the previous one is durable. So a readable group proves that every earlier
 //!   group was once on disk as a whole.
 //! * The bytes of an append are durable, in the journal or in their segment, before the group that names them
@@ -19,37 +23,82 @@
 //!
 //! In builds with assertions, `JournalWriter::check_invariants` checks them after each group.
 
+mod bulk;
+mod checksum;
 mod choice;
 mod end;
 mod files;
 pub mod format;
+mod held;
 pub mod reader;
 mod scrub;
 mod segment_sync;
 mod write_back;
 mod writer;
 
+use crate::config::CommitMode;
+use crate::disk::DiskFile;
 use crate::lock::Mutex;
 use crate::log::{FlushedEnd, PartitionLog};
 use crate::worker::Waker;
+pub use bulk::{BulkWorker, release_held};
+use choice::Load;
 use end::EndFile;
 pub use end::JournalEnd;
 pub use files::{JOURNAL, JournalFiles, list};
+use format::Place;
 pub use format::{Entry, Op};
+pub use held::Seq;
+use held::{HeldAppend, HeldAppends, Ticket};
 use scrub::LiveFile;
 pub use scrub::{JournalCursor, check_live_file};
-pub use segment_sync::SegmentSync;
+use segment_sync::{SegmentSync, Target};
 use std::collections::VecDeque;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
 use strandline_record::TopicPartition;
 pub use write_back::WriteBack;
 pub use writer::JournalWriter;
 
+/// Size from which a write counts as large, in bytes. Smaller ones pass large ones of other logs.
+pub const LARGE_WRITE_BYTES: usize = 64 << 10;
+/// Held bytes that are copied into the journal at a time. Small appends wait for their commit.
+const PART_BYTES: usize = 2 << 20;
+
+/// An operation of a log that has no sequence number yet.
+#[derive(Debug)]
+pub struct NewEntry {
+    pub tp: TopicPartition,
+    /// The log's previous entry.
+    pub prev: Seq,
+    pub op: Op,
+    /// The open file through which an append was written.
+    pub file: Option<Weak<dyn DiskFile>>,
+    /// See [`Pending::notify`].
+    pub notify: Option<(Arc<PartitionLog>, FlushedEnd)>,
+}
+
+impl NewEntry {
+    /// An entry without batches, for which no log waits.
+    pub fn plain(tp: TopicPartition, prev: Seq, op: Op) -> Self {
+        NewEntry { tp, prev, op, file: None, notify: None }
+    }
+}
+
+/// An entry in the queue.
 #[derive(Debug)]
 pub struct Pending {
     pub entry: Entry,
+    place: Place,
     /// The log to notify once the entry is durable, with its end at the time of the entry.
     pub notify: Option<(Arc<PartitionLog>, FlushedEnd)>,
+}
+
+/// Held appends that have joined the queue with their bytes.
+#[derive(Debug)]
+struct ReleasedPart {
+    load: Load,
+    last_seq: u64,
 }
 
 /// Position from which recovery would replay the journal if a checkpoint were taken now.
@@ -66,7 +115,16 @@ pub struct JournalPosition {
 #[derive(Debug)]
 struct State {
     queue: VecDeque<Pending>,
-    /// Payload bytes of the entries that are queued or being written.
+    /// Bytes that the queue will add to the journal.
+    queued_bytes: usize,
+    held: HeldAppends,
+    /// Time of the disk's clock from which held appends no longer wait for the sync in progress.
+    hedge_at: Option<Duration>,
+    /// Sequence number of the last entry that this process has made durable.
+    durable_seq: u64,
+    /// Sequence number of the last entry for which the bulk worker may wait.
+    awaited_seq: u64,
+    /// Payload bytes of the entries that are held, queued or being written.
     bytes: usize,
     position: JournalPosition,
     /// First sequence number that the last checkpoint does not cover. That checkpoint may still be running.
@@ -76,18 +134,83 @@ struct State {
     given_up: Option<u64>,
 }
 
+impl State {
+    /// Whether a new entry is bulk, which others may pass.
+    fn must_hold(&self, mode: CommitMode, entry: &NewEntry) -> bool {
+        let Op::Append { bytes, base, .. } = &entry.op else { return false };
+        match mode {
+            CommitMode::Measured => {
+                let is_large = self.held.bytes_of(entry.tp) + bytes.len() >= LARGE_WRITE_BYTES;
+                // Bulk may also be spread over many logs.
+                let is_one_of_many =
+                    bytes.len() >= choice::FILE_BYTES && self.queued_bytes >= choice::BULK_BYTES;
+                is_large || is_one_of_many
+            }
+            CommitMode::Journal => false,
+            CommitMode::Segments => true,
+            CommitMode::Alternating => base.get() % 3 != 2,
+        }
+    }
+
+    fn enqueue(&mut self, entry: NewEntry, place: Place) -> u64 {
+        let NewEntry { tp, prev, op, notify, .. } = entry;
+        let seq = self.position.next_seq;
+        self.position.next_seq += 1;
+        self.queued_bytes += format::entry_size(&op, place);
+        self.queue.push_back(Pending { entry: Entry { seq, prev: prev.get(), tp, op }, place, notify });
+        seq
+    }
+
+    fn release(&mut self, append: HeldAppend, place: Place) {
+        let seq = self.enqueue(append.entry, place);
+        append.seq.set(seq).expect("an append is released once");
+    }
+
+    fn release_log(&mut self, tp: TopicPartition, before: Ticket, place: Place) {
+        while let Some(append) = self.held.pop(tp, before) {
+            self.release(append, place);
+        }
+    }
+
+    fn release_all(&mut self, before: Ticket, place: Place) {
+        while let Some(append) = self.held.pop_oldest(before) {
+            self.release(append, place);
+        }
+    }
+
+    /// Releases the oldest held appends with their bytes, and returns their size.
+    fn release_part(&mut self) -> usize {
+        let mut bytes = 0;
+        while bytes < PART_BYTES
+            && let Some(append) = self.held.pop_oldest(self.held.next_ticket())
+        {
+            bytes += cost(&append.entry.op);
+            self.release(append, Place::Journal);
+        }
+        bytes
+    }
+}
+
 #[derive(Debug)]
 pub struct Journal {
+    mode: CommitMode,
     state: Mutex<State>,
     waker: OnceLock<Waker>,
+    bulk_waker: OnceLock<Waker>,
     pub end: parking_lot::Mutex<EndFile>,
 }
 
 impl Journal {
-    pub fn new(position: JournalPosition) -> Self {
+    pub fn new(position: JournalPosition, mode: CommitMode) -> Self {
         Journal {
+            mode,
             state: Mutex::new(State {
                 queue: VecDeque::new(),
+                queued_bytes: 0,
+                held: HeldAppends::default(),
+                hedge_at: None,
+                durable_seq: 0,
+                awaited_seq: 0,
                 bytes: 0,
                 position,
                 checkpointed_seq: position.next_seq,
@@ -96,28 +219,82 @@ impl Journal {
             }),
             end: Default::default(),
             waker: OnceLock::new(),
+            bulk_waker: OnceLock::new(),
         }
     }
 
-    pub fn set_waker(&self, waker: Waker) {
-        assert!(self.waker.set(waker).is_ok(), "the journal has one worker");
+    pub fn set_wakers(&self, writer: Waker, bulk: Waker) {
+        assert!(self.waker.set(writer).is_ok(), "the journal has one writer");
+        assert!(self.bulk_waker.set(bulk).is_ok(), "the journal has one worker for bulk");
     }
 
-    /// Queues an entry and returns its sequence number. The caller holds the log's lock, and wakes the worker
-    /// after releasing it.
-    pub fn push(
-        &self,
-        tp: TopicPartition,
-        prev: u64,
-        op: Op,
-        notify: Option<(Arc<PartitionLog>, FlushedEnd)>,
-    ) -> u64 {
+    /// Queues or holds an entry. The caller holds the log's lock, and calls [`Journal::wake`] after releasing it.
+    pub fn push(&self, entry: NewEntry) -> Seq {
         let mut state = self.state.lock();
-        let seq = state.position.next_seq;
-        state.position.next_seq += 1;
-        state.bytes += cost(&op);
-        state.queue.push_back(Pending { entry: Entry { seq, prev, tp, op }, notify });
-        seq
+        state.bytes += cost(&entry.op);
+        if state.must_hold(self.mode, &entry) {
+            return state.held.push(entry);
+        }
+        let all = state.held.next_ticket();
+        state.release_log(entry.tp, all, Place::Journal);
+        Seq::Known(state.enqueue(entry, Place::Journal))
+    }
+
+    /// Queues the held appends of a log that is closed without an entry.
+    pub fn release_log(&self, tp: TopicPartition) {
+        let mut state = self.state.lock();
+        let all = state.held.next_ticket();
+        state.release_log(tp, all, Place::Journal);
+    }
+
+    fn held_load(&self) -> Load {
+        self.state.lock().held.load()
+    }
+
+    fn next_ticket(&self) -> Ticket {
+        self.state.lock().held.next_ticket()
+    }
+
+    fn next_sync(&self, before: Ticket) -> Option<SegmentSync> {
+        self.state.lock().held.next_sync(before)
+    }
+
+    /// Queues references to the held appends that a finished sync covers.
+    fn release_synced(&self, sync: &SegmentSync) {
+        match sync.target {
+            Target::File { tp, .. } => self.state.lock().release_log(tp, sync.before, Place::Segments),
+            Target::Filesystem => self.state.lock().release_all(sync.before, Place::Segments),
+        }
+        self.wake_writer();
+    }
+
+    /// Queues the oldest held appends with their bytes. The bulk worker is woken when they are durable.
+    fn release_part(&self) -> ReleasedPart {
+        let mut state = self.state.lock();
+        let bytes = state.release_part();
+        let last_seq = state.position.next_seq - 1;
+        state.awaited_seq = last_seq;
+        drop(state);
+        self.wake_writer();
+        ReleasedPart { load: Load { bytes, files: 1 }, last_seq }
+    }
+
+    fn is_durable(&self, part: &ReleasedPart) -> bool {
+        self.state.lock().durable_seq >= part.last_seq
+    }
+
+    fn set_hedge(&self, at: Option<Duration>) {
+        self.state.lock().hedge_at = at;
+        // The writer watches the time.
+        self.wake_writer();
+    }
+
+    fn hedge_at(&self) -> Option<Duration> {
+        self.state.lock().hedge_at
+    }
+
+    fn has_queued(&self) -> bool {
+        !self.state.lock().queue.is_empty()
     }
 
     /// Continues after the entries that were found at a start.
@@ -127,7 +304,23 @@ impl Journal {
         state.position.next_seq = state.position.next_seq.max(next_seq);
     }
 
+    /// Wakes the workers that have something to do.
     pub fn wake(&self) {
+        if self.has_queued() {
+            self.wake_writer();
+        }
+        if self.held_load().files > 0 {
+            self.wake_bulk();
+        }
+    }
+
+    fn wake_bulk(&self) {
+        if let Some(waker) = self.bulk_waker.get() {
+            waker.wake();
+        }
+    }
+
+    pub fn wake_writer(&self) {
         if let Some(waker) = self.waker.get() {
             waker.wake();
         }
@@ -174,18 +367,23 @@ impl Journal {
         self.state.lock().given_up == Some(generation)
     }
 
-    /// Takes queued entries up to these bounds, but at least one if there is any.
-    fn take(&self, bytes_max: usize, entries_max: usize) -> Vec<Pending> {
+    /// Takes queued entries up to these bounds, but at least one if there is any. `now` is the time of the disk's clock.
+    fn take(&self, bytes_max: usize, entries_max: usize, now: Duration) -> Vec<Pending> {
         let mut state = self.state.lock();
+        if state.hedge_at.is_some_and(|at| at <= now) {
+            state.release_part();
+        }
         let mut bytes = 0;
         let mut count = 0;
         for pending in state.queue.iter().take(entries_max) {
-            bytes += cost(&pending.entry.op);
-            if count > 0 && bytes > bytes_max {
+            let size = format::entry_size(&pending.entry.op, pending.place);
+            if count > 0 && bytes + size > bytes_max {
                 break;
             }
+            bytes += size;
             count += 1;
         }
+        state.queued_bytes -= bytes;
         if count == state.queue.len() {
             // Taking the whole queue copies nothing, and releases the memory of a queue that a burst made
             // large.
@@ -200,11 +398,23 @@ impl Journal {
         let mut state = self.state.lock();
         state.bytes = state.bytes.saturating_sub(bytes);
         state.live = Some(live);
+        let was_awaited = state.durable_seq < state.awaited_seq;
+        state.durable_seq = group[group.len() - 1].entry.seq;
+        drop(state);
+        if was_awaited {
+            self.wake_bulk();
+        }
     }
 
     /// Drops the queued entries, because the store is closed.
     pub fn abandon(&self) {
-        let queue = std::mem::take(&mut self.state.lock().queue);
+        let mut state = self.state.lock();
+        // A running checkpoint may need their numbers.
+        let all = state.held.next_ticket();
+        state.release_all(all, Place::Journal);
+        state.queued_bytes = 0;
+        let queue = std::mem::take(&mut state.queue);
+        drop(state);
         drop(queue);
     }
 
@@ -217,8 +427,5 @@ impl Journal {
 
 /// Size of an entry as the limits count it, in bytes.
 pub fn cost(op: &Op) -> usize {
-    match op {
-        Op::Append { bytes, .. } => bytes.len() + format::ENTRY_BYTES,
-        _ => format::ENTRY_BYTES,
-    }
+    format::entry_size(op, Place::Journal)
 }

@@ -1,130 +1,95 @@
-//! Syncs the segments on its own thread, so that the journal can continue when that takes long: the sync also
-//! writes what other programs have left, and a disk that hangs would hold up all appends.
+//! Makes held appends durable in their segments, so that the journal only has to refer to them.
 //!
-//! ```text
-//!   journal:  start ──── wait, a limited time ───────┬── synced: the group refers to the segments
-//!                                                    └── not yet: the same bytes go to the journal
-//!   this:       └─ syncfs ───────────────────────────────── duration, for the next choice
-//! ```
-//!
-//! There is one sync at a time. Without threads (a simulated disk) the journal's worker syncs itself.
+//! A sync of the journal waits for all writes that the device has accepted. So bulk goes to the device one file at a
+//! time, and a large part of one file in pieces.
 
 use super::choice::Load;
-use crate::segment::LOGS;
+use super::held::Ticket;
+use super::writer::Fatal;
+use crate::disk::{DiskFile, is_out_of_descriptors};
+use crate::segment::{LOGS, log_dir};
 use crate::shared::Shared;
-use crate::worker::{Waker, Worker, WorkerHost};
-use parking_lot::{Condvar, Mutex};
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use strandline_record::TopicPartition;
 
-/// Time after which the journal no longer waits for the segments. A disk that bulk keeps busy often takes several
-/// times as long as usual, and a second copy of the group would slow it further.
-const HEDGE_AFTER: Duration = Duration::from_millis(250);
-/// The same where bulk usually takes longer: a second copy of each group would cost more than the wait.
-const HEDGE_AFTER_MAX: Duration = Duration::from_millis(500);
+/// Bytes of one file that the device gets at a time. The sync itself writes up to two pieces.
+const PIECE_BYTES: u64 = 2 << 20;
+/// Most pieces before a sync. Appends may arrive as fast as the device takes them.
+const PIECES_MAX: u64 = 16;
 
-#[derive(Debug, Default)]
-enum Step {
-    #[default]
-    Idle,
-    Asked(Load),
-    Running,
-    Done(Load, Duration),
-    Failed(io::ErrorKind),
+#[derive(Debug)]
+pub enum Target {
+    /// The segment file `number` of a log, which has been open since it was written to at the position `from`.
+    File { tp: TopicPartition, number: u64, file: Arc<dyn DiskFile>, from: u64 },
+    /// All segments.
+    Filesystem,
 }
 
-#[derive(Debug, Default)]
-struct Exchange {
-    step: Mutex<Step>,
-    changed: Condvar,
-}
-
-/// The journal's side.
+/// One sync, which covers the appends to its target that were held before `before`.
 #[derive(Debug)]
 pub struct SegmentSync {
-    exchange: Arc<Exchange>,
-    waker: Waker,
+    pub target: Target,
+    pub before: Ticket,
+    pub load: Load,
 }
 
 impl SegmentSync {
-    /// Starts the thread, unless the disk is a simulated one, which does not know its operations in progress.
-    pub fn start(shared: &Arc<Shared>, host: &dyn WorkerHost) -> Option<SegmentSync> {
-        shared.disk.condition()?;
-        let exchange = Arc::<Exchange>::default();
-        let worker = SyncWorker { shared: shared.clone(), exchange: exchange.clone() };
-        Some(SegmentSync { exchange, waker: host.spawn(Box::new(worker)) })
-    }
-
-    /// Whether a sync has not returned yet.
-    pub fn is_busy(&self) -> bool {
-        matches!(*self.exchange.step.lock(), Step::Asked(_) | Step::Running)
-    }
-
-    /// Starts a sync for a group of this size. The previous one must have returned.
-    pub fn begin(&self, load: Load) {
-        let mut step = self.exchange.step.lock();
-        // A failed sync must not be repeated; `wait` reports it.
-        if !matches!(*step, Step::Failed(_)) {
-            *step = Step::Asked(load);
-            drop(step);
-            self.waker.wake();
+    /// Syncs, and releases the covered appends to the journal. An error is fatal.
+    pub fn run(&self, shared: &Shared) -> io::Result<()> {
+        self.sync(shared).inspect_err(|_| shared.fail()).map_err(Fatal::wrap)?;
+        if shared.is_failed() {
+            // The sync that has failed may have been one of the same bytes.
+            return Err(io::Error::other("an earlier sync or write failed"));
         }
+        shared.journal.release_synced(self);
+        Ok(())
     }
 
-    /// Waits for the sync to return, but not much longer than `usual`. `false`: it continues.
-    ///
-    /// # Errors
-    /// If it failed.
-    pub fn wait(&self, usual: Duration) -> io::Result<bool> {
-        let limit = usual.saturating_mul(4).clamp(HEDGE_AFTER, HEDGE_AFTER_MAX);
-        let mut step = self.exchange.step.lock();
-        let running = |step: &mut Step| matches!(step, Step::Asked(_) | Step::Running);
-        let late = self.exchange.changed.wait_while_for(&mut step, running, limit).timed_out();
-        match &*step {
-            Step::Failed(kind) => Err(io::Error::new(*kind, "the segments could not be synced")),
-            _ => Ok(!late),
-        }
-    }
-
-    /// Takes the size and the duration of the last sync, if it has returned.
-    pub fn take_measured(&self) -> Option<(Load, Duration)> {
-        let mut step = self.exchange.step.lock();
-        let Step::Done(load, took) = *step else { return None };
-        *step = Step::Idle;
-        Some((load, took))
+    fn sync(&self, shared: &Shared) -> io::Result<()> {
+        let Target::File { tp, number, file, from } = &self.target else {
+            return sync_all_segments(shared);
+        };
+        write_in_pieces(&**file, *from)?;
+        file.sync_data()?;
+        sync_name(shared, *tp, *number)
     }
 }
 
-#[derive(Debug)]
-struct SyncWorker {
-    shared: Arc<Shared>,
-    exchange: Arc<Exchange>,
+/// Syncs the bytes and the names of all segments with one call.
+fn sync_all_segments(shared: &Shared) -> io::Result<()> {
+    shared.disk.sync_filesystem(&shared.root.join(LOGS))
 }
 
-impl Worker for SyncWorker {
-    fn name(&self) -> &'static str {
-        "segment sync"
+/// Writes a file back from `from` on, until little is left for its sync.
+fn write_in_pieces(file: &dyn DiskFile, from: u64) -> io::Result<()> {
+    for piece in 0..PIECES_MAX {
+        let start = from + piece * PIECE_BYTES;
+        if file.len()? < start + 2 * PIECE_BYTES {
+            break;
+        }
+        file.write_back(start, PIECE_BYTES)?;
     }
+    Ok(())
+}
 
-    fn run(&mut self) -> io::Result<()> {
-        let load = {
-            let mut step = self.exchange.step.lock();
-            let Step::Asked(load) = *step else { return Ok(()) };
-            *step = Step::Running;
-            load
-        };
-        let began = self.shared.disk.clock();
-        // One call for all files; it makes their names durable too. A checkpoint may share the descriptor: their
-        // syncs take turns, and a failure is reported to all later ones.
-        let synced = self.shared.disk.sync_filesystem(&self.shared.root.join(LOGS));
-        let took = self.shared.disk.clock().saturating_sub(began);
-        *self.exchange.step.lock() = match &synced {
-            Ok(()) => Step::Done(load, took),
-            Err(error) => Step::Failed(error.kind()),
-        };
-        self.exchange.changed.notify_all();
-        // Even if the caller has stopped waiting: after a failed sync the durable state is unknown.
-        synced.inspect_err(|_| self.shared.fail())
+/// Makes the path of a segment durable, once for each file.
+fn sync_name(shared: &Shared, tp: TopicPartition, number: u64) -> io::Result<()> {
+    let log = shared.get(tp);
+    if log.as_ref().is_some_and(|log| log.lock().named_file == Some(number)) {
+        return Ok(());
     }
+    for dir in [log_dir(&shared.root, tp), shared.root.join(LOGS)] {
+        match shared.disk.sync_dir(&dir) {
+            // No sync has begun. That of the file system opens nothing.
+            Err(error) if is_out_of_descriptors(&error) || error.kind() == io::ErrorKind::NotFound => {
+                return sync_all_segments(shared);
+            }
+            synced => synced?,
+        }
+    }
+    if let Some(log) = log {
+        log.lock().named_file = Some(number);
+    }
+    Ok(())
 }

@@ -13,7 +13,7 @@
 //! Durability does not depend on this module: only a checkpoint's sync frees the journal.
 
 use super::Pending;
-use super::format::Op;
+use super::format::Place;
 use crate::disk::BLOCK;
 use crate::files::FileKey;
 use crate::lock::Mutex;
@@ -73,6 +73,13 @@ impl Backlog {
         }
     }
 
+    fn remove(&mut self, key: FileKey) {
+        if let Some(range) = self.ranges.remove(&key) {
+            self.ready_bytes -= ready_bytes(&range);
+            self.ready.retain(|ready| *ready != key);
+        }
+    }
+
     fn is_due(&self) -> bool {
         self.ready_bytes > self.allowance_bytes
     }
@@ -115,33 +122,24 @@ impl WriteBack {
         WriteBack { backlog, waker: host.spawn(Box::new(worker)) }
     }
 
-    /// Records the appends of a group that is durable in the journal only.
-    pub fn journaled(&self, group: &[Pending]) {
+    /// Records the appends of a durable group.
+    pub fn committed(&self, group: &[Pending]) {
         let mut backlog = self.backlog.lock();
-        for Pending { entry, .. } in group {
-            if let Op::Append { number, position, bytes, .. } = &entry.op {
-                let start = u64::from(*position);
-                backlog.add((entry.tp, *number), start..start + bytes.len() as u64);
+        for Pending { entry, place, notify } in group {
+            let (Some((number, written)), Some((log, _))) = (entry.op.written(), notify) else { continue };
+            match place {
+                Place::Journal => backlog.add((entry.tp, number), written),
+                Place::Segments => {
+                    backlog.remove((entry.tp, number));
+                    let synced = SyncedEnd { log: Arc::downgrade(log), number, end: written.end };
+                    backlog.synced.insert(entry.tp, synced);
+                }
             }
         }
-        if backlog.is_due() {
+        if backlog.is_due() || !backlog.synced.is_empty() {
             drop(backlog);
             self.waker.wake();
         }
-    }
-
-    /// Records the appends of a group that was synced in the segments, with everything before it.
-    pub fn synced(&self, group: &[Pending]) {
-        self.forget();
-        let mut backlog = self.backlog.lock();
-        for Pending { entry, notify } in group {
-            if let (Op::Append { number, position, bytes, .. }, Some((log, _))) = (&entry.op, notify) {
-                let end = u64::from(*position) + bytes.len() as u64;
-                backlog.synced.insert(entry.tp, SyncedEnd { log: Arc::downgrade(log), number: *number, end });
-            }
-        }
-        drop(backlog);
-        self.waker.wake();
     }
 
     /// Forgets all ranges, because a sync of the segments covers them. This bounds the backlog by the files that one

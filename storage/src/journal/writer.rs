@@ -1,16 +1,13 @@
 //! The journal's worker: writes the pending entries as one group, syncs it and notifies the logs.
 
-use super::choice::{Choice, Load, Pressure};
 use super::files::PIECE_BYTES;
 use super::format::{self, Op, Place};
-use super::segment_sync::SegmentSync;
 use super::write_back::WriteBack;
-use super::{JournalEnd, LiveFile, Pending, cost};
+use super::{JournalEnd, LiveFile, Pending, Seq, cost};
 use crate::checkpoint;
 use crate::disk::{BlockBuffer, DiskFile};
 use crate::files::{FileKey, check_kept};
 use crate::log::{FlushedEnd, PartitionLog};
-use crate::segment::LOGS;
 use crate::shared::Shared;
 use crate::worker::Worker;
 use std::collections::BTreeMap;
@@ -23,13 +20,15 @@ use strandline_record::TopicPartition;
 /// Payload limit of a group that is written to the journal. A larger group costs no less per byte, and later
 /// entries wait for it.
 const GROUP_BYTES_MAX: usize = 4 << 20;
-/// Payload limit where groups may be synced in the segments: each sync costs more there.
-const BULK_BYTES_MAX: usize = 8 << 20;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
 /// Bytes written to an unprepared file after which preparing the next one is worthwhile. A prepared file waits until it is
 /// half full.
 const PREPARE_AFTER: u64 = 1 << 20;
+/// The next piece of a file is filled after this time, or once the journal has grown by a quarter of a piece.
+const PREPARE_EVERY: Duration = Duration::from_millis(20);
+/// Interval at which held appends are looked for while a sync of the segments is late.
+const HEDGE_EVERY: Duration = Duration::from_millis(5);
 /// Delay before a write is tried again after the disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 
@@ -52,40 +51,29 @@ pub struct JournalWriter {
     /// Entries taken from the queue but not written: the disk is full, or `begin` has fixed them for the next
     /// run.
     stuck: Vec<Pending>,
-    /// The last group found no space.
-    refused: bool,
     /// `begin` was called: the next run writes only the entries in `stuck`.
     begun: bool,
     /// Buffer for one encoded group.
     buffer: BlockBuffer,
     write_back: WriteBack,
-    choice: Choice,
-    pressure: Pressure,
-    /// `None`: the disk is a simulated one, and this worker syncs the segments itself.
-    sync: Option<SegmentSync>,
+    /// Time of the disk's clock at which a piece was last asked for, and bytes written since.
+    prepared_at: Duration,
+    bytes_since_piece: u64,
 }
 
 impl JournalWriter {
-    pub fn new(
-        shared: Arc<Shared>,
-        next_group: u64,
-        sync: Option<SegmentSync>,
-        write_back: WriteBack,
-    ) -> Self {
-        let choice = Choice::new(shared.config.commit_mode);
+    pub fn new(shared: Arc<Shared>, next_group: u64, write_back: WriteBack) -> Self {
         JournalWriter {
-            choice,
-            pressure: Pressure::default(),
-            sync,
             shared,
             current: None,
             next_group,
             durable: None,
             stuck: Vec::new(),
-            refused: false,
             begun: false,
             buffer: BlockBuffer::default(),
             write_back,
+            prepared_at: Duration::ZERO,
+            bytes_since_piece: 0,
         }
     }
 
@@ -121,87 +109,39 @@ impl JournalWriter {
     }
 
     fn take(&self) -> Vec<Pending> {
-        let bytes_max = match self.shared.allows_segment_commits() {
-            true => BULK_BYTES_MAX,
-            false => GROUP_BYTES_MAX,
-        };
-        self.shared.journal.take(bytes_max, format::ENTRIES_MAX)
-    }
-
-    /// Chooses the place of a group; `None`: the journal, because there is no choice.
-    fn choose(&mut self, group: &[Pending], load: Load) -> Option<Place> {
-        if let Some((load, took)) = self.sync.as_ref().and_then(SegmentSync::take_measured) {
-            self.choice.took(Place::Segments, load, took);
-        }
-        let own: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
-        let backlog = self.pressure.is_backlog(load, self.shared.journal.pending_bytes().saturating_sub(own));
-        if !self.shared.allows_segment_commits() || self.sync.as_ref().is_some_and(SegmentSync::is_busy) {
-            return None;
-        }
-        (backlog || !self.choice.is_measured()).then(|| self.choice.place(load))
-    }
-
-    /// Syncs the segments of a group. `false`: the group must go to the journal.
-    fn sync_segments(&self, load: Load) -> io::Result<bool> {
-        let Some(sync) = &self.sync else {
-            // One call for all files; it makes their names durable too.
-            self.shared.disk.sync_filesystem(&self.shared.root.join(LOGS)).map_err(Fatal::wrap)?;
-            return Ok(true);
-        };
-        sync.begin(load);
-        // Nobody waits for a measurement.
-        Ok(!self.choice.looks() && sync.wait(self.choice.usual(load)).map_err(Fatal::wrap)?)
+        self.shared.journal.take(GROUP_BYTES_MAX, format::ENTRIES_MAX, self.shared.disk.clock())
     }
 
     /// Makes a group durable.
     fn commit(&mut self, group: &[Pending]) -> io::Result<()> {
-        let load = Load::of(group);
-        let chosen = self.choose(group, load);
-        let mut place = chosen.unwrap_or(Place::Journal);
-        if self.refused {
-            // Otherwise each attempt would sync the segments again, while there is no room for the group.
-            let size = format::group_size(group.iter().map(|pending| &pending.entry), place);
-            let current = self.make_room(size)?;
-            current.file.allocate(current.position + size)?;
-        }
-        let began = self.shared.disk.clock();
-        if place == Place::Segments {
-            match self.sync_segments(load)? {
-                true => check_kept_all(&self.shared, group).map_err(Fatal::wrap)?,
-                false => place = Place::Journal,
+        let synced = synced_ranges(group);
+        for (key, range) in &synced {
+            // Hardly any file is closed so soon after it was written to.
+            if let Some(file) = self.shared.files.opened(key) {
+                check_kept(&*file, range.clone()).map_err(Fatal::wrap)?;
             }
         }
-        self.write(group, place)?;
+        self.write(group)?;
         self.record_durable(group).map_err(Fatal::wrap)?;
-        self.prepare_after(load);
-        match place {
-            Place::Journal => self.write_back.journaled(group),
-            Place::Segments => {
-                self.write_back.synced(group);
-                // These bytes are read again after a crash, like those that bypass the journal.
-                self.shared.appended_unjournaled(load.bytes);
-            }
-        }
-        let took = self.shared.disk.clock().saturating_sub(began);
-        match chosen {
-            None => self.choice.passed(load),
-            // The sync itself was measured, or will be once it returns.
-            Some(Place::Segments) if self.sync.is_some() => {}
-            Some(_) => self.choice.took(place, load, took),
+        self.prepare_after(group);
+        self.write_back.committed(group);
+        for range in synced.values() {
+            // These bytes are read again after a crash, like those that bypass the journal.
+            self.shared.appended_unjournaled((range.end - range.start) as usize);
         }
         Ok(())
     }
 
-    fn write(&mut self, group: &[Pending], place: Place) -> io::Result<()> {
-        let entries = group.iter().map(|pending| &pending.entry);
-        let size = format::group_size(entries.clone(), place);
+    fn write(&mut self, group: &[Pending]) -> io::Result<()> {
+        let entries = group.iter().map(|pending| (&pending.entry, pending.place));
+        let size = format::group_size(entries.clone());
         let number = self.next_group;
         let current = self.make_room(size)?;
         let file = current.file.clone();
         let generation = current.generation;
         let position = current.position;
         let directory = self.shared.directory_id;
-        let bytes = format::encode_group(&mut self.buffer, directory, generation, number, place, entries);
+        let bytes = format::encode_group(&mut self.buffer, directory, generation, number, entries);
         assert_eq!(bytes.len() as u64, size, "a group has the size that room was made for");
         file.write_all_at(&[IoSlice::new(bytes)], position)?;
         file.sync_data().map_err(Fatal::wrap)?;
@@ -209,6 +149,7 @@ impl JournalWriter {
             self.buffer = BlockBuffer::default();
         }
         self.next_group += 1;
+        self.bytes_since_piece += size;
         self.current.as_mut().expect("it was written to").position += size;
         Ok(())
     }
@@ -240,7 +181,7 @@ impl JournalWriter {
         self.shared.journal_files.check_invariants(current.generation, current.id);
         let mut last_seq = self.durable.map(|(_, seq)| seq);
         let mut newest = BTreeMap::new();
-        for Pending { entry, notify } in group {
+        for Pending { entry, notify, .. } in group {
             // Closing the store drops the queue.
             let is_next = last_seq.replace(entry.seq).is_none_or(|last| last + 1 == entry.seq);
             assert!(is_next || self.shared.is_stopped(), "entries are written once, and in order");
@@ -250,28 +191,31 @@ impl JournalWriter {
             if let (Op::Append { end, .. }, Some((log, flushed))) = (&entry.op, notify) {
                 assert_eq!(*end, flushed.end, "an entry flushes no more than it holds");
                 let inner = log.lock();
+                if let Seq::Known(applied_seq) = inner.applied_seq {
+                    assert!(entry.seq <= applied_seq, "a log knows its newest entry");
+                }
                 let is_written = inner.truncations != flushed.truncations || *end <= inner.end;
-                assert!(
-                    is_written && entry.seq <= inner.applied_seq,
-                    "a segment has the bytes of each entry"
-                );
+                assert!(is_written, "a segment has the bytes of each entry");
             }
         }
     }
 
-    /// Asks for one more piece of the next file after a small group. Bulk gains little from a prepared file, and needs
-    /// the disk for itself.
-    fn prepare_after(&self, load: Load) {
+    /// Asks for one more piece of the next file after a small group, if one is due. Bulk gains little from a prepared
+    /// file, and needs the disk for itself.
+    fn prepare_after(&mut self, group: &[Pending]) {
         let files = &self.shared.journal_files;
-        let is_due = |current: &Current| {
-            current.position
-                >= if current.prepared { PREPARE_AFTER.max(files.file_bytes() / 2) } else { PREPARE_AFTER }
-        };
-        if load.bytes as u64 <= PIECE_BYTES
-            && self.current.as_ref().is_some_and(is_due)
-            && !files.has_ready()
-            && !self.shared.is_full()
-        {
+        let current = self.current.as_ref().expect("it was written to");
+        let wanted_from =
+            if current.prepared { PREPARE_AFTER.max(files.file_bytes() / 2) } else { PREPARE_AFTER };
+        if current.position < wanted_from || files.has_ready() || self.shared.is_full() {
+            return;
+        }
+        let bytes: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
+        let now = self.shared.disk.clock();
+        let is_due = now >= self.prepared_at + PREPARE_EVERY || self.bytes_since_piece >= PIECE_BYTES / 4;
+        if is_due && bytes as u64 <= PIECE_BYTES {
+            self.prepared_at = now;
+            self.bytes_since_piece = 0;
             self.shared.request_prepare();
         }
     }
@@ -290,19 +234,15 @@ impl JournalWriter {
     }
 }
 
-/// Checks that the bytes of a group, which were synced in their segments, are there.
-fn check_kept_all(shared: &Shared, group: &[Pending]) -> io::Result<()> {
-    let mut written = BTreeMap::<FileKey, Range<u64>>::new();
-    for Pending { entry, .. } in group {
-        if let Op::Append { number, position, bytes, .. } = &entry.op {
-            let begin = u64::from(*position);
-            let range = written.entry((entry.tp, *number)).or_insert(begin..begin);
-            range.end = begin + bytes.len() as u64;
+/// Returns the bytes of segments to which a group refers.
+fn synced_ranges(group: &[Pending]) -> BTreeMap<FileKey, Range<u64>> {
+    let mut ranges = BTreeMap::new();
+    for Pending { entry, .. } in group.iter().filter(|pending| pending.place == Place::Segments) {
+        if let Some((number, written)) = entry.op.written() {
+            ranges.entry((entry.tp, number)).or_insert(written.clone()).end = written.end;
         }
     }
-    // Hardly any file is closed so soon after it was written to.
-    let open = written.into_iter().filter_map(|(key, range)| Some((shared.files.opened(&key)?, range)));
-    open.into_iter().try_for_each(|(file, range)| check_kept(&*file, range))
+    ranges
 }
 
 impl Worker for JournalWriter {
@@ -331,9 +271,7 @@ impl Worker for JournalWriter {
                 break;
             }
             let began = self.shared.disk.clock();
-            let committed = self.commit(&group);
-            self.refused = committed.is_err();
-            match committed {
+            match self.commit(&group) {
                 Ok(()) => {
                     self.shared.meters.flushed(&group, self.shared.disk.clock().saturating_sub(began));
                     Self::notify(group);
@@ -351,15 +289,19 @@ impl Worker for JournalWriter {
                 }
             }
         }
-        if begun && self.stuck.is_empty() && self.shared.journal.pending_bytes() > 0 {
+        if begun && self.stuck.is_empty() && self.shared.journal.has_queued() {
             // The attempts to write a group on a full disk have used up the wake-ups of the entries after it.
-            self.shared.journal.wake();
+            self.shared.journal.wake_writer();
         }
         Ok(())
     }
 
     fn period(&self) -> Option<Duration> {
-        (!self.stuck.is_empty()).then_some(FULL_RETRY)
+        if !self.stuck.is_empty() {
+            return Some(FULL_RETRY);
+        }
+        let hedge_at = self.shared.journal.hedge_at().filter(|_| !self.shared.is_stopped())?;
+        Some(hedge_at.saturating_sub(self.shared.disk.clock()).max(HEDGE_EVERY))
     }
 }
 

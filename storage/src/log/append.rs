@@ -1,5 +1,4 @@
-//! Appending: the checks run outside the lock; then follow one copy of the bytes, one write and one journal
-//! entry.
+//! Appending: the checks run outside the lock; then follow one write and one journal entry.
 
 use super::{Inner, PartitionLog, StorageFault};
 use crate::cache;
@@ -7,7 +6,9 @@ use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::dedup::DuplicateRecord;
 use crate::error::AppendError;
 use crate::journal::Op;
-use bytes::Bytes;
+use crate::segment::log_dir;
+use bytes::{Bytes, BytesMut};
+use std::io;
 use std::sync::Arc;
 use strandline_record::{
     BatchError, BatchHeader, BatchIter, BatchLimits, DecodeLimits, DelayCheck, InvalidRecord, LeaderEpoch,
@@ -142,6 +143,18 @@ pub(super) fn split_by_span(headers: &[BatchHeader]) -> impl Iterator<Item = &[B
 }
 
 impl PartitionLog {
+    /// Creates the directory of a log that has no file yet. Otherwise its first append does, under the log's lock, and
+    /// waits while the file system reads its tables to find a place.
+    pub fn create_directory(&self) -> io::Result<()> {
+        let inner = self.lock();
+        let is_needed = inner.usable().is_ok() && inner.segments.is_empty();
+        drop(inner);
+        if !is_needed || self.shared.is_full() || !self.shared.has_logs() {
+            return Ok(());
+        }
+        self.shared.disk.create_dir_all(&log_dir(&self.shared.root, self.tp))
+    }
+
     /// Checks one or more producer batches, including their records, without appending them. Holds no lock
     /// while reading them, so that a large batch delays no other append.
     pub fn check_batches(&self, batches: &Bytes) -> Result<CheckedBatches, AppendError> {
@@ -222,6 +235,9 @@ impl PartitionLog {
     /// bytes for readers at the tail. If one batch is a duplicate or out of order, none is appended. The
     /// batches are durable once the flushed end passes the last offset.
     ///
+    /// If `checked` is the last reference to its buffer, the batches are stamped in place, and the cache keeps the whole
+    /// buffer. Otherwise they are copied.
+    ///
     /// A transactional batch opens a transaction unless its producer has one. The caller decides whether it may.
     ///
     /// # Panics
@@ -255,7 +271,7 @@ impl PartitionLog {
             Some(dedup) => self.keys_to_append(dedup, &headers[0], &batches, self.shared.time(now_ms))?,
             None => Vec::new(),
         };
-        let mut bytes = batches.to_vec();
+        let mut bytes = BytesMut::from(batches);
         let log_append_time = (timestamp_type == TimestampType::LogAppendTime).then_some(now_ms);
         stamp_batches(&mut bytes, &headers, &max_timestamps, epoch, log_append_time);
 
@@ -264,7 +280,7 @@ impl PartitionLog {
         assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");
         let base_offset = inner.end;
         let end = assign_offsets(&mut bytes, &mut headers, base_offset)?;
-        let bytes = Bytes::from(bytes);
+        let bytes = bytes.freeze();
         // Under the lock, so that `Store::set_time` dates this append if the time is still unknown here.
         let now_ms = self.shared.time(now_ms);
         if inner.dedup_in_force() != dedup {
@@ -377,7 +393,7 @@ impl PartitionLog {
     ) -> Result<(), AppendError> {
         inner.begin_keys_of_empty(&self.shared.dedup);
         let written = inner.write(&self.shared, self.tp, bytes, headers, now_ms);
-        written.map_err(|fault| self.append_error(inner, fault))?;
+        let file = written.map_err(|fault| self.append_error(inner, fault))?;
         if self.publish_transactions(inner) {
             // From that checkpoint on, releases without transactions refuse the directory.
             self.shared.request_checkpoint();
@@ -402,7 +418,8 @@ impl PartitionLog {
             let number = active.number;
             let position =
                 u32::try_from(active.bytes - bytes.len() as u64).expect("a segment is below 4 GiB");
-            self.journal(inner, Op::Append { base, end, number, position, bytes: bytes.clone() });
+            let append = Op::Append { base, end, number, position, bytes: bytes.clone() };
+            self.journal_written(inner, append, Some(Arc::downgrade(&file)));
         } else {
             inner.flushed = inner.end;
             inner.check_invariants();

@@ -26,11 +26,12 @@ mod truncate;
 use crate::cache::TailCache;
 use crate::damage::Damage;
 use crate::dedup::DedupRule;
+use crate::disk::DiskFile;
 use crate::due::SavedTimes;
 use crate::epochs::EpochCache;
 use crate::error::{AppendError, LogError, ReadError};
 use crate::index::SparseIndex;
-use crate::journal::Op;
+use crate::journal::{NewEntry, Op, Seq};
 use crate::lock::{Mutex, MutexGuard};
 use crate::numbers;
 use crate::producers::KnownProducer;
@@ -41,8 +42,8 @@ use crate::time::RestoredTimes;
 use crate::transactions::SkippedHole;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use strandline_record::{FlushMode, LeaderEpoch, LogConfig, Offset, TopicPartition};
 
 pub use aborted::BatchesAndAborted;
@@ -159,7 +160,8 @@ pub(crate) struct Inner {
     pub flushed: Offset,
     /// Number of truncations since the start of the process.
     pub truncations: u64,
-    pub applied_seq: u64,
+    /// The log's newest entry in the journal.
+    pub applied_seq: Seq,
     pub next_number: u64,
     /// Number of the next file that compaction writes.
     pub next_compacted: u64,
@@ -208,6 +210,8 @@ pub(crate) struct Inner {
     pub dirty: BTreeSet<u64>,
     /// Whether the directory has unsynced file names.
     pub new_names: bool,
+    /// Number of the last file whose name a sync of bulk has made durable.
+    pub named_file: Option<u64>,
     /// Length of the active segment when its index was last written.
     pub indexed: u64,
     /// Number of the last segment of which a prefix was handed to [`crate::page_cache`], and the length of that prefix.
@@ -250,7 +254,7 @@ impl PartitionLog {
             restored: RestoredTimes::of(&record),
             flushed: record.end,
             truncations: 0,
-            applied_seq: record.applied_seq,
+            applied_seq: Seq::Known(record.applied_seq),
             next_number: record.next_number,
             next_compacted,
             next_replacement: next_compacted,
@@ -279,6 +283,7 @@ impl PartitionLog {
             cache: TailCache::default(),
             dirty: BTreeSet::new(),
             new_names: false,
+            named_file: None,
             indexed: active,
             dropped: (0, 0),
             led: false,
@@ -485,6 +490,11 @@ impl PartitionLog {
 
     /// Queues an operation for the journal right after it was done. The caller holds the lock of `inner`.
     fn journal(self: &Arc<Self>, inner: &mut Inner, op: Op) {
+        self.journal_written(inner, op, None);
+    }
+
+    /// Likewise, with the file through which an append was written.
+    fn journal_written(self: &Arc<Self>, inner: &mut Inner, op: Op, file: Option<Weak<dyn DiskFile>>) {
         inner.check_invariants();
         let notify = match op {
             Op::Append { .. } | Op::Truncate { .. } | Op::Reset { .. } | Op::Repair { .. } => {
@@ -492,7 +502,8 @@ impl PartitionLog {
             }
             _ => None,
         };
-        inner.applied_seq = self.shared.journal.push(self.tp, inner.applied_seq, op, notify);
+        let prev = inner.applied_seq.clone();
+        inner.applied_seq = self.shared.journal.push(NewEntry { tp: self.tp, prev, op, file, notify });
     }
 }
 
@@ -515,10 +526,11 @@ impl Inner {
         Some(flushed)
     }
 
+    /// Returns the state for a checkpoint, which adds `applied_seq`: the newest entry may have no number yet.
     pub fn record(&self, tp: TopicPartition) -> LogRecord {
         LogRecord {
             tp,
-            applied_seq: self.applied_seq,
+            applied_seq: 0,
             start: self.start,
             end: self.end,
             next_number: self.next_number,

@@ -393,7 +393,7 @@ impl Inner {
     }
 
     /// Writes whole batches that continue the log to the active segment. After an error the log is unchanged,
-    /// except that the segment is closed: the remains of the failed write must not be overwritten.
+    /// except that the segment is closed: the remains of the failed write must not be overwritten. Returns the file.
     pub fn write(
         &mut self,
         shared: &Shared,
@@ -401,7 +401,7 @@ impl Inner {
         bytes: &Bytes,
         headers: &[BatchHeader],
         now_ms: i64,
-    ) -> Result<(), StorageFault> {
+    ) -> Result<Arc<dyn DiskFile>, StorageFault> {
         let first = headers[0];
         let last = headers[headers.len() - 1];
         self.load(shared, tp)?;
@@ -423,15 +423,19 @@ impl Inner {
             written.map_err(|error| match unreadable_page(&*file, position, &error) {
                 Some(unreadable) => StorageFault::Unreadable(self.last_indexed(), unreadable),
                 None => error.into(),
-            })
+            })?;
+            Ok(file)
         });
-        if let Err(fault) = written {
-            self.close_active(shared, tp);
-            let StorageFault::Damaged(from) = fault else { return Err(fault) };
-            // The file is missing, and the log continues in a new one.
-            self.locate(shared, tp, from, false)?;
-            return self.write(shared, tp, bytes, headers, now_ms);
-        }
+        let file = match written {
+            Ok(file) => file,
+            Err(fault) => {
+                self.close_active(shared, tp);
+                let StorageFault::Damaged(from) = fault else { return Err(fault) };
+                // The file is missing, and the log continues in a new one.
+                self.locate(shared, tp, from, false)?;
+                return self.write(shared, tp, bytes, headers, now_ms);
+            }
+        };
         let mut at = 0;
         for header in headers {
             self.take_in(header, now_ms);
@@ -440,7 +444,7 @@ impl Inner {
             }
             at += header.size_in_bytes();
         }
-        Ok(())
+        Ok(file)
     }
 
     /// Base offset of a batch near the log end.

@@ -2,9 +2,9 @@
 
 use super::bad_appends::FoundAppend;
 use super::replay::{RecoveringLog, Replay, lower, patiently};
-use crate::journal::Op;
 use crate::journal::format::Reference;
 use crate::journal::reader::ReadEntry;
+use crate::journal::{Op, Seq};
 use crate::log::{Inner, LogRecord, PartitionLog, StorageFault};
 use crate::numbers;
 use crate::segment::index_name;
@@ -17,7 +17,7 @@ impl Replay<'_> {
     /// Whether the checkpoint covers an entry.
     pub(super) fn is_known(&self, read: &ReadEntry) -> bool {
         match self.logs.get(&read.entry.tp) {
-            Some(log) => read.entry.seq <= log.log.lock().applied_seq,
+            Some(log) => read.entry.seq <= log.log.lock().applied_seq.get(),
             // The checkpoint does not list the log: it was created and deleted before.
             None => read.entry.seq < self.checkpointed_seq,
         }
@@ -152,7 +152,7 @@ impl Replay<'_> {
     fn apply(&mut self, tp: TopicPartition, log: &mut RecoveringLog, read: &ReadEntry) -> io::Result<()> {
         let shared = self.shared;
         let entry = &read.entry;
-        if entry.prev != log.log.lock().applied_seq {
+        if entry.prev != log.log.lock().applied_seq.get() {
             // Without a lost entry, nothing explains the break.
             log.broken |= self.unexplained == 0;
             self.unexplained = self.unexplained.saturating_sub(1);
@@ -187,7 +187,7 @@ impl Replay<'_> {
         }
         let owner = log.log.clone();
         let inner = &mut *owner.lock();
-        inner.applied_seq = entry.seq;
+        inner.applied_seq = Seq::Known(entry.seq);
         let done = match &entry.op {
             // A reset discards everything before it, damaged or not.
             Op::Reset { start, next_number } => {

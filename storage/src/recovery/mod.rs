@@ -318,8 +318,8 @@ pub(crate) fn open(
     let usable: Vec<_> = scan.files.iter().copied().filter(|file| !retired.contains(&file.id)).collect();
     let journal_files =
         JournalFiles::new(root, config.journal_file_bytes, config.journal_files_max, generation, &usable);
-    let new_journal =
-        Journal::new(JournalPosition { generation, first_group: groups.end, next_seq: manifest.next_seq });
+    let position = JournalPosition { generation, first_group: groups.end, next_seq: manifest.next_seq };
+    let new_journal = Journal::new(position, config.commit_mode);
     let parts = SharedParts {
         directory_id: meta.directory,
         incarnation,

@@ -338,7 +338,7 @@ impl Replay<'_> {
         self.report.damaged_groups += groups;
         self.unexplained = self.unexplained.saturating_add(until_seq - self.next_seq);
         for log in self.logs.values_mut() {
-            log.uncertain |= log.log.lock().applied_seq < until_seq - 1;
+            log.uncertain |= log.log.lock().applied_seq.get() < until_seq - 1;
         }
     }
 

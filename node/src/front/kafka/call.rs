@@ -135,6 +135,11 @@ impl Call {
         })
     }
 
+    /// Lets go of the frame once the request is decoded, and returns the size of its body in bytes.
+    pub fn release_body(&mut self) -> usize {
+        std::mem::take(&mut self.body).len()
+    }
+
     /// The estimated memory for serving a costly request. Others have none, and neither has one that `decode` refuses.
     pub fn costly_bytes(&self) -> Option<usize> {
         let served = self.served.filter(|_| self.body.len() > SMALL_REQUEST_BYTES)?;

@@ -31,7 +31,9 @@ use strandline_storage::{AppendError, CheckedBatches};
 /// A batch as its producer has sent it.
 #[derive(Clone, Copy)]
 pub(super) struct Offer<'a> {
-    pub batch: &'a Bytes,
+    /// The bytes of its header, as far as it has them.
+    pub head: &'a [u8],
+    pub batch_bytes: usize,
     pub acks: Acks,
     /// The leader epoch known to the producer.
     pub leader_epoch: Option<LeaderEpoch>,
@@ -71,6 +73,8 @@ impl Verdict {
 pub struct ProduceScope {
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
+    /// Whether the log may keep the whole buffer of a batch.
+    pub gives_up_buffer: bool,
     is_dead_letter: bool,
     was_accepted: bool,
     catch_up: CatchUp,
@@ -127,15 +131,16 @@ impl Admission {
 /// The checks of one batch.
 pub(super) struct BatchCheck<'a> {
     partition: &'a Partition,
+    batch: &'a Bytes,
     offer: Offer<'a>,
     is_compressed: bool,
 }
 
 impl<'a> BatchCheck<'a> {
-    pub fn new(partition: &'a Partition, offer: Offer<'a>) -> Self {
-        let header = BatchHeader::parse(offer.batch);
+    pub fn new(partition: &'a Partition, batch: &'a Bytes, offer: Offer<'a>) -> Self {
+        let header = BatchHeader::parse(batch);
         let is_compressed = header.is_ok_and(|header| header.compression() != Compression::None);
-        BatchCheck { partition, offer, is_compressed }
+        BatchCheck { partition, batch, offer, is_compressed }
     }
 
     /// Runs all checks. Waits only for a schema id that this node does not know, and for compression.
@@ -186,7 +191,7 @@ impl<'a> BatchCheck<'a> {
         judge: Option<&mut dyn SchemaIdJudge>,
         effort: Effort,
     ) -> Result<CheckedBatches, AppendError> {
-        let batch = self.offer.batch;
+        let batch = self.batch;
         // Two batches could need two answers: the first a duplicate, the second missing.
         if BatchHeader::parse(batch).is_ok_and(|header| header.size_in_bytes() < batch.len()) {
             let why = "a produce request may carry only one batch per partition";

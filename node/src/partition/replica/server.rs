@@ -51,8 +51,7 @@ pub async fn serve(broker: Arc<Broker>, io: BoxedIo) -> io::Result<()> {
     let session = Arc::new(ReplicaSession::new(BrokerId(first.broker_id), BrokerEpoch(first.broker_epoch)));
     tracing::debug!(follower = %session.broker, "replication stream open");
     let mut requests = Requests { broker: broker.clone(), session: session.clone(), seen: BTreeSet::new() };
-    let mut data =
-        Data { broker, session, turns: Turns::default(), answers: Vec::new(), copied: BTreeMap::new() };
+    let mut data = Data { broker, session, turns: Turns::default(), copied: BTreeMap::new() };
     tokio::select! {
         biased;
         ended = requests.take_in(first, &mut reader) => ended,
@@ -155,7 +154,6 @@ struct Data {
     broker: Arc<Broker>,
     session: Arc<ReplicaSession>,
     turns: Turns,
-    answers: Vec<ReplicaDataPartition>,
     /// Partitions that the follower copies as a new replica, with the size of their log when they were last sent.
     copied: BTreeMap<TopicPartition, u64>,
 }
@@ -183,14 +181,11 @@ impl Data {
     }
 
     /// Waits until a partition has something to send, or may be copied again. Cancel safe.
-    async fn wait(&mut self) {
+    async fn wait(&self) {
         let pause = self.turns.has_delayed().then(|| self.limit().pause().unwrap_or_default());
         tokio::select! {
             biased;
-            ready = self.session.next() => {
-                self.turns.add(ready.partitions);
-                self.answers = ready.answers;
-            }
+            () = self.session.changed() => {}
             () = async { sleep(pause.unwrap_or_default()).await }, if pause.is_some() => {}
         }
     }
@@ -204,10 +199,12 @@ impl Data {
     /// Waits for the next message, and returns its head and its batches. Cancel safe.
     async fn next(&mut self) -> (ReplicaData, Vec<Bytes>) {
         loop {
-            if self.turns.is_empty() && self.answers.is_empty() {
+            if self.turns.is_empty() {
                 self.wait().await;
             }
-            let mut partitions = std::mem::take(&mut self.answers);
+            let ready = self.session.take();
+            self.turns.add(ready.partitions);
+            let mut partitions = ready.answers;
             let mut batches = Vec::new();
             self.add_ready_partitions(&mut partitions, &mut batches);
             if !partitions.is_empty() {
@@ -234,6 +231,7 @@ impl Data {
             let room = MAX_PARTITION_BYTES.min(MAX_MESSAGE_BYTES - bytes);
             let Some((answer, read)) = partition.take_replica_data(&self.session, room) else { continue };
             bytes += answer.batch_bytes as usize;
+            self.turns.served(tp, answer.batch_bytes as usize);
             if copies {
                 let (log_bytes, _) = partition.size_and_lag();
                 self.count_copied(tp, log_bytes, answer.batch_bytes.into());

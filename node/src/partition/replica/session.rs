@@ -88,17 +88,14 @@ impl ReplicaSession {
         self.ready.lock().answers.len()
     }
 
-    /// Waits until there is something to send. Cancel safe.
-    pub async fn next(&self) -> Batch {
-        loop {
-            {
-                let mut ready = self.ready.lock();
-                if !ready.partitions.is_empty() || !ready.answers.is_empty() {
-                    let partitions = std::mem::take(&mut ready.partitions).into_iter().collect();
-                    return Batch { partitions, answers: std::mem::take(&mut ready.answers) };
-                }
-            }
-            self.notify.notified().await;
-        }
+    /// Takes what there is to send.
+    pub fn take(&self) -> Batch {
+        let Ready { partitions, answers } = std::mem::take(&mut *self.ready.lock());
+        Batch { partitions: partitions.into_iter().collect(), answers }
+    }
+
+    /// Waits until there may be something new to send. Cancel safe.
+    pub async fn changed(&self) {
+        self.notify.notified().await;
     }
 }

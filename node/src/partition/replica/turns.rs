@@ -1,15 +1,27 @@
 //! Order in which the partitions of one stream are served.
+//!
+//! A partition counts as bulk while its responses are large. The others go first, so that a small write waits for one
+//! message of bulk and not for all of it.
 
 use crate::context::throttle::Throttle;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Bound;
 use strandline_record::TopicPartition;
+use strandline_storage::LARGE_WRITE_BYTES;
+
+/// Most partitions that are remembered as bulk. Deleted ones stay among them.
+const BULK_PARTITIONS_MAX: usize = 10_000;
 
 /// Ready partitions, and those that the follower copies as a new replica while the limit on copying is
 /// exceeded.
 #[derive(Debug, Default)]
 pub struct Turns {
     ready: VecDeque<TopicPartition>,
+    ready_bulk: VecDeque<TopicPartition>,
+    /// The partitions in these two queues.
+    queued: BTreeSet<TopicPartition>,
+    /// Partitions whose last batches were large.
+    bulk: BTreeSet<TopicPartition>,
     delayed: BTreeSet<TopicPartition>,
     /// The delayed copy that was served last. The next one in order follows, so that all of them proceed.
     last: Option<TopicPartition>,
@@ -17,7 +29,24 @@ pub struct Turns {
 
 impl Turns {
     pub fn add(&mut self, ready: Vec<TopicPartition>) {
-        self.ready.extend(ready);
+        for tp in ready {
+            if self.queued.insert(tp) {
+                let queue = if self.bulk.contains(&tp) { &mut self.ready_bulk } else { &mut self.ready };
+                queue.push_back(tp);
+            }
+        }
+    }
+
+    /// Notes the size of the batches in a partition's response.
+    pub fn served(&mut self, tp: TopicPartition, bytes: usize) {
+        if bytes >= LARGE_WRITE_BYTES {
+            if self.bulk.len() >= BULK_PARTITIONS_MAX {
+                self.bulk.clear();
+            }
+            self.bulk.insert(tp);
+        } else if bytes > 0 {
+            self.bulk.remove(&tp);
+        }
     }
 
     /// Puts a copy aside until the limit allows it.
@@ -27,7 +56,7 @@ impl Turns {
 
     /// Whether no partition can be served without regard to the limit.
     pub fn is_empty(&self) -> bool {
-        self.ready.is_empty()
+        self.ready.is_empty() && self.ready_bulk.is_empty()
     }
 
     pub fn has_delayed(&self) -> bool {
@@ -35,8 +64,9 @@ impl Turns {
     }
 
     /// Lets a delayed copy go first if the limit allows one: on a busy stream the others could fill every
-    /// message.
+    /// message. For the same reason, one partition with bulk joins the queue of the small ones.
     pub fn begin_message(&mut self, limit: &Throttle) {
+        self.ready.extend(self.ready_bulk.pop_front());
         if let Some(copy) = self.next_copy(limit) {
             self.ready.push_front(copy);
         }
@@ -44,7 +74,11 @@ impl Turns {
 
     /// Returns the partition to serve next: a ready one, otherwise a delayed copy if the limit allows one.
     pub fn next(&mut self, limit: &Throttle) -> Option<TopicPartition> {
-        self.ready.pop_front().or_else(|| self.next_copy(limit))
+        let Some(tp) = self.ready.pop_front().or_else(|| self.ready_bulk.pop_front()) else {
+            return self.next_copy(limit);
+        };
+        self.queued.remove(&tp);
+        Some(tp)
     }
 
     fn next_copy(&mut self, limit: &Throttle) -> Option<TopicPartition> {
@@ -69,6 +103,23 @@ mod tests {
 
     fn tp(n: i32) -> TopicPartition {
         TopicPartition { topic: TopicId(Uuid::nil()), partition: PartitionId(n) }
+    }
+
+    #[tokio::test]
+    async fn a_small_write_passes_bulk_but_cannot_starve_it() {
+        let limit = Throttle::new(1_000_000);
+        let mut turns = Turns::default();
+        for bulk in 1..4 {
+            turns.served(tp(bulk), LARGE_WRITE_BYTES);
+        }
+        turns.add((1..4).map(tp).collect());
+        let mut order = Vec::new();
+        for _ in 0..3 {
+            turns.add(vec![tp(0)]);
+            turns.begin_message(&limit);
+            order.extend(turns.next(&limit));
+        }
+        assert_eq!(order, [tp(0), tp(1), tp(0)]);
     }
 
     /// Partition 0 has data for every message, 1 to 3 are copied.

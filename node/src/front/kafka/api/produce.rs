@@ -1,6 +1,6 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
 
-use super::{NONE, Node, node_of, text, topic_of, wire_id};
+use super::{NONE, Node, node_of, text, topic_name, topic_of, wire_id};
 use crate::access::quota::{MAX_MUTE, Turn};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
@@ -33,6 +33,8 @@ const NAMES_LEADER: i16 = 10;
 const KNOWS_ZSTD: i16 = 7;
 /// From this version on, a transactional batch adds its partition to the transaction (KIP-890).
 const IMPLICIT_FLOW: i16 = 12;
+/// A frame of this size has a buffer of its own, without spare room.
+const OWN_BUFFER_BYTES: usize = 128 << 10;
 /// For a request without a timeout. Kafka waits only for followers, but here even one replica waits for its disk.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -123,7 +125,7 @@ async fn turn_without_acks(call: &Call, bytes: usize, overdraft: &mut Overdraft)
 
 /// Appends all batches, and calls `finish` when the last one has its result.
 async fn begin(
-    call: Call,
+    mut call: Call,
     request: ProduceRequest,
     over_quota: Option<ServeError>,
     finish: impl FnOnce(&Call, Vec<ResponsePartition>, Vec<PartitionOutcome>) + Send + 'static,
@@ -141,6 +143,7 @@ async fn begin(
     };
     let refused = refused.or(over_quota.as_ref().map(code));
     let image = call.context().image();
+    let body_bytes = call.release_body();
     let mut places = Vec::new();
     let mut begun = Vec::new();
     let mut results = Vec::<Option<PartitionOutcome>>::new();
@@ -148,6 +151,8 @@ async fn begin(
         let known = topic_of(&image, &topic.name, topic.topic_id);
         let name = known.map_or(&**topic.name, |topic| &*topic.name);
         let may_write = name.is_empty() || call.rights.may_write(&call.context().access, name);
+        // A slice of the frame would keep all of it until the response.
+        let response_name = topic_name(&topic.name);
         for data in topic.partition_data {
             let records = data.records.unwrap_or_default();
             let routing = match (refused, known) {
@@ -164,7 +169,7 @@ async fn begin(
                 },
             };
             places.push(ResponsePartition {
-                topic: topic.name.clone(),
+                topic: response_name.clone(),
                 id: topic.topic_id,
                 partition: data.index,
                 sent: Sent::of(&records),
@@ -202,6 +207,11 @@ async fn begin(
     if let Some(id) = &request.transactional_id {
         // Boxed, so that requests without a transaction need no memory for it.
         Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
+    }
+    if let [(_, records)] = &begun[..]
+        && records.len() >= OWN_BUFFER_BYTES.max(body_bytes / 8 * 7)
+    {
+        appends.give_up_buffer();
     }
     for (tp, records) in begun {
         appends.append(Ok(tp), None, records).await;

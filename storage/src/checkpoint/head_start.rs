@@ -1,0 +1,65 @@
+//! Writes the dirty files of many logs back in small steps, before a checkpoint syncs them with one call.
+//!
+//! That call would hand thousands of writes to the device at once, and each acknowledgement would wait for them.
+//! Logs are written to during a pass, so shorter passes follow until few files are left. Durability does not depend
+//! on this module.
+
+use super::Pauses;
+use crate::disk::OpenMode;
+use crate::files::FileKey;
+use crate::log::{PartitionLog, segment_path};
+use crate::segment::Segment;
+use crate::shared::Shared;
+use std::collections::BTreeMap;
+use std::io;
+use std::time::Duration;
+use strandline_record::TopicPartition;
+
+/// Files whose write-back is started between two pauses.
+const STEP_FILES: usize = 16;
+/// Time after which the checkpoint begins, however many files are left.
+const PATIENCE: Duration = Duration::from_secs(15);
+
+/// Writes files back until at most `few` are dirty, or somebody waits for the checkpoint. An error is fatal.
+pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
+    let mut pauses = Pauses::for_at_most(shared, PATIENCE);
+    let mut written = BTreeMap::new();
+    let mut last_pass = usize::MAX;
+    while pauses.has_time() {
+        let dirty: Vec<_> = shared.all_logs().iter().flat_map(|log| grown_segments(log, &written)).collect();
+        let is_gaining = dirty.len() < last_pass / 4 * 3;
+        if dirty.len() <= few || !is_gaining {
+            break;
+        }
+        last_pass = dirty.len();
+        for step in dirty.chunks(STEP_FILES) {
+            if !pauses.has_time() {
+                break;
+            }
+            for (tp, segment) in step {
+                start_write_back(shared, *tp, segment)?;
+                written.insert((*tp, segment.number), segment.bytes);
+            }
+            pauses.step();
+        }
+    }
+    Ok(())
+}
+
+/// Returns the unsynced segments of a log whose length is not that in `written`.
+fn grown_segments(log: &PartitionLog, written: &BTreeMap<FileKey, u64>) -> Vec<(TopicPartition, Segment)> {
+    let tp = log.topic_partition();
+    let inner = log.lock();
+    let unsynced = inner.segments.iter().filter(|segment| inner.dirty.contains(&segment.number));
+    let grown = unsynced.filter(|segment| written.get(&(tp, segment.number)) != Some(&segment.bytes));
+    grown.map(|segment| (tp, *segment)).collect()
+}
+
+fn start_write_back(shared: &Shared, tp: TopicPartition, segment: &Segment) -> io::Result<()> {
+    // Past the cache, which would close other files for it.
+    match shared.disk.open_without_spares(&segment_path(shared, tp, segment), OpenMode::Read) {
+        Ok(file) => file.start_write_back(0, 0),
+        // The checkpoint's sync covers the file, if it still exists.
+        Err(_) => Ok(()),
+    }
+}

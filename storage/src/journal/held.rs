@@ -1,0 +1,141 @@
+//! Large appends that are held back from the journal's queue, so that small appends of other logs can pass them.
+//!
+//! Recovery needs the entries in the order of their sequence numbers. So a held append gets its number only when it
+//! joins the queue. It keeps its place among the entries of its own log.
+
+use super::choice::Load;
+use super::segment_sync::{SegmentSync, Target};
+use super::{NewEntry, cost};
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, OnceLock, Weak};
+use strandline_record::TopicPartition;
+
+/// Average of held bytes from which each log gets a sync of its own. Below, one sync of the file system costs less.
+const OWN_SYNC_BYTES: usize = 256 << 10;
+/// So few logs always get their own syncs.
+const FEW_LOGS: usize = 2;
+
+/// The sequence number of an entry.
+#[derive(Clone, Debug)]
+pub enum Seq {
+    Known(u64),
+    /// Set when the entry is released.
+    Held(Arc<OnceLock<u64>>),
+}
+
+impl Seq {
+    /// Returns the number.
+    ///
+    /// # Panics
+    /// If the entry is still held.
+    pub fn get(&self) -> u64 {
+        match self {
+            Seq::Known(seq) => *seq,
+            Seq::Held(seq) => *seq.get().expect("the entry was released"),
+        }
+    }
+}
+
+/// A position in the order in which appends were held.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Ticket(u64);
+
+#[derive(Debug)]
+pub struct HeldAppend {
+    ticket: Ticket,
+    pub entry: NewEntry,
+    pub seq: Arc<OnceLock<u64>>,
+}
+
+#[derive(Debug, Default)]
+struct HeldLog {
+    /// Never empty.
+    appends: VecDeque<HeldAppend>,
+    bytes: usize,
+}
+
+/// The held appends of all logs.
+#[derive(Debug, Default)]
+pub struct HeldAppends {
+    logs: BTreeMap<TopicPartition, HeldLog>,
+    order: BTreeMap<Ticket, TopicPartition>,
+    bytes: usize,
+    next: Ticket,
+}
+
+impl HeldAppends {
+    pub fn push(&mut self, entry: NewEntry) -> Seq {
+        let ticket = self.next;
+        self.next.0 += 1;
+        self.order.insert(ticket, entry.tp);
+        self.bytes += cost(&entry.op);
+        let seq = Arc::new(OnceLock::new());
+        let log = self.logs.entry(entry.tp).or_default();
+        log.bytes += cost(&entry.op);
+        log.appends.push_back(HeldAppend { ticket, entry, seq: seq.clone() });
+        Seq::Held(seq)
+    }
+
+    /// Takes the oldest append of a log, if it was held before `before`.
+    pub fn pop(&mut self, tp: TopicPartition, before: Ticket) -> Option<HeldAppend> {
+        let log = self.logs.get_mut(&tp)?;
+        if log.appends.front()?.ticket >= before {
+            return None;
+        }
+        let append = log.appends.pop_front()?;
+        log.bytes -= cost(&append.entry.op);
+        if log.appends.is_empty() {
+            self.logs.remove(&tp);
+        }
+        self.bytes -= cost(&append.entry.op);
+        self.order.remove(&append.ticket);
+        Some(append)
+    }
+
+    /// Takes the oldest append of all, if it was held before `before`.
+    pub fn pop_oldest(&mut self, before: Ticket) -> Option<HeldAppend> {
+        let (_, tp) = self.order.first_key_value()?;
+        self.pop(*tp, before)
+    }
+
+    /// The ticket of the next append.
+    pub fn next_ticket(&self) -> Ticket {
+        self.next
+    }
+
+    pub fn load(&self) -> Load {
+        Load { bytes: self.bytes, files: self.logs.len() }
+    }
+
+    pub fn bytes_of(&self, tp: TopicPartition) -> usize {
+        self.logs.get(&tp).map_or(0, |log| log.bytes)
+    }
+
+    /// Returns a sync that covers the oldest append, if that was held before `before`.
+    pub fn next_sync(&self, before: Ticket) -> Option<SegmentSync> {
+        let (_, tp) = self.order.range(..before).next()?;
+        let is_concentrated = self.logs.len() <= FEW_LOGS || self.bytes >= self.logs.len() * OWN_SYNC_BYTES;
+        if is_concentrated && let Some(sync) = self.sync_of_first_file(*tp) {
+            return Some(sync);
+        }
+        Some(SegmentSync { target: Target::Filesystem, before: self.next, load: self.load() })
+    }
+
+    /// `None`: the file was closed meanwhile, so only a sync of the file system reports its write errors.
+    fn sync_of_first_file(&self, tp: TopicPartition) -> Option<SegmentSync> {
+        let appends = &self.logs.get(&tp)?.appends;
+        let first = &appends.front()?.entry;
+        let file = first.file.as_ref()?;
+        let in_file = appends
+            .iter()
+            .take_while(|append| append.entry.file.as_ref().is_some_and(|other| Weak::ptr_eq(file, other)));
+        let last = in_file.last()?;
+        let (number, first_range) = first.op.written()?;
+        let (_, last_range) = last.entry.op.written()?;
+        Some(SegmentSync {
+            target: Target::File { tp, number, file: file.upgrade()?, from: first_range.start },
+            before: Ticket(last.ticket.0 + 1),
+            load: Load { bytes: (last_range.end - first_range.start) as usize, files: 1 },
+        })
+    }
+}
