@@ -112,6 +112,10 @@ impl Device {
 }
 
 impl Disk for Device {
+    fn pinned_bytes_min(&self) -> Option<u64> {
+        self.disk.pinned_bytes_min()
+    }
+
     fn clock(&self) -> Duration {
         let mut state = self.state.lock();
         if let Some(before) = state.syncs {

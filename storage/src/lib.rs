@@ -73,8 +73,8 @@ pub use journal::JournalCursor;
 pub use journal::LARGE_WRITE_BYTES;
 pub use log::{
     AppendOutcome, BackupBatches, BatchesAndAborted, CheckedBackup, CheckedBatches, FlushListener,
-    FlushedEnd, OpenTransaction, PartitionLog, ProducerTransaction, ReadBatches, first_at_least,
-    largest_from,
+    FlushedEnd, OpenTransaction, PartitionLog, PinnedBatches, ProducerTransaction, ReadBatches,
+    first_at_least, largest_from,
 };
 pub use lost::{LostBatches, LostCopy, LostRange};
 pub use meta::Meta;

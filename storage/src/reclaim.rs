@@ -5,7 +5,7 @@
 //! stays open, and is shortened from its end. If the process ends, the kernel frees the rest.
 //!
 //! Invariants: only a file without any name and without another reader is shortened; no space is held back on a disk
-//! that is nearly full.
+//! that is nearly full; bytes on their way to a client never change.
 
 use crate::disk::{BLOCK, DiskFile, OpenMode};
 use crate::shared::Shared;
@@ -150,7 +150,8 @@ impl Worker for ReclaimWorker {
             reclaim.finish();
         }
         let step = reclaim.queue.lock().next_step();
-        if let Some(Err(error)) = step.map(|RemovedFile { file, len }| file.set_len(len)) {
+        // Pipes and sockets refer to pages without holding the file open.
+        if let Some(Err(error)) = step.map(|RemovedFile { file, len }| file.free_from(len)) {
             tracing::debug!(%error, "cannot shorten a removed file; its space is freed at once");
             reclaim.finish();
         }

@@ -148,14 +148,22 @@ impl ReadBatches {
     }
 }
 
-/// Whether the batch has a record at or after `from`. Only a batch that begins before `from` and has lost records must
-/// be decoded.
-fn has_records(header: &BatchHeader, batch: impl FnOnce() -> Bytes, from: Offset) -> bool {
+/// Whether the batch has a record at or after `from`. Returns `None` for a batch that must be decoded, because it begins
+/// before `from` and has lost records.
+pub(crate) fn has_records_by_header(header: &BatchHeader, from: Offset) -> Option<bool> {
     if header.count() == 0 || header.next_offset() <= from {
-        return false;
+        return Some(false);
     }
     if header.base_offset() >= from || header.count() > header.last_offset_delta() {
-        return true;
+        return Some(true);
+    }
+    None
+}
+
+/// Whether the batch has a record at or after `from`.
+fn has_records(header: &BatchHeader, batch: impl FnOnce() -> Bytes, from: Offset) -> bool {
+    if let Some(has_records) = has_records_by_header(header, from) {
+        return has_records;
     }
     let limits = DecodeLimits { max_decompressed_bytes: DECOMPRESSED_MAX };
     // A client gets a batch that cannot be decoded here, and reports it.

@@ -9,7 +9,7 @@ use crate::files::{FileCache, FileKey};
 use crate::high_watermarks::SavedHighWatermarks;
 use crate::index::{IndexCache, SparseIndex};
 use crate::journal::{JOURNAL, Journal, JournalFiles};
-use crate::log::PartitionLog;
+use crate::log::{PartitionLog, Pipes};
 use crate::reclaim::{self, Reclaim};
 use crate::segment::{LOGS, log_dir};
 use crate::space::Space;
@@ -89,6 +89,7 @@ pub(crate) struct Shared {
     pub journal: Journal,
     pub journal_files: JournalFiles,
     pub files: FileCache,
+    pub pipes: Pipes,
     pub reclaim: Reclaim,
     pub indexes: IndexCache<SparseIndex>,
     pub aborted: IndexCache<SegmentTransactions>,
@@ -159,13 +160,16 @@ impl Shared {
     }
 
     pub fn new(disk: Arc<dyn Disk>, root: &Path, config: StoreConfig, parts: SharedParts) -> Arc<Shared> {
+        let pipes = Pipes::new(config.open_files_max);
+        let uncached_files_max = reclaim::files_max(config.open_files_max) + pipes.max();
         Arc::new(Shared {
             root: root.to_owned(),
             directory_id: parts.directory_id,
             incarnation: parts.incarnation,
             journal: parts.journal,
             journal_files: parts.journal_files,
-            files: FileCache::new(config.open_files_max - reclaim::files_max(config.open_files_max)),
+            files: FileCache::new(config.open_files_max.saturating_sub(uncached_files_max)),
+            pipes,
             reclaim: Reclaim::default(),
             indexes: IndexCache::default(),
             aborted: IndexCache::default(),

@@ -20,6 +20,7 @@ mod lost_journal;
 mod lying_disk;
 mod mending;
 mod pauses;
+mod pinned;
 mod ranges;
 mod ranges_model;
 mod ranges_state;

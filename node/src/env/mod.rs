@@ -15,7 +15,10 @@ pub(crate) mod pool;
 pub(crate) mod problems;
 mod resets;
 mod slow_reader;
+mod socket;
 pub(crate) mod throttle;
+
+pub use socket::{Socket, WritePinned};
 
 use crate::config::NodeConfig;
 use futures::future::BoxFuture;
@@ -118,10 +121,20 @@ pub trait Env: Send + Sync + Debug + 'static {
     fn die(&self, what: &str, error: &io::Error);
 }
 
+/// A new connection and its remote address.
+pub type AcceptedSocket = (Box<dyn Socket>, Arc<str>);
+
 /// A bound socket.
 pub trait Listener: Send {
     /// Returns the next connection and its remote address. Cancel safe.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedIo, Arc<str>)>>;
+    /// Like [`Listener::accept`], for a caller that may write pinned bytes.
+    fn accept_socket(&mut self) -> BoxFuture<'_, io::Result<AcceptedSocket>> {
+        Box::pin(async move {
+            let (io, remote) = self.accept().await?;
+            Ok((Box::new(io) as Box<dyn Socket>, remote))
+        })
+    }
     fn local_addr(&self) -> io::Result<String>;
 }
 
@@ -376,10 +389,17 @@ impl TcpListener {
 impl Listener for TcpListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<(BoxedIo, Arc<str>)>> {
         Box::pin(async move {
+            let (socket, remote) = self.accept_socket().await?;
+            Ok((socket as BoxedIo, remote))
+        })
+    }
+
+    fn accept_socket(&mut self) -> BoxFuture<'_, io::Result<AcceptedSocket>> {
+        Box::pin(async move {
             let (stream, remote) = self.listen()?.accept().await?;
             stream.set_nodelay(true)?;
             let remote: Arc<str> = remote.to_string().into();
-            Ok((Box::new(slow_reader::EagerWrites::new(stream, remote.clone())) as BoxedIo, remote))
+            Ok((Box::new(slow_reader::EagerWrites::new(stream, remote.clone())) as Box<dyn Socket>, remote))
         })
     }
 

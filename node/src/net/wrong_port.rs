@@ -7,11 +7,12 @@
 use super::first_bytes::farewell;
 use super::tls::Cause;
 use crate::config::TlsListener;
+use crate::env::{Socket, WritePinned};
 use futures::future::BoxFuture;
 use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
-use strandline_raft::io::BoxedIo;
+use strandline_storage::disk::Pinned;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Most bytes that a server may write before the client's first ones without their being sent. An HTTP/2 server begins
@@ -65,17 +66,17 @@ fn mistake(listener: Option<TlsListener>, first: &[u8]) -> Option<Mistake> {
 /// Wraps a new connection of a listener for this protocol. After a mistake, `report` is called and the reader sees the
 /// end of the connection.
 pub fn screen(
-    io: BoxedIo,
+    io: Box<dyn Socket>,
     listener: Option<TlsListener>,
     report: impl FnOnce(&Cause) + Send + 'static,
-) -> BoxedIo {
+) -> Box<dyn Socket> {
     Box::new(Screened { io, listener, report: Some(Box::new(report)), early: Vec::new(), refusal: None })
 }
 
 type Report = Box<dyn FnOnce(&Cause) + Send>;
 
 struct Screened {
-    io: BoxedIo,
+    io: Box<dyn Socket>,
     listener: Option<TlsListener>,
     /// `None` once the first bytes have arrived.
     report: Option<Report>,
@@ -133,6 +134,18 @@ impl AsyncRead for Screened {
         }
         self.refusal = None;
         Poll::Ready(Ok(()))
+    }
+}
+
+impl WritePinned for Screened {
+    fn poll_write_pinned(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: &[u8],
+        pinned: &mut Pinned,
+    ) -> Poll<io::Result<usize>> {
+        ready!(self.poll_send_early(cx))?;
+        self.io.poll_write_pinned(cx, head, pinned)
     }
 }
 

@@ -162,10 +162,14 @@ impl Broker {
 
     /// Counts batches that are sent to a consumer.
     pub fn fetched(&self, requests: &Requests, tp: Option<TopicPartition>, batches: &[u8]) {
-        let records = records_in(batches);
-        requests.volume.add(records, batches.len());
+        self.count_fetched(requests, tp, records_in(batches), batches.len());
+    }
+
+    /// Like [`Self::fetched`], for a caller that has counted the records.
+    pub fn count_fetched(&self, requests: &Requests, tp: Option<TopicPartition>, records: u64, bytes: usize) {
+        requests.volume.add(records, bytes);
         if let Some(partition) = tp.and_then(|tp| self.partition(tp)) {
-            partition.meters().fetched.add(records, batches.len());
+            partition.meters().fetched.add(records, bytes);
         }
     }
 

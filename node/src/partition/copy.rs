@@ -155,6 +155,7 @@ impl Partition {
             max_bytes,
             min_one_batch: true,
             only_records: false,
+            may_pin: false,
             isolation: Isolation::Committed,
         };
         let mut fetched = Fetched::empty(from, ends.log_start, ends.high_watermark, epoch);

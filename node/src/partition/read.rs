@@ -6,15 +6,34 @@ use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::ReadCheck;
 use strandline_limits::{Position, Reservation};
-use strandline_record::{AbortedTransaction, BatchIter, Isolation, LeaderEpoch, Offset};
-use strandline_storage::{KnownProducer, PartitionLog, ReadBatches, ReadError};
+use strandline_record::{AbortedTransaction, BatchHeader, BatchIter, Isolation, LeaderEpoch, Offset};
+use strandline_storage::{BatchesAndAborted, KnownProducer, PartitionLog, PinnedBatches, ReadError};
 use tokio::time::{Instant, timeout_at};
 
 /// Up to this size, batches from a file are copied out of the buffer of their read, which may be much larger.
 const COPIED_BYTES_MAX: usize = 16 << 10;
 
 /// Batches, and the aborted transactions that may have some of them.
-pub(super) type Found = (ReadBatches, Vec<AbortedTransaction>);
+pub(super) enum Found {
+    Memory(BatchesAndAborted),
+    Pinned((PinnedBatches, Vec<AbortedTransaction>)),
+}
+
+impl Found {
+    fn size_in_bytes(&self) -> usize {
+        match self {
+            Found::Memory((read, _)) => read.bytes.len(),
+            Found::Pinned((pinned, _)) => pinned.size_in_bytes(),
+        }
+    }
+
+    fn next_offset(&self) -> Offset {
+        match self {
+            Found::Memory((read, _)) => read.next_offset,
+            Found::Pinned((pinned, _)) => pinned.offsets.end,
+        }
+    }
+}
 
 /// A consumer's read request.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +47,8 @@ pub struct ReadRequest {
     pub min_one_batch: bool,
     /// Leave out batches without records, which Kafka clients cannot all read past.
     pub only_records: bool,
+    /// Whether the caller can send [`Fetched::pinned`].
+    pub may_pin: bool,
     pub isolation: Isolation,
 }
 
@@ -43,9 +64,11 @@ impl ReadRequest {
 
 /// Whole batches below the high watermark or, for committed records, the stable end. The first one may begin before
 /// the requested offset.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct Fetched {
     pub batches: Bytes,
+    /// In place of `batches`, if they have stayed in the page cache. Only with [`ReadRequest::may_pin`].
+    pub pinned: Option<PinnedBatches>,
     /// Offset at which to continue. With `only_records` it may have advanced although `batches` is empty.
     pub next_offset: Offset,
     pub high_watermark: Offset,
@@ -76,6 +99,7 @@ impl Fetched {
     pub fn empty(from: Offset, log_start: Offset, high_watermark: Offset, leader_epoch: LeaderEpoch) -> Self {
         Fetched {
             batches: Bytes::new(),
+            pinned: None,
             next_offset: from,
             high_watermark,
             stable_end: high_watermark,
@@ -103,9 +127,26 @@ impl Fetched {
         if let Tier::Missed(Miss::Loading(load)) = &self.tier { Some(load.clone()) } else { None }
     }
 
-    fn fill(&mut self, (read, mut aborted): Found) {
-        retain_present(&mut aborted, &read.bytes);
-        (self.batches, self.next_offset, self.aborted) = (read.bytes, read.next_offset, aborted);
+    /// The headers of its batches, pinned or not.
+    pub fn headers(&self) -> impl Iterator<Item = BatchHeader> {
+        let pinned = self.pinned.iter().flat_map(|pinned| pinned.headers.iter().copied());
+        BatchIter::new(&self.batches).flatten().map(|(header, _)| header).chain(pinned)
+    }
+
+    fn fill(&mut self, found: Found) {
+        self.next_offset = found.next_offset();
+        let mut aborted = match found {
+            Found::Memory((read, aborted)) => {
+                self.batches = read.bytes;
+                aborted
+            }
+            Found::Pinned((pinned, aborted)) => {
+                self.pinned = Some(pinned);
+                aborted
+            }
+        };
+        retain_present(&mut aborted, self.headers());
+        self.aborted = aborted;
     }
 }
 
@@ -257,16 +298,18 @@ impl Partition {
                     if taken.is_none() {
                         break;
                     }
-                    let ((mut read, aborted), tier) = self.read_stored(limited, upto).await?;
+                    let (mut found, tier) = self.read_stored(limited, upto).await?;
                     fetched.tier = tier;
-                    if read.bytes.len() <= COPIED_BYTES_MAX {
+                    if let Found::Memory((read, _)) = &mut found
+                        && read.bytes.len() <= COPIED_BYTES_MAX
+                    {
                         read.bytes = Bytes::copy_from_slice(&read.bytes);
                     }
-                    (read, aborted)
+                    found
                 }
             };
-            let bytes = found.0.bytes.len();
-            let position = if found.0.next_offset >= upto { Position::Tail } else { Position::Behind };
+            let bytes = found.size_in_bytes();
+            let position = if found.next_offset() >= upto { Position::Tail } else { Position::Behind };
             if bytes == 0
                 || taken
                     .take()
@@ -340,13 +383,19 @@ impl Partition {
         };
         match found {
             Err(ReadError::OutOfRange { .. }) if self.is_remote(from) => Ok(None),
-            found => found,
+            found => Ok(found?.map(Found::Memory)),
         }
     }
 
     pub(super) async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
+        let request = *request;
         self.on_reader(move |log| {
+            if request.may_pin
+                && let Some(found) = read_pinned(log, &request, upto)
+            {
+                return Ok(found);
+            }
             let read = || {
                 if only_records {
                     log.read_records(from, max_bytes, min_one_batch, upto)
@@ -355,8 +404,8 @@ impl Partition {
                 }
             };
             match isolation {
-                Isolation::Uncommitted => Ok((read()?, Vec::new())),
-                Isolation::Committed => log.read_with_aborted(read),
+                Isolation::Uncommitted => Ok(Found::Memory((read()?, Vec::new()))),
+                Isolation::Committed => log.read_with_aborted(read).map(Found::Memory),
             }
         })
         .await
@@ -395,18 +444,26 @@ impl Partition {
     }
 }
 
+/// Returns `None` if the request needs an ordinary read.
+fn read_pinned(log: &Arc<PartitionLog>, request: &ReadRequest, upto: Offset) -> Option<Found> {
+    let read = || log.read_pinned(request.from, request.max_bytes, request.min_one_batch, upto);
+    match request.isolation {
+        Isolation::Uncommitted => Some(Found::Pinned((read()?, Vec::new()))),
+        Isolation::Committed => log.read_pinned_with_aborted(read).map(Found::Pinned),
+    }
+}
+
 /// Keeps the transactions that have a batch or their marker in `batches`, which bounds the list by the batches.
 ///
 /// A Kafka client skips all batches of a listed producer until it meets the marker. If compaction has removed a
 /// transaction that is still listed, it would skip the producer's next transaction instead.
 ///
 /// They are ordered by their first batches in `batches`: kafkajs looks only at the head of the list, once for each record.
-fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: &[u8]) {
+fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: impl Iterator<Item = BatchHeader>) {
     if aborted.is_empty() {
         return;
     }
-    let headers = BatchIter::new(batches).flatten().map(|(header, _)| header);
-    let transactional = headers.filter(|header| header.is_transactional());
+    let transactional = batches.filter(|header| header.is_transactional());
     let mut present: Vec<_> =
         transactional.filter_map(|header| Some((header.producer()?.id, header.base_offset()))).collect();
     present.sort_unstable();
@@ -433,26 +490,26 @@ mod tests {
             let mut builder = BatchBuilder::default();
             builder.set_base_offset(Offset(offset)).set_producer(Some(stamp)).set_transactional(true);
             builder.append(0, None, None, &[]);
-            builder.build()
+            BatchHeader::parse(&builder.build()).unwrap()
         };
         let aborted = |producer, first, marker| AbortedTransaction {
             producer: ProducerId(producer),
             first_offset: Offset(first),
             marker_offset: Offset(marker),
         };
-        let batches = [batch(2, 10), batch(1, 14), batch(3, 15)].concat();
+        let batches = [batch(2, 10), batch(1, 14), batch(3, 15)];
         let ends = aborted(2, 3, 10);
         let begins = aborted(3, 15, 40);
         let removed = aborted(1, 11, 13);
         let around = aborted(4, 0, 50);
         let mut listed = vec![ends, removed, begins, around];
-        retain_present(&mut listed, &batches);
+        retain_present(&mut listed, batches.into_iter());
         assert_eq!(listed, [ends, begins]);
 
         let second = aborted(1, 2, 30);
         let third = aborted(3, 1, 20);
         let mut listed = vec![ends, third, second];
-        retain_present(&mut listed, &batches);
+        retain_present(&mut listed, batches.into_iter());
         assert_eq!(listed, [ends, second, third], "in the order in which a reader meets them");
     }
 }

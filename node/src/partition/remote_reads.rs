@@ -54,7 +54,7 @@ impl Partition {
                         loading => loading,
                     };
                     let none = ReadBatches { bytes: Bytes::new(), base_offset: from, next_offset: from };
-                    return Ok(((none, Vec::new()), Tier::Missed(miss)));
+                    return Ok((Found::Memory((none, Vec::new())), Tier::Missed(miss)));
                 }
             };
             if request.only_records {
@@ -64,7 +64,7 @@ impl Partition {
                 aborted.clear();
             }
             if !read.bytes.is_empty() || read.next_offset == from {
-                return Ok(((read, aborted), Tier::Remote));
+                return Ok((Found::Memory((read, aborted)), Tier::Remote));
             }
             request.from = read.next_offset;
             tokio::task::coop::consume_budget().await;

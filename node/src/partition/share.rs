@@ -61,6 +61,7 @@ impl Partition {
             max_bytes,
             min_one_batch: true,
             only_records: false,
+            may_pin: false,
             isolation,
         };
         let mut fetched = Fetched::empty(offsets.start, self.clients_start(), offsets.end, epoch);

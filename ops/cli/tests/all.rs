@@ -40,6 +40,7 @@ mod ingest_tenants;
 mod ingest_validation;
 mod ingest_webhooks;
 mod kafka_names;
+mod large_fetches;
 mod limits;
 mod links;
 mod listeners;

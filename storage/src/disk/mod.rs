@@ -14,6 +14,7 @@ mod block_buffer;
 mod failure;
 mod patience;
 mod pending;
+mod pinned;
 mod real;
 pub mod sim;
 mod spare;
@@ -31,6 +32,8 @@ pub use block_buffer::BlockBuffer;
 pub use failure::{is_device_error, is_out_of_descriptors, may_pass};
 pub use patience::{PatientReads, ReadAround};
 pub use pending::{DiskCondition, LENGTHY_FACTOR, PendingOperation, ReadFailure};
+pub(crate) use pinned::PINNED_BYTES_MAX;
+pub use pinned::Pinned;
 pub use real::RealDisk;
 pub use sim::SimDisk;
 pub use watchdog::{OnStall, StallAlarm, Watchdog};
@@ -126,6 +129,10 @@ pub trait Disk: Send + Sync + std::fmt::Debug + 'static {
     fn clock(&self) -> Duration {
         Duration::ZERO
     }
+    /// Size from which [`DiskFile::pin`] costs less than a copy. `None`: this disk cannot pin bytes.
+    fn pinned_bytes_min(&self) -> Option<u64> {
+        None
+    }
     /// Waits before a failed operation is repeated.
     fn pause(&self, _time: Duration) {}
     /// Operations that do not return, and failed reads. `None`: this disk does not know.
@@ -170,6 +177,16 @@ pub trait DiskFile: Send + Sync + std::fmt::Debug {
     }
     /// Reads up to `buf.len()` bytes; 0 at the end of the file.
     fn read_at(&self, buf: &mut [u8], offset: u64) -> io::Result<usize>;
+    /// Pins up to `len` bytes; none at the end of the file. While they are pinned, reads return the same bytes. They
+    /// outlive the file, but a write to their range may change them, and so may [`DiskFile::set_len`].
+    fn pin(&self, _len: usize, _offset: u64) -> io::Result<Pinned> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+    /// Truncates the file to `len` or a little more, without changing bytes that are pinned or that a socket has yet to
+    /// deliver.
+    fn free_from(&self, len: u64) -> io::Result<()> {
+        self.set_len(len)
+    }
     /// Writes all buffers one after another, from `offset` on.
     fn write_all_at(&self, bufs: &[io::IoSlice<'_>], offset: u64) -> io::Result<()>;
     /// Truncates the file, or extends it with zeros.

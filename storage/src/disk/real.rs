@@ -1,8 +1,10 @@
 //! The real file system. Linux: `pwritev`, `fdatasync`, `syncfs`, `fallocate`, `posix_fadvise`,
-//! `sync_file_range`, `flock`, `O_DIRECT`.
+//! `sync_file_range`, `flock`, `splice`, `O_DIRECT`.
 
 use super::failure::{failed, is_device_error};
 use super::pending::{self, InProgress};
+#[cfg(target_os = "linux")]
+use super::pinned::{self, Pinned};
 use super::spare::{Access, Spares};
 use super::sync_turns::SyncTurns;
 #[cfg(target_os = "linux")]
@@ -241,6 +243,11 @@ impl Disk for RealDisk {
         now()
     }
 
+    #[cfg(target_os = "linux")]
+    fn pinned_bytes_min(&self) -> Option<u64> {
+        Some(128 << 10)
+    }
+
     fn pause(&self, time: Duration) {
         std::thread::sleep(time);
     }
@@ -418,6 +425,19 @@ impl DiskFile for RealFile {
                 result => return result.map_err(|error| self.read_failed(error)),
             }
         }
+    }
+
+    #[cfg(target_os = "linux")]
+    fn pin(&self, len: usize, offset: u64) -> io::Result<Pinned> {
+        let _in_progress = self.begin_read();
+        pinned::linux::pin(&self.file, len, file_offset(offset)?).map_err(self.failed("splice"))
+    }
+
+    // The kernel only detaches the folios behind the new end, but it clears the rest of the folio that holds the end.
+    #[cfg(target_os = "linux")]
+    fn free_from(&self, len: u64) -> io::Result<()> {
+        let len = pinned::linux::outside_folios(&self.file, len);
+        if len < self.len()? { self.set_len(len) } else { Ok(()) }
     }
 
     fn write_all_at(&self, bufs: &[IoSlice<'_>], offset: u64) -> io::Result<()> {

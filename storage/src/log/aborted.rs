@@ -5,7 +5,7 @@
 
 use super::read::{ATTEMPTS, kept_changing};
 use super::state::{build_loaded, index_path};
-use super::{Inner, PartitionLog, ReadBatches};
+use super::{Inner, PartitionLog, PinnedBatches, ReadBatches};
 use crate::error::ReadError;
 use crate::lock::MutexGuard;
 use crate::segment::Segment;
@@ -79,6 +79,21 @@ impl PartitionLog {
         read: impl FnOnce() -> Result<Option<ReadBatches>, ReadError>,
     ) -> Result<Option<BatchesAndAborted>, ReadError> {
         self.read_once(read, Reach::Memory)
+    }
+
+    /// Like [`read_with_aborted`](Self::read_with_aborted), for [`read_pinned`](Self::read_pinned). Returns `None` if
+    /// the caller must make an ordinary read instead.
+    pub fn read_pinned_with_aborted(
+        self: &Arc<Self>,
+        read: impl FnOnce() -> Option<PinnedBatches>,
+    ) -> Option<(PinnedBatches, Vec<AbortedTransaction>)> {
+        let before = self.lock().revision();
+        let batches = read()?;
+        let aborted = self.aborted(batches.offsets.clone()).ok()?;
+        if self.lock().has_changed(before, &batches.offsets) {
+            return None;
+        }
+        Some((batches, aborted))
     }
 
     /// `None`: something is out of reach, or the log has changed.

@@ -52,11 +52,11 @@ impl ReadBatches {
 /// Parameters of a read: at most `max_bytes`, or one larger batch with `min_one_batch`; all batches
 /// completely below `upto`.
 #[derive(Clone, Copy)]
-struct ReadRequest {
-    from: Offset,
-    max_bytes: usize,
-    min_one_batch: bool,
-    upto: Offset,
+pub(super) struct ReadRequest {
+    pub from: Offset,
+    pub max_bytes: usize,
+    pub min_one_batch: bool,
+    pub upto: Offset,
 }
 
 impl ReadRequest {
@@ -64,13 +64,13 @@ impl ReadRequest {
         self.max_bytes.clamp(READ_BYTES_MIN, READ_BYTES_MAX)
     }
 
-    fn first_read(&self, index: &SparseIndex) -> FirstRead {
+    pub fn first_read(&self, index: &SparseIndex) -> FirstRead {
         let (position, offset) = index.before_offset(self.from);
         let useful = index.useful_len(position, self.buffer_bytes() as u64) as usize;
         FirstRead { position, offset, len: useful.max(READ_BYTES_MIN) }
     }
 
-    fn takes(&self, taken: usize, size: usize, end: Offset) -> bool {
+    pub fn takes(&self, taken: usize, size: usize, end: Offset) -> bool {
         end <= self.upto && (taken + size <= self.max_bytes || taken == 0 && self.min_one_batch)
     }
 }
@@ -80,7 +80,7 @@ pub(super) struct ChosenSegment<Begin> {
     segment: Segment,
     /// The place at which to start, if the index was already in memory.
     begin: Option<Begin>,
-    truncations: u64,
+    pub truncations: u64,
     log_start: Offset,
     epochs: EpochCache,
     holes: Vec<Hole>,
@@ -88,29 +88,33 @@ pub(super) struct ChosenSegment<Begin> {
 
 /// The first read from a file, according to its index.
 #[derive(Clone, Copy)]
-struct FirstRead {
+pub(super) struct FirstRead {
     position: u64,
     offset: Offset,
     len: usize,
 }
 
 /// An open file and the position at which to start reading.
-struct ReadPlan<'a> {
-    segment: Segment,
-    position: u64,
-    offset: Offset,
-    first_len: usize,
-    file: Arc<dyn DiskFile>,
+pub(super) struct ReadPlan<'a> {
+    pub segment: Segment,
+    pub position: u64,
+    pub offset: Offset,
+    pub first_len: usize,
+    pub file: Arc<dyn DiskFile>,
     log_start: Offset,
     epochs: &'a EpochCache,
 }
 
 impl ReadPlan<'_> {
-    /// Whether these bytes are the expected batch. Offset and epoch are compared separately, as they are
-    /// outside the checksum.
-    fn is_intact(&self, header: &BatchHeader, bytes: Option<&[u8]>, expected: Offset) -> bool {
+    /// Whether the header has the expected offset and epoch, which are outside the checksum.
+    pub fn is_expected(&self, header: &BatchHeader, expected: Offset) -> bool {
         header.base_offset() == expected
             && self.epochs.at(expected.max(self.log_start)) == Some(header.leader_epoch())
+    }
+
+    /// Whether these bytes are the expected batch.
+    fn is_intact(&self, header: &BatchHeader, bytes: Option<&[u8]>, expected: Offset) -> bool {
+        self.is_expected(header, expected)
             && bytes.is_some_and(|bytes| validate_batch(bytes, BatchLimits::log(usize::MAX)).is_ok())
     }
 }
@@ -181,7 +185,7 @@ impl PartitionLog {
     }
 
     /// Empty if there is nothing to read; `None` if the batches must be read from a file.
-    fn find_cached(&self, request: &ReadRequest) -> Result<Option<Vec<CachedBatch>>, ReadError> {
+    pub(super) fn find_cached(&self, request: &ReadRequest) -> Result<Option<Vec<CachedBatch>>, ReadError> {
         let inner = self.lock();
         inner.check_readable(request.from)?;
         if request.from == inner.end
@@ -312,7 +316,7 @@ impl PartitionLog {
         chosen.begin.map_or_else(|| self.index_of(&chosen.segment).map(|index| before(&index)), Ok)
     }
 
-    fn plan<'a>(
+    pub(super) fn plan<'a>(
         &self,
         chosen: &'a ChosenSegment<FirstRead>,
         from: Offset,

@@ -42,6 +42,10 @@ pub fn read_committed(log: &Arc<PartitionLog>, upto: i64, max_bytes: usize) -> R
         let cached = log.read_cached_with_aborted(|| log.read_cached(from, max_bytes, true, upto)).unwrap();
         let (read, mut listed) = log.read_with_aborted(|| log.read(from, max_bytes, true, upto)).unwrap();
         assert!(cached.is_none_or(|cached| cached.0 == read && cached.1 == listed));
+        let pinned = log.read_pinned_with_aborted(|| log.read_pinned(from, max_bytes, true, upto));
+        if let Some((pinned, aborted)) = pinned {
+            assert_eq!((pinned.offsets, &aborted), (read.base_offset..read.next_offset, &listed));
+        }
         if read.bytes.is_empty() {
             assert!(from >= upto, "there is a batch at {from} below {upto}");
             return records;

@@ -308,6 +308,7 @@ async fn read_one(
         min_one_batch: first,
         // The SDK knows batches without records.
         only_records: false,
+        may_pin: false,
         isolation,
     };
     let partition =

@@ -1,7 +1,7 @@
 //! One Kafka request: its header, the decoding of its body and the encoding of its response.
 
 use super::KafkaFront;
-use super::frame::Answer;
+use super::answer::Answer;
 use super::late::Connection;
 use super::requests::{self, Served};
 use super::shape::{self, ShapeError};

@@ -26,6 +26,7 @@ use super::listener::Stranger;
 use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
+use crate::env::WritePinned;
 use crate::front::receiving;
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
@@ -38,7 +39,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_limits::{CloseReason, Recipient, aside};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep};
 
 /// Largest frame of a client that must log in and has not (CVE-2022-34917).
@@ -119,12 +120,14 @@ pub async fn serve(front: Arc<KafkaFront>, mut io: ServedIo, stranger: Option<St
     io.expect_first_bytes(1, idle);
     let closed = io.closed();
     let recipient = Recipient::new(io.disconnect());
-    let (reading, writing) = tokio::io::split(io);
+    let is_plain = io.is_plain();
+    let (reading, writing) = io.split();
     let mut responses = Responses::new(writing, idle);
     // Kafka writes a client's address with a slash in front.
     let host: Arc<str> = format!("/{}", host_of(&remote)).into();
     let number = front.late_commits.accept();
-    let connection = Arc::new(Connection::new(host, number, front.context().image().index, recipient));
+    let connection =
+        Arc::new(Connection::new(host, number, front.context().image().index, recipient, is_plain));
     let Err(end) = tokio::select! {
         biased;
         ended = converse(&front, &remote, reading, &mut responses, connection, login) => ended,
@@ -167,7 +170,7 @@ impl Drop for ResetAtStop<'_> {
 }
 
 /// Reads and handles requests until the connection ends.
-async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
     front: &Arc<KafkaFront>,
     remote: &Arc<str>,
     io: R,
@@ -267,7 +270,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 
 /// Waits for a whole frame, until nothing has been read or written for `idle`. The timer `check` serves all requests of
 /// the connection: it is due within `idle`, and is set again only when it fires.
-async fn arrive_unless_idle<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+async fn arrive_unless_idle<R: AsyncRead + Unpin, W: WritePinned>(
     frames: &mut Frames<R>,
     responses: &mut Responses<W>,
     mut check: Pin<&mut Sleep>,
@@ -362,7 +365,7 @@ mod tests {
         const IDLE: Duration = Duration::from_secs(60);
         let (mut client, server) = tokio::io::duplex(64);
         let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
-        let mut responses = Responses::new(tokio::io::sink(), IDLE);
+        let mut responses = Responses::new(tokio::io::empty(), IDLE);
         let (began, mut check) = (Instant::now(), pin!(tokio::time::sleep(IDLE)));
         let send = async {
             for _ in 0..3 {

@@ -1,8 +1,8 @@
 //! Starts the handler of a request, with its meters and span.
 
+use super::answer::Answer;
 use super::api;
 use super::call::{Call, Refusal};
-use super::frame::Answer;
 use super::{requests, versions};
 use crate::front::spans;
 use kafka_protocol::error::ResponseError;

@@ -6,22 +6,18 @@
 //! without losing a byte.
 
 use crate::front::receiving::{Budget, Held};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
-use std::collections::VecDeque;
+use bytes::{BufMut, Bytes, BytesMut};
 use std::io;
 use std::time::Duration;
-use strandline_limits::InFlight;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
-const LENGTH_BYTES: usize = 4;
+pub(super) const LENGTH_BYTES: usize = 4;
 /// Size of the first read, enough for most requests.
 const PIECE_MIN: usize = 2 << 10;
 /// Size of the second read, enough for a batch of a client with Kafka's default `batch.size`.
 const PIECE_SECOND: usize = 16 << 10;
 /// Maximum size of a read.
 const PIECE_MAX: usize = 1 << 20;
-/// Initial size of the buffer for a response, enough for one about a single partition.
-const RESPONSE_BYTES: usize = 128;
 
 /// Reason why reading ended.
 #[derive(Debug, thiserror::Error)]
@@ -144,73 +140,6 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
         let held = std::mem::replace(&mut self.held, self.budget.part());
         Some((frame.split_off(LENGTH_BYTES).freeze(), held))
-    }
-}
-
-/// A response, as pieces that are written one after the other. Record batches are separate pieces, so that
-/// they are not copied.
-#[derive(Clone, Debug, Default)]
-pub struct Answer {
-    /// The unwritten pieces. None is empty.
-    pieces: VecDeque<Bytes>,
-    /// The part of `fetch.inflight.max.bytes` for its records.
-    memory: Option<InFlight>,
-}
-
-impl Answer {
-    /// Creates a response. `first` begins with four bytes for the length, which is filled in here.
-    pub fn new(mut first: BytesMut, others: Vec<Bytes>) -> Self {
-        let total = first.len() - LENGTH_BYTES + others.iter().map(Bytes::len).sum::<usize>();
-        let total = u32::try_from(total).expect("answers are bounded");
-        first[..LENGTH_BYTES].copy_from_slice(&total.to_be_bytes());
-        let mut pieces = VecDeque::from(others);
-        pieces.retain(|piece| !piece.is_empty());
-        pieces.push_front(first.freeze());
-        Answer { pieces, memory: None }
-    }
-
-    /// Holds `memory` until the response is written.
-    pub fn holding(self, memory: Option<InFlight>) -> Self {
-        Answer { memory, ..self }
-    }
-
-    /// Returns a buffer with room for the length.
-    pub fn begin() -> BytesMut {
-        let mut bytes = BytesMut::with_capacity(RESPONSE_BYTES);
-        bytes.put_bytes(0, LENGTH_BYTES);
-        bytes
-    }
-
-    /// Number of unwritten bytes.
-    pub fn len(&self) -> usize {
-        self.pieces.iter().map(Bytes::len).sum()
-    }
-
-    /// Whether all of it is written.
-    pub fn is_empty(&self) -> bool {
-        self.pieces.is_empty()
-    }
-
-    /// The unwritten bytes.
-    pub fn pieces(&self) -> impl Iterator<Item = &[u8]> {
-        self.pieces.iter().map(|piece| &piece[..])
-    }
-
-    /// Drops up to `written` bytes from the front, and returns their number.
-    pub fn advance(&mut self, written: usize) -> usize {
-        if let Some(memory) = &self.memory {
-            memory.progressed();
-        }
-        let mut left = written;
-        while let Some(first) = self.pieces.front_mut() {
-            if left < first.len() {
-                first.advance(left);
-                return written;
-            }
-            left -= first.len();
-            self.pieces.pop_front();
-        }
-        written - left
     }
 }
 

@@ -39,6 +39,8 @@ pub struct Connection {
     pub referrals: Referrals,
     /// The connection as the budget for responses knows it.
     pub recipient: Recipient,
+    /// Whether it has no TLS, so that batches can go from the page cache to its socket.
+    pub is_plain: bool,
     /// Raft index of this node's image when it accepted the connection.
     accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
@@ -56,13 +58,20 @@ struct OwnChange {
 }
 
 impl Connection {
-    pub fn new(host: Arc<str>, number: ConnectionNumber, accepted_at: u64, recipient: Recipient) -> Self {
+    pub fn new(
+        host: Arc<str>,
+        number: ConnectionNumber,
+        accepted_at: u64,
+        recipient: Recipient,
+        is_plain: bool,
+    ) -> Self {
         Connection {
             host,
             number,
             redirects: Redirects::default(),
             referrals: Referrals::default(),
             recipient,
+            is_plain,
             accepted_at,
             changes: Mutex::default(),
             used_in: Mutex::default(),
@@ -210,8 +219,13 @@ mod tests {
 
     #[test]
     fn a_connection_has_seen_its_own_changes_of_a_bounded_number_of_ids() {
-        let connection =
-            Connection::new("/host".into(), ConnectionNumber(0), 10, Recipient::new(Default::default()));
+        let connection = Connection::new(
+            "/host".into(),
+            ConnectionNumber(0),
+            10,
+            Recipient::new(Default::default()),
+            true,
+        );
         connection.changed("a", 20, true);
         assert_eq!((connection.seen("a"), connection.seen("b")), (20, 10));
         assert!(connection.has_opened("a") && !connection.has_opened("b"));

@@ -12,6 +12,7 @@
 //!
 //! Supported requests and versions: [`requests`]. Differences from Apache Kafka: `ops/docs/reference/kafka-differences.md`.
 
+mod answer;
 mod api;
 mod call;
 mod codes;

@@ -13,12 +13,12 @@
 //!
 //! Other requests are neither advertised nor answered.
 
+use super::answer::Answer;
 use super::api::{
     acls, admin, cluster, commits, config_changes, configs, consumer_group, groups, links, offsets, quorum,
     quotas, replicas, scram, share, transaction_admin, transactions,
 };
 use super::call::{Call, Decode, IntoAnswer, Refusal};
-use super::frame::Answer;
 use super::shape::{self, Field, Kind, Shape, ShapeError, Tag, fields};
 use super::versions;
 use bytes::Bytes;

@@ -3,15 +3,15 @@
 //! The connection's task writes them itself while it waits for something else ([`Responses::during`]). A channel to a
 //! writer in the same task would make the task wake itself, and tokio then wakes another worker thread for nothing.
 
+use super::answer::{Answer, Piece};
 use super::call::{DeferredAnswer, Pending};
-use super::frame::Answer;
+use crate::env::WritePinned;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
-use tokio::io::AsyncWrite;
 use tokio::time::{Instant, Sleep};
 
 /// While more responses than this are outstanding, no further request is read.
@@ -51,7 +51,7 @@ pub struct Responses<W> {
     stalled: Option<Pin<Box<Sleep>>>,
 }
 
-impl<W: AsyncWrite + Unpin> Responses<W> {
+impl<W: WritePinned> Responses<W> {
     /// Writing fails if the client reads nothing for `stall`.
     pub fn new(io: W, stall: Duration) -> Self {
         Responses {
@@ -164,9 +164,7 @@ impl<W: AsyncWrite + Unpin> Responses<W> {
             (self.must_flush, self.written_at) = (false, Some(Instant::now()));
             return Poll::Ready(Ok(()));
         }
-        let pieces = self.ready.iter().flat_map(Answer::pieces).take(SLICES);
-        let slices: Vec<IoSlice<'_>> = pieces.map(IoSlice::new).collect();
-        let mut written = ready!(Pin::new(&mut self.io).poll_write_vectored(cx, &slices))?;
+        let mut written = ready!(self.poll_write_some(cx))?;
         if written == 0 {
             return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
         }
@@ -182,6 +180,15 @@ impl<W: AsyncWrite + Unpin> Responses<W> {
         }
         Poll::Ready(Ok(()))
     }
+
+    fn poll_write_some(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if let Some((head, pinned)) = self.ready.front_mut().and_then(Answer::next_pinned) {
+            return self.io.poll_write_pinned(cx, head, pinned);
+        }
+        let pieces = self.ready.iter().flat_map(Answer::pieces).take(SLICES);
+        let slices: Vec<IoSlice<'_>> = pieces.map_while(Piece::in_memory).map(IoSlice::new).collect();
+        Pin::new(&mut self.io).poll_write_vectored(cx, &slices)
+    }
 }
 
 #[cfg(test)]
@@ -190,16 +197,20 @@ mod tests {
     use bytes::Bytes;
     use futures::FutureExt;
     use std::pin::pin;
+    use strandline_raft::io::BoxedIo;
     use tokio::io::{AsyncReadExt, BufWriter, duplex};
     use tokio::sync::oneshot;
 
     const STALL: Duration = Duration::from_secs(60);
 
     fn answer(records: &[u8]) -> Answer {
-        Answer::new(Answer::begin(), vec![Bytes::copy_from_slice(records), Bytes::new()])
+        Answer::new(
+            Answer::begin(),
+            [Bytes::copy_from_slice(records), Bytes::new()].map(Piece::Memory).into(),
+        )
     }
 
-    fn later<W: AsyncWrite + Unpin>(responses: &mut Responses<W>) -> oneshot::Sender<DeferredAnswer> {
+    fn later<W: WritePinned>(responses: &mut Responses<W>) -> oneshot::Sender<DeferredAnswer> {
         let (sender, result) = oneshot::channel();
         responses.push(Pending::Later(result));
         sender
@@ -208,7 +219,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn responses_are_written_whole_and_in_order_up_to_a_close() {
         let (mut client, server) = duplex(3);
-        let mut responses = Responses::new(server, STALL);
+        let mut responses = Responses::new(Box::new(server) as BoxedIo, STALL);
         let first = later(&mut responses);
         let silent = later(&mut responses);
         responses.push(Pending::Ready(answer(b"second")));
@@ -238,7 +249,7 @@ mod tests {
         let (_first, plain) = duplex(3);
         let (_second, buffered) = duplex(3);
         // As with TLS, the second accepts the bytes at once and sends them with the flush.
-        let both: [Box<dyn AsyncWrite + Unpin>; 2] = [Box::new(plain), Box::new(BufWriter::new(buffered))];
+        let both: [BoxedIo; 2] = [Box::new(plain), Box::new(BufWriter::new(buffered))];
         for io in both {
             let mut responses = Responses::new(io, STALL);
             let began = Instant::now();
@@ -252,7 +263,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn outstanding_responses_and_unsent_bytes_are_bounded() {
         let (mut client, server) = duplex(16);
-        let mut responses = Responses::new(server, STALL);
+        let mut responses = Responses::new(Box::new(server) as BoxedIo, STALL);
         let mut results: Vec<_> = (0..=MAX_OUTSTANDING).map(|_| later(&mut responses)).collect();
         assert!(responses.until_few_are_outstanding().now_or_never().is_none());
         let large = answer(&vec![1; MAX_UNSENT_BYTES + 16]);

@@ -9,8 +9,8 @@
 //! Where clients must log in, only these requests and ApiVersions are served before.
 
 use super::KafkaFront;
+use super::answer::Answer;
 use super::call::{Call, Refusal};
-use super::frame::Answer;
 use super::listener::Stranger;
 use crate::access::{Credentials, Door, Identity, LoginError, Proven, Rights, ScramLogin, Secret};
 use crate::context::Context;

@@ -12,6 +12,7 @@
 //! whatever remote hosts do, few lines are logged about it.
 
 mod closing;
+mod halves;
 
 use super::first_bytes::{Farewell, TLS_HANDSHAKE};
 use super::introduction::Introducer;
@@ -19,7 +20,7 @@ use super::notices::Notices;
 use super::tls::{Cause, Failed, Handshakes, ListenerTls, Ready};
 use super::wrong_port;
 use crate::config::TlsListener;
-use crate::env::Listener;
+use crate::env::{AcceptedSocket, Listener, Socket, WritePinned};
 use bytes::Bytes;
 use closing::Closed;
 use futures::future::BoxFuture;
@@ -31,6 +32,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_limits::{Crowding, Disconnect};
 use strandline_raft::io::BoxedIo;
+use strandline_storage::disk::Pinned;
 use strandline_wire::introduction;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -94,7 +96,7 @@ pub struct Acceptor {
 
 /// Event for which an [`Acceptor`] waits.
 enum Event {
-    Accepted(io::Result<(BoxedIo, Arc<str>)>),
+    Accepted(io::Result<AcceptedSocket>),
     Handshake(Result<Ready, Failed>),
 }
 
@@ -131,7 +133,12 @@ impl Unserved {
     }
 
     /// Wraps a connection, so that it is logged and ended if it begins in another protocol.
-    fn screen(self: &Arc<Self>, io: BoxedIo, remote: &Arc<str>, protocol: Option<TlsListener>) -> BoxedIo {
+    fn screen(
+        self: &Arc<Self>,
+        io: Box<dyn Socket>,
+        remote: &Arc<str>,
+        protocol: Option<TlsListener>,
+    ) -> Box<dyn Socket> {
         let unserved = self.clone();
         let remote = remote.clone();
         wrong_port::screen(io, protocol, move |cause| unserved.notices.log(&remote, cause))
@@ -204,7 +211,7 @@ impl Acceptor {
                         None => std::future::pending().await,
                     }
                 } => Event::Handshake(done),
-                accepted = self.listener.accept() => Event::Accepted(accepted),
+                accepted = self.listener.accept_socket() => Event::Accepted(accepted),
                 () = async {
                     match quiet_until {
                         Some(until) => tokio::time::sleep_until(until).await,
@@ -227,8 +234,7 @@ impl Acceptor {
                         }
                     }
                     None => {
-                        let ready = Ready { io, remote, certificate_subject: None };
-                        if let Some(served) = self.serve(ready, false) {
+                        if let Some(served) = self.serve(io, remote, None) {
                             return served;
                         }
                     }
@@ -238,8 +244,8 @@ impl Acceptor {
                     tracing::debug!(listener = self.name, %error, "a connection could not be accepted");
                     tokio::time::sleep(ACCEPT_AGAIN).await;
                 }
-                Event::Handshake(Ok(ready)) => {
-                    if let Some(served) = self.serve(ready, true) {
+                Event::Handshake(Ok(Ready { io, remote, certificate_subject })) => {
+                    if let Some(served) = self.serve(Box::new(io), remote, certificate_subject) {
                         return served;
                     }
                 }
@@ -252,23 +258,29 @@ impl Acceptor {
         }
     }
 
-    fn serve(&self, ready: Ready, first_byte_seen: bool) -> Option<ServedIo> {
+    fn serve(
+        &self,
+        io: Box<dyn Socket>,
+        remote: Arc<str>,
+        certificate_subject: Option<Arc<str>>,
+    ) -> Option<ServedIo> {
         let Ok(slot) = self.slots.clone().try_acquire_owned() else {
             count(&self.unserved.refused);
             return None;
         };
-        let Ready { io, remote, certificate_subject } = ready;
+        let is_plain = self.handshakes.is_none();
         let io = self.unserved.screen(io, &remote, self.protocol);
         self.unserved.crowding.slot_taken();
         let handshake = Handshake::within(PREFACE_BYTES, self.limits.handshake, self.unserved.clone());
         let mut served = ServedIo {
             io,
+            is_plain,
             remote,
             certificate_subject,
             unread: Bytes::new(),
             handshake: Some(handshake),
-            refuses_tls: (!first_byte_seen).then(|| self.unserved.clone()),
-            introducer: self.introducer.clone().filter(|_| !first_byte_seen),
+            refuses_tls: is_plain.then(|| self.unserved.clone()),
+            introducer: self.introducer.clone().filter(|_| is_plain),
             slot: Some(slot),
             unserved: self.unserved.clone(),
             disconnect: Disconnect::default(),
@@ -361,7 +373,8 @@ pub struct Remote {
 
 /// An accepted connection, in the form that tonic expects.
 pub struct ServedIo {
-    io: BoxedIo,
+    io: Box<dyn Socket>,
+    is_plain: bool,
     remote: Arc<str>,
     certificate_subject: Option<Arc<str>>,
     /// Bytes that [`put_back`](Self::put_back) returned.
@@ -384,7 +397,8 @@ impl ServedIo {
     /// A connection from the same process.
     pub(super) fn within_process(io: BoxedIo) -> Self {
         ServedIo {
-            io,
+            io: Box::new(io),
+            is_plain: true,
             remote: "127.0.0.1:0".into(),
             certificate_subject: None,
             unread: Bytes::new(),
@@ -401,6 +415,11 @@ impl ServedIo {
     /// Drops the certificate, so that it does not count as a login.
     pub(crate) fn without_certificate(self) -> Self {
         ServedIo { certificate_subject: None, ..self }
+    }
+
+    /// Whether the connection's listener has no TLS.
+    pub fn is_plain(&self) -> bool {
+        self.is_plain
     }
 
     pub fn remote(&self) -> &Arc<str> {
@@ -422,7 +441,8 @@ impl ServedIo {
 
     /// Lets a task have the last word on the connection. The reader sees its end.
     fn hand_over<F: Future<Output = ()> + Send + 'static>(&mut self, last_word: impl FnOnce(BoxedIo) -> F) {
-        let talking = last_word(std::mem::replace(&mut self.io, Box::new(tokio::io::empty())));
+        let io = std::mem::replace(&mut self.io, Box::new(tokio::io::empty()));
+        let talking = last_word(io);
         let slot = self.slot.take();
         crate::env::spawn(async move {
             talking.await;
@@ -542,6 +562,18 @@ impl AsyncWrite for ServedIo {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+impl WritePinned for ServedIo {
+    fn poll_write_pinned(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: &[u8],
+        pinned: &mut Pinned,
+    ) -> Poll<io::Result<usize>> {
+        let polled = self.io.poll_write_pinned(cx, head, pinned);
+        self.unless_disconnected(cx, polled)
     }
 }
 

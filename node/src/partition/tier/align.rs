@@ -159,6 +159,7 @@ impl Aligner {
             max_bytes,
             min_one_batch: true,
             only_records: false,
+            may_pin: false,
             isolation: Isolation::Committed,
         };
         let mut fetched = Fetched::empty(offsets.start, offsets.start, offsets.end, LeaderEpoch(0));

@@ -355,6 +355,10 @@ impl Single {
         });
     }
 
+    pub fn pid(&self) -> i32 {
+        self.node.as_ref().expect("it runs").pid()
+    }
+
     pub fn stop(&mut self) {
         assert_eq!(self.node.take().expect("it runs").stop(), Some(0), "a clean end");
     }

@@ -6,7 +6,9 @@ use super::image::FileState;
 use super::names::{Inode, ROOT};
 use super::state::{Content, State, UNLIMITED, Verdict, components, crashed};
 use crate::disk::failure::failed;
-use crate::disk::{DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, assert_blocks};
+use crate::disk::{
+    DirEntry, Disk, DiskCondition, DiskFile, DiskLock, DiskSpace, OpenMode, Pinned, assert_blocks,
+};
 use parking_lot::MutexGuard;
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
@@ -49,6 +51,11 @@ impl SimDisk {
 }
 
 impl Disk for SimDisk {
+    // The small batches of simulations take both ways.
+    fn pinned_bytes_min(&self) -> Option<u64> {
+        Some(256)
+    }
+
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         self.open_file(path, mode, false)
     }
@@ -338,6 +345,15 @@ impl DiskFile for SimFile {
         state.counters.bytes_read += read as u64;
         state.waited_for_bytes(read);
         Ok(read)
+    }
+
+    fn pin(&self, len: usize, offset: u64) -> io::Result<Pinned> {
+        // Less than a real pipe holds, so that smaller reads have several pieces too.
+        let mut bytes = vec![0; len.min(64 << 10)];
+        // The reads of the check take the time and meet the faults, so that both count once.
+        let read = self.state(SimOp::Read)?.file(self.inode).current().read(&mut bytes, offset);
+        bytes.truncate(read);
+        Ok(Pinned::in_memory(bytes.into()))
     }
 
     fn write_all_at(&self, bufs: &[IoSlice<'_>], offset: u64) -> io::Result<()> {

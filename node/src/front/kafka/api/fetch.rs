@@ -1,14 +1,14 @@
 //! Fetch: waits for enough data, an error, or the time-out. Record batches are written next to the response
 //! without copying.
 
-use super::fetch_answer::{FetchAnswer, PartitionAnswer};
+use super::fetch_answer::{FetchAnswer, PartitionAnswer, Records};
 use super::{NONE, Node, epoch_of, node_of};
 use crate::access::quota::{MAX_MUTE, Traffic};
 use crate::error::ServeError;
+use crate::front::kafka::answer::Answer;
 use crate::front::kafka::call::{Call, Refusal};
 use crate::front::kafka::codes::code;
 use crate::front::kafka::fetch_set::{Entry, FetchPosition, FetchSet, Key, TopicKey};
-use crate::front::kafka::frame::Answer;
 use crate::front::kafka::session::{Ask, NO_SESSION, SessionFetch};
 use crate::front::spans;
 use crate::link::catalog::tags;
@@ -27,8 +27,8 @@ use std::time::Duration;
 use strandline_limits::{Repeats, Reservation};
 use strandline_metadata::Image;
 use strandline_record::{
-    BatchBuilder, BatchHeader, BatchIter, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId,
-    TopicId, TopicPartition, filler_batch,
+    BatchBuilder, BatchHeader, BrokerId, Compression, Isolation, LeaderEpoch, Offset, PartitionId, TopicId,
+    TopicPartition, filler_batch,
 };
 use uuid::Uuid;
 
@@ -98,7 +98,7 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
             .map(|(key, _)| (key.topic, PartitionAnswer::error(key.partition, refused)))
             .collect();
         return Ok((
-            encode(call, &request, (refused, NO_SESSION), &partitions, Duration::ZERO),
+            encode(call, &request, (refused, NO_SESSION), partitions, Duration::ZERO),
             Duration::ZERO,
         ));
     }
@@ -115,7 +115,10 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     let mut begun = match begun {
         Ok(begun) => begun,
         Err(code) => {
-            return Ok((encode(call, &request, (code, NO_SESSION), &[], Duration::ZERO), Duration::ZERO));
+            return Ok((
+                encode(call, &request, (code, NO_SESSION), Vec::new(), Duration::ZERO),
+                Duration::ZERO,
+            ));
         }
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
@@ -144,7 +147,7 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
         .filter(|read| read.is_news || !incremental)
         .map(|read| (read.key.topic, read.answer))
         .collect();
-    Ok((encode(call, &request, (NONE, session), &partitions, throttled).holding(memory.send()), throttled))
+    Ok((encode(call, &request, (NONE, session), partitions, throttled).holding(memory.send()), throttled))
 }
 
 /// Converts the isolation level of a Fetch or ListOffsets request.
@@ -159,7 +162,12 @@ fn count(call: &Call, read: &[Read]) {
         meters.answered(answer.code);
         if !answer.records.is_empty() {
             let tp = find(&call.context().image(), key).ok();
-            call.service.broker.fetched(&meters.fetch, tp, &answer.records);
+            call.service.broker.count_fetched(
+                &meters.fetch,
+                tp,
+                answer.records.count(),
+                answer.records.len(),
+            );
         }
     }
 }
@@ -352,6 +360,7 @@ async fn read_one(
         max_bytes: usize::try_from(wanted.max_bytes).unwrap_or(0).min(room),
         min_one_batch: first,
         only_records: true,
+        may_pin: call.connection.is_plain,
         isolation: isolation_of(request.isolation_level),
     };
     let rack: &str = &request.rack_id;
@@ -408,7 +417,7 @@ async fn read_one(
                 }
                 None => Bytes::new(),
             },
-            records: fetched.batches,
+            records: fetched.pinned.map_or(Records::Memory(fetched.batches), Records::Pinned),
             aborted: fetched.aborted,
         }),
         Err(error) => {
@@ -441,7 +450,7 @@ fn nothing_new(
 
 /// Returns the last offset that a read has skipped without finding a record.
 fn last_skipped(from: Offset, fetched: &Fetched) -> Option<Offset> {
-    (fetched.batches.is_empty() && fetched.next_offset > from).then(|| fetched.next_offset.plus(-1))
+    (fetched.headers().next().is_none() && fetched.next_offset > from).then(|| fetched.next_offset.plus(-1))
 }
 
 /// Returns a batch that moves a client past `last`, and gives its application no record. Clients that read up to the
@@ -465,14 +474,14 @@ fn end_of_gap(last: Offset, epoch: Option<LeaderEpoch>, read_committed: bool) ->
 }
 
 fn has_zstd(fetched: &Fetched) -> bool {
-    BatchIter::new(&fetched.batches).flatten().any(|(header, _)| header.compression() == Compression::Zstd)
+    fetched.headers().any(|header| header.compression() == Compression::Zstd)
 }
 
 fn encode(
     call: &Call,
     request: &FetchRequest,
     (code, session): (i16, i32),
-    partitions: &[(TopicKey, PartitionAnswer)],
+    partitions: Vec<(TopicKey, PartitionAnswer)>,
     throttled: Duration,
 ) -> Answer {
     // A session leaves out the partitions that are served and have no news.
@@ -496,14 +505,13 @@ fn encode(
         code,
         session,
         read_committed: request.isolation_level == READ_COMMITTED,
-        partitions,
         endpoints: &endpoints,
         registry_mark: request
             .unknown_tagged_fields
             .get(&tags::STATE_TAG)
             .and_then(|_| tags::registry_mark(&call.context().image())),
     }
-    .encode()
+    .encode(partitions)
 }
 
 #[cfg(test)]

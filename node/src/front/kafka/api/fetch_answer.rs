@@ -14,11 +14,13 @@
 //! Records are never null, but empty: librdkafka rejects null.
 
 use super::{Code, Node};
+use crate::context::meters::records_in;
+use crate::front::kafka::answer::{Answer, Piece};
 use crate::front::kafka::fetch_set::{SentOffsets, TopicKey};
-use crate::front::kafka::frame::Answer;
 use crate::link::catalog::tags::STATE_TAG;
 use bytes::{BufMut, Bytes, BytesMut};
 use strandline_record::AbortedTransaction;
+use strandline_storage::PinnedBatches;
 
 const FLEXIBLE: i16 = 12;
 const SESSIONS: i16 = 7;
@@ -27,7 +29,7 @@ const PREFERRED_REPLICA: i16 = 11;
 const NODE_ENDPOINTS: i16 = 16;
 
 /// Response for one partition.
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 pub struct PartitionAnswer {
     pub number: i32,
     pub code: Code,
@@ -42,7 +44,7 @@ pub struct PartitionAnswer {
     pub leader: Option<(i32, i32)>,
     /// The broker to read from instead (KIP-392), or -1.
     pub preferred_replica: i32,
-    pub records: Bytes,
+    pub records: Records,
     /// Sent in place of `records` if there are none: a batch at the last offset that was skipped.
     pub skipped: Bytes,
 }
@@ -59,7 +61,7 @@ impl PartitionAnswer {
             diverging: None,
             leader: None,
             preferred_replica: -1,
-            records: Bytes::new(),
+            records: Records::default(),
             skipped: Bytes::new(),
         }
     }
@@ -74,7 +76,44 @@ impl PartitionAnswer {
     }
 }
 
-/// A whole response. Consecutive partitions of the same topic are written together.
+/// The batches of one partition.
+#[derive(Debug)]
+pub enum Records {
+    Memory(Bytes),
+    Pinned(PinnedBatches),
+}
+
+impl Default for Records {
+    fn default() -> Self {
+        Records::Memory(Bytes::new())
+    }
+}
+
+impl Records {
+    /// Size in bytes.
+    pub fn len(&self) -> usize {
+        match self {
+            Records::Memory(bytes) => bytes.len(),
+            Records::Pinned(pinned) => pinned.size_in_bytes(),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Number of records.
+    pub fn count(&self) -> u64 {
+        match self {
+            Records::Memory(bytes) => records_in(bytes),
+            Records::Pinned(pinned) => {
+                pinned.headers.iter().map(|header| u64::try_from(header.count()).unwrap_or(0)).sum()
+            }
+        }
+    }
+}
+
+/// The fields of a response besides its partitions.
 pub struct FetchAnswer<'a> {
     pub version: i16,
     pub correlation: i32,
@@ -83,15 +122,15 @@ pub struct FetchAnswer<'a> {
     pub session: i32,
     /// Whether the client reads only committed records. It then gets a list of aborted transactions.
     pub read_committed: bool,
-    pub partitions: &'a [(TopicKey, PartitionAnswer)],
-    /// Leaders that `partitions` names.
+    /// Leaders that the partitions name.
     pub endpoints: &'a [Node],
     /// For a mirror, which copies new schemas before it takes the records.
     pub registry_mark: Option<[u8; 16]>,
 }
 
 impl FetchAnswer<'_> {
-    pub fn encode(&self) -> Answer {
+    /// Encodes the response. Consecutive partitions of the same topic are written together.
+    pub fn encode(&self, mut partitions: Vec<(TopicKey, PartitionAnswer)>) -> Answer {
         let mut out = Pieces::begin(self.correlation);
         let flexible = self.version >= FLEXIBLE;
         if flexible {
@@ -102,7 +141,7 @@ impl FetchAnswer<'_> {
             out.open.put_i16(self.code);
             out.open.put_i32(self.session);
         }
-        let topics: Vec<_> = self.partitions.chunk_by(|(a, _), (b, _)| a == b).collect();
+        let topics: Vec<_> = partitions.chunk_by_mut(|(a, _), (b, _)| a == b).collect();
         self.count(&mut out.open, topics.len());
         for topic in topics {
             match &topic[0].0 {
@@ -123,7 +162,7 @@ impl FetchAnswer<'_> {
         out.finish()
     }
 
-    fn partition(&self, out: &mut Pieces, partition: &PartitionAnswer) {
+    fn partition(&self, out: &mut Pieces, partition: &mut PartitionAnswer) {
         let open = &mut out.open;
         open.put_i32(partition.number);
         open.put_i16(partition.code);
@@ -140,12 +179,19 @@ impl FetchAnswer<'_> {
         if self.version >= PREFERRED_REPLICA {
             open.put_i32(partition.preferred_replica);
         }
-        let records = if partition.records.is_empty() { &partition.skipped } else { &partition.records };
+        let records = if partition.records.is_empty() {
+            Records::Memory(partition.skipped.clone())
+        } else {
+            std::mem::take(&mut partition.records)
+        };
         match self.version >= FLEXIBLE {
             true => varint(open, records.len() as u32 + 1),
             false => open.put_i32(records.len() as i32),
         }
-        out.records(records);
+        match records {
+            Records::Memory(bytes) => out.records(&bytes),
+            Records::Pinned(pinned) => out.pinned(pinned),
+        }
         if self.version >= FLEXIBLE {
             tags(&mut out.open, partition, self.version >= NODE_ENDPOINTS);
         }
@@ -248,7 +294,7 @@ pub(super) fn varint(out: &mut BytesMut, mut value: u32) {
 pub(super) struct Pieces {
     pub open: BytesMut,
     first: Option<BytesMut>,
-    others: Vec<Bytes>,
+    others: Vec<Piece>,
 }
 
 impl Pieces {
@@ -264,14 +310,19 @@ impl Pieces {
             return;
         }
         self.close();
-        self.others.push(records.clone());
+        self.others.push(Piece::Memory(records.clone()));
+    }
+
+    fn pinned(&mut self, batches: PinnedBatches) {
+        self.close();
+        self.others.extend(batches.pieces.into_iter().map(Piece::Pinned));
     }
 
     fn close(&mut self) {
         let closed = std::mem::take(&mut self.open);
         match self.first {
             None => self.first = Some(closed),
-            Some(_) => self.others.push(closed.freeze()),
+            Some(_) => self.others.push(Piece::Memory(closed.freeze())),
         }
     }
 
@@ -290,7 +341,8 @@ mod tests {
     use uuid::Uuid;
 
     fn bytes_of(answer: Answer) -> Bytes {
-        let mut bytes = Bytes::from(answer.pieces().collect::<Vec<_>>().concat());
+        let mut bytes =
+            Bytes::from(answer.pieces().filter_map(Piece::in_memory).collect::<Vec<_>>().concat());
         let length = bytes.split_to(4);
         assert_eq!(u32::from_be_bytes(length[..].try_into().unwrap()) as usize, bytes.len());
         bytes
@@ -300,7 +352,7 @@ mod tests {
     fn the_library_decodes_every_version_correctly() {
         let id = Uuid::from_u128(7);
         let records = Bytes::from(vec![5; 300]);
-        let full = PartitionAnswer {
+        let full = || PartitionAnswer {
             high_watermark: 12,
             stable_end: 10,
             log_start: 3,
@@ -313,10 +365,10 @@ mod tests {
                 2
             ],
             preferred_replica: 2,
-            records: records.clone(),
+            records: Records::Memory(records.clone()),
             ..PartitionAnswer::error(1, 0)
         };
-        let moved = PartitionAnswer {
+        let moved = || PartitionAnswer {
             leader: Some((9, 4)),
             diverging: Some((3, 11)),
             ..PartitionAnswer::error(2, 6)
@@ -325,7 +377,7 @@ mod tests {
             [Node { id: BrokerId(9), host: StrBytes::from_static_str("there"), port: 9094, rack: None }];
         for version in 4..=18 {
             let topic = || if version >= 13 { TopicKey::Id(id) } else { TopicKey::Name("t".into()) };
-            let partitions = [(topic(), full.clone()), (topic(), moved.clone())];
+            let partitions = vec![(topic(), full()), (topic(), moved())];
             let answer = FetchAnswer {
                 version,
                 correlation: 77,
@@ -333,11 +385,10 @@ mod tests {
                 code: 0,
                 session: 6,
                 read_committed: version % 2 == 0,
-                partitions: &partitions,
                 endpoints: &endpoints,
                 registry_mark: (version % 3 == 0).then_some([7; 16]),
             };
-            let mut bytes = bytes_of(answer.encode());
+            let mut bytes = bytes_of(answer.encode(partitions));
             let header = ResponseHeader::decode(&mut bytes, FetchResponse::header_version(version)).unwrap();
             let read = FetchResponse::decode(&mut bytes, version).unwrap();
             assert!(bytes.is_empty(), "version {version} leaves {} bytes", bytes.len());

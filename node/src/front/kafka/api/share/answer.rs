@@ -10,10 +10,10 @@
 
 use super::Status;
 use super::request::RENEWALS;
+use crate::front::kafka::answer::Answer;
 use crate::front::kafka::api::Node;
 use crate::front::kafka::api::fetch_answer::{Pieces, varint};
 use crate::front::kafka::call::Call;
-use crate::front::kafka::frame::Answer;
 use crate::share::Delivery;
 use bytes::BufMut;
 use std::collections::BTreeMap;

@@ -1,0 +1,40 @@
+//! Accepted connections, which can also send bytes that are pinned in the page cache.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use strandline_raft::io::{BoxedIo, Io};
+use strandline_storage::disk::Pinned;
+use tokio::io::AsyncWrite;
+
+/// An accepted connection.
+pub trait Socket: Io + WritePinned {}
+impl<T: Io + WritePinned> Socket for T {}
+
+/// A writer of [`Pinned`] bytes. Only a real socket avoids the copy; the default reads and writes them.
+pub trait WritePinned: AsyncWrite + Unpin {
+    /// Writes a part of `head` or, if that is empty, of `pinned`. Returns the number of bytes by which the caller must
+    /// advance it. The head may wait for the pinned bytes, so that it needs no packet of its own.
+    fn poll_write_pinned(
+        &mut self,
+        cx: &mut Context<'_>,
+        head: &[u8],
+        pinned: &mut Pinned,
+    ) -> Poll<io::Result<usize>> {
+        poll_write_copy(self, cx, head, pinned)
+    }
+}
+
+impl WritePinned for BoxedIo {}
+impl WritePinned for tokio::io::Empty {}
+
+/// Implements [`WritePinned`] with an ordinary write.
+pub(super) fn poll_write_copy<W: AsyncWrite + Unpin + ?Sized>(
+    io: &mut W,
+    cx: &mut Context<'_>,
+    head: &[u8],
+    pinned: &mut Pinned,
+) -> Poll<io::Result<usize>> {
+    let bytes = if head.is_empty() { pinned.read()? } else { head };
+    Pin::new(io).poll_write(cx, bytes)
+}
