@@ -289,6 +289,8 @@ fn a_start_reads_saved_keys_instead_of_records() {
         let log = node.store.open_log(tp(0), &config).unwrap();
         append_long(&log, &node, 0..3000);
         while log.save_keys().unwrap() {}
+        // The store leaves these files to the kernel's write-back.
+        strandline_storage::disk::Disk::sync_filesystem(&node.disk, crate::common::ROOT.as_ref()).unwrap();
         append_long(&log, &node, 3000..3100);
         if clean {
             node.store.close_clean(None).unwrap();

@@ -33,7 +33,8 @@ use crate::log::{Health, Inner, LogRecord, PartitionLog, open_segment, segment_p
 use crate::page_cache::{ColdRange, KeptPages};
 use crate::reclaim;
 use crate::segment::{
-    LOGS, ORPHANED, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, segment_name,
+    LOGS, ORPHANED, Segment, due_name, index_name, keys_name, log_dir, log_dir_name, parse_log_dir,
+    segment_name,
 };
 use crate::shared::{Garbage, Shared};
 use crate::small_files::Fingerprint;
@@ -390,7 +391,7 @@ pub fn quarantine(shared: &Shared, name: &str) -> io::Result<()> {
     if !shared.disk.exists(&from)? {
         return Ok(());
     }
-    if shared.disk.read_dir(&from).is_ok_and(|files| files.is_empty()) {
+    if parse_log_dir(name).is_some() && shared.disk.read_dir(&from).is_ok_and(|files| files.is_empty()) {
         // The log never had a record.
         return shared.disk.remove_dir_all(&from);
     }
