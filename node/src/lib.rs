@@ -33,4 +33,5 @@ pub use membership::recover;
 pub use net::ServedIo;
 pub use net::https::{HttpsError, HttpsListener};
 pub use net::tls::NodeTls;
+pub use registry::{stored_metadata, stored_rule_set};
 pub use run::{check, run, run_observed};

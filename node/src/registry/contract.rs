@@ -99,6 +99,18 @@ enum RuleMode {
     WriteRead,
 }
 
+/// Checks the metadata of a schema, and returns it as the registry would store it.
+pub fn stored_metadata(json: &str) -> Result<Arc<str>, String> {
+    let contract = Contract::parse_new(Some(json), None).map_err(|error| error.to_string())?;
+    Ok(contract.metadata_text().unwrap_or_default())
+}
+
+/// Checks the rule set of a schema, and returns it as the registry would store it.
+pub fn stored_rule_set(json: &str) -> Result<Arc<str>, String> {
+    let contract = Contract::parse_new(None, Some(json)).map_err(|error| error.to_string())?;
+    Ok(contract.rule_set_text().unwrap_or_default())
+}
+
 fn or_default<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }

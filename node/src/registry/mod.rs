@@ -25,6 +25,7 @@ mod stored;
 
 pub use alter::{ScopeEdit, ScopeView};
 pub use candidate::{Content, Reference};
+pub use contract::{stored_metadata, stored_rule_set};
 pub use error::{Code, RegistryError};
 pub use list::{Deleted, ListRequest, Rows, Selection};
 pub use read::{Entry, ReadRequest, Selector};

@@ -25,6 +25,7 @@ schemas:
       - { version: 7, type: avro, unchecked: true, text: '{"type": "enum", "name": "Size", "symbols": ["S"]}' }
   - subject: shop.orders-value
     compatibility: backward
+    default_metadata: '{"properties": {"major": 1}}'
     type: protobuf
     text: 'syntax = "proto3"; message Order { int64 id = 1; }'
 users:

@@ -58,7 +58,7 @@ fn a_file_changes_and_deletes_only_what_it_may() {
     for (wrong, code, cause) in [
         ("- {name: shop.orders, partitions: 1}", 6, "cannot shrink"),
         ("schemas: [{subject: shop.size, type: avro, text: '\"long\"'}]", 6, "not compatible"),
-        ("schemas: [{subject: new, compatibility: none, type: avro, text: '{'}]", 2, "invalid AVRO"),
+        ("schemas: [{subject: new, compatibility: none, type: avro, text: '{'}]", 2, "invalid Avro"),
         ("users: [{name: new, password_env: UNSET_PASSWORD}]", 2, "UNSET_PASSWORD"),
         ("acls: [{user: a, topic: 'a*b', allow: read}]", 2, "no topic matches"),
     ] {

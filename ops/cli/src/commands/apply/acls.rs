@@ -106,7 +106,7 @@ pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure>
     missing.sort_by_key(|rules| rules[0].allow);
     for rules in missing {
         let location = &file.acls[&rules[0]];
-        check_names(&rules[0]).map_err(|error| location.mistake(error))?;
+        check_names(&rules[0]).map_err(|rejection| location.rejected(rejection))?;
         let name = describe(&rules);
         plan.changes.push(Change::new(Action::Create, "acl", &name, Operation::AddAcls(rules)).at(location));
     }

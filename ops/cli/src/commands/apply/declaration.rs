@@ -161,6 +161,7 @@ mod tests {
             ("users:\n- name: “a”", 2, "U+201C"),
             ("users:\n- name: a\n  password: b", 3, "password_file"),
             ("acls:\n- user: a\n  topic: t\n  allow: [reed]", 4, "`reed` is none of"),
+            ("schemas:\n- subject: a\n  default_metadata: '{\"tags\":[]}'", 3, "metadata is not valid"),
             ("prefixes:\n- ''", 2, "not a prefix"),
             ("[[topics]]\nname = 'a'\n[[topics]]\npartitions = 1", 3, "needs `name`"),
             ("[[topics]]\nname = 'a'\npartitions = 1.5", 3, "not a whole number"),

@@ -15,6 +15,9 @@ use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewT
 use strandline_gateway::preview;
 use strandline_gateway::queues::{begin, letter_bytes_max};
 
+/// A batch of several changes fits at least this many times into the remaining work.
+const REMAINING_BATCHES_MIN: usize = 8;
+
 /// The calls for one change. [`Change::name`] names the object.
 pub enum Operation {
     CreateTopic(NewTopic),
@@ -74,6 +77,18 @@ fn are_independent(first: &Change, second: &Change) -> bool {
     }
 }
 
+/// Splits independent changes into batches that shrink towards the end. Topics that are created at the same time all
+/// go to the node with the least load, so enough must remain to even that out.
+fn batches<T>(mut rest: &[T]) -> Vec<&[T]> {
+    let mut batches = Vec::new();
+    while !rest.is_empty() {
+        let size = (rest.len() / REMAINING_BATCHES_MIN).clamp(1, REQUESTS_AT_ONCE);
+        batches.push(&rest[..size]);
+        rest = &rest[size..];
+    }
+    batches
+}
+
 /// The connection and the options of one run.
 pub struct Executor<'a> {
     pub client: &'a Client,
@@ -85,7 +100,7 @@ impl Executor<'_> {
     /// Makes the changes, and stops at the first failure.
     pub async fn run(&self, changes: &[Change]) -> Result<(), Failure> {
         let mut done = 0;
-        for batch in changes.chunk_by(are_independent).flat_map(|run| run.chunks(REQUESTS_AT_ONCE)) {
+        for batch in changes.chunk_by(are_independent).flat_map(batches) {
             let results = join_all(batch.iter().map(|change| self.make(change))).await;
             done += results.iter().filter(|result| result.is_ok()).count();
             for (change, result) in batch.iter().zip(results) {
@@ -233,4 +248,21 @@ fn stopped(mut failure: Failure, change: &Change, done: usize, total: usize) -> 
     failure.hint(format_args!(
         "{done} of {total} changes were made; remove the cause, and repeat the command for the rest"
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn topics_end_up_even_although_each_batch_goes_to_one_node() {
+        for topics in [6, 30, 1200] {
+            let changes = vec![0u8; topics];
+            let mut loads = [0usize; 6];
+            for batch in batches(&changes) {
+                *loads.iter_mut().min().unwrap() += batch.len();
+            }
+            assert_eq!(loads, [topics / 6; 6]);
+        }
+    }
 }

@@ -12,8 +12,8 @@ use std::num::NonZeroU32;
 use std::path::Path;
 use strandline_client::StoredCredential;
 use strandline_client::scram::{Keys, ScramMechanism};
-use strandline_metadata::CredentialChange;
 use strandline_metadata::access::{check_new_user, is_reserved};
+use strandline_metadata::{CredentialChange, Rejection};
 
 /// A user of the file.
 pub struct DeclaredUser {
@@ -119,7 +119,7 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
 
 fn creation(name: &str, user: &DeclaredUser) -> Result<Change, Failure> {
     let location = &user.location;
-    check_name(name).map_err(|why| location.mistake(why))?;
+    check_name(name).map_err(|rejection| location.rejected(rejection))?;
     match &user.password {
         Password::Known(password) => {
             let operation = Operation::AddUser { password: password.clone() };
@@ -133,13 +133,14 @@ fn creation(name: &str, user: &DeclaredUser) -> Result<Change, Failure> {
     }
 }
 
-fn check_name(name: &str) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), Rejection> {
     if is_reserved(name) {
-        return Err(format!("the user name {name} is reserved"));
+        return Err(Rejection::Invalid(format!("the user name {name} is reserved")));
     }
     let mechanism = strandline_metadata::ScramMechanism::Sha256;
     let change = CredentialChange { user: name.into(), mechanism, credential: None };
-    change.check().and_then(|()| check_new_user(name)).map_err(|error| error.to_string())
+    change.check()?;
+    check_new_user(name)
 }
 
 /// Whether a stored credential was made from this password.

@@ -14,6 +14,7 @@ use std::fmt::{self, Display};
 use std::path::Path;
 use std::sync::Arc;
 use strandline_input::is_invisible;
+use strandline_metadata::Rejection;
 
 /// The language of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -63,6 +64,14 @@ impl Location {
     /// Returns the failure for a mistake in this line.
     pub fn mistake(&self, message: impl Display) -> Failure {
         Failure::usage(message).context(self)
+    }
+
+    /// Returns the failure for a name that the metadata would reject.
+    pub fn rejected(&self, rejection: Rejection) -> Failure {
+        match rejection {
+            Rejection::Invalid(why) => self.mistake(why),
+            other => self.mistake(other),
+        }
     }
 
     /// Adds this line to an error of the cluster.

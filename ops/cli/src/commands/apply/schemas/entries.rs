@@ -10,12 +10,17 @@ use crate::exit::Failure;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::sync::Arc;
 use strandline_backup::schemas::scopes;
 use strandline_client::schemas::{SchemaContent, SchemaReference, SchemaType, Version};
 use strandline_metadata::registry::Subject;
+use strandline_node::{stored_metadata, stored_rule_set};
 
 const VERSION_KEYS: [&str; 8] =
     ["file", "text", "type", "references", "version", "unchecked", "metadata", "rule_set"];
+
+/// Checks metadata or a rule set, and returns the text that the registry would store.
+type StoredForm = fn(&str) -> Result<Arc<str>, String>;
 
 /// A subject of the file, or a context, which has only settings.
 pub struct DeclaredSubject {
@@ -84,9 +89,8 @@ fn read_settings(fields: &Fields) -> Result<Members, Failure> {
             "normalize" | "validate_fields" | "validate_rules" | "validate_new_schemas" => {
                 Value::Bool(node.flag()?)
             }
-            "default_metadata" | "override_metadata" | "default_rule_set" | "override_rule_set" => {
-                read_json(node)?
-            }
+            "default_metadata" | "override_metadata" => read_contract_value(node, stored_metadata)?,
+            "default_rule_set" | "override_rule_set" => read_contract_value(node, stored_rule_set)?,
             _ => Value::from(node.text()?),
         };
         let settings =
@@ -96,11 +100,14 @@ fn read_settings(fields: &Fields) -> Result<Members, Failure> {
     Ok(members)
 }
 
-fn read_json(node: &Node) -> Result<Value, Failure> {
-    let members = serde_json::from_str::<Members>(json_text(node)?);
-    members
-        .map(Value::Object)
-        .map_err(|error| node.location.mistake(format_args!("the text is not a JSON object: {error}")))
+/// Reads metadata or a rule set in its stored form, so that it can be compared with the registry's.
+fn read_contract(node: &Node, stored: StoredForm) -> Result<String, Failure> {
+    let text = stored(json_text(node)?).map_err(|why| node.location.mistake(why))?;
+    Ok(text.to_string())
+}
+
+fn read_contract_value(node: &Node, stored: StoredForm) -> Result<Value, Failure> {
+    read_contract(node, stored)?.parse::<Value>().map_err(|error| node.location.mistake(error))
 }
 
 /// Returns a text that may be JSON. Without quotes, YAML takes that for its own syntax, and the types are lost.
@@ -133,9 +140,10 @@ fn read_versions(fields: &Fields, directory: &Path) -> Result<Vec<DeclaredVersio
 
 fn read_version(fields: &Fields, directory: &Path) -> Result<DeclaredVersion, Failure> {
     fields.refuse_both("file", "text")?;
-    let text = match fields.get("text") {
-        Some(text) => json_text(text)?.to_owned(),
-        None => read_named_file(fields.require("file")?, directory)?,
+    let text = match (fields.get("text"), fields.get("file")) {
+        (Some(text), _) => json_text(text)?.to_owned(),
+        (None, Some(file)) => read_named_file(file, directory)?,
+        (None, None) => return Err(fields.location.mistake("this schema needs `file` or `text`")),
     };
     let kind = match (fields.get("type"), fields.get("file")) {
         (None, Some(file)) => guess_type(Path::new(file.text()?), &text).map_err(|failure| {
@@ -147,8 +155,8 @@ fn read_version(fields: &Fields, directory: &Path) -> Result<DeclaredVersion, Fa
     for reference in fields.items("references") {
         content.references.push(read_reference(reference)?);
     }
-    content.metadata = fields.get("metadata").map(read_json).transpose()?.map(|json| json.to_string());
-    content.rule_set = fields.get("rule_set").map(read_json).transpose()?.map(|json| json.to_string());
+    content.metadata = fields.get("metadata").map(|node| read_contract(node, stored_metadata)).transpose()?;
+    content.rule_set = fields.get("rule_set").map(|node| read_contract(node, stored_rule_set)).transpose()?;
     Ok(DeclaredVersion {
         location: fields.location.clone(),
         label: fields.number("version", i32::MAX as usize)?,

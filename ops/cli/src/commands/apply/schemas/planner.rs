@@ -202,8 +202,7 @@ impl Planner<'_> {
             return Ok(self.schemas.check(name, content, None, None).await?.problems);
         }
         let problems = self.planned.problems(name, content, &self.planned.living(name));
-        problems
-            .map_err(|why| Failure::usage(format_args!("invalid {} schema for {name}: {why}", content.kind)))
+        problems.map_err(|why| Failure::usage(format_args!("subject {name}: {why}")))
     }
 
     /// Gives a subject or a context exactly these settings.
