@@ -195,10 +195,9 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     // A marker and aborted records lie between offset 2 and the next record, which has offset 6.
     let after_b = [(tp(), OffsetAndMetadata::new(2))].into();
     client.admin().set_group_offsets("g", after_b).await.unwrap();
-    assert_eq!(
-        cli.json(&["group", "reset", "g", "--topic", "t", "--to", "+1"])["partitions"][0]["offset"],
-        7
-    );
+    let passed = cli.json(&["group", "reset", "g", "--topic", "t", "--to", "+1"]);
+    assert_eq!(passed["partitions"][0]["offset"], 7);
+    assert_eq!(passed["skipped"], 1);
 
     let held = hold(&client).await;
     assert!(abandoned(10).await);

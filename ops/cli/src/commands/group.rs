@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    Admin, Backlog, CommittedOffset, Error, ErrorCode, GroupDescription, GroupListing, OffsetSpec,
-    TopicPartition, shell,
+    Admin, Backlog, CommittedOffset, ErrorCode, GroupDescription, GroupListing, OffsetSpec, TopicPartition,
+    shell,
 };
 use strandline_gateway::preview::{Reset, delete_group, reset_group, shift_group};
 
@@ -103,6 +103,9 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
         GroupCommand::Describe { group } => {
             let description = existing(&admin, &group, LIST_HINT).await?;
             let progress = progress(&admin, &description, global.timeout).await?;
+            if progress.values().any(|partition| partition.committed.is_none() && partition.end > Some(0)) {
+                out.remark("note: the lag leaves out partitions in which the group has committed no offset");
+            }
             let pending = pending_offsets(&admin, &group).await?;
             let mut document = document(&description, &progress);
             document["pending_offsets"] = pending.iter().map(Pending::document).collect();
@@ -131,9 +134,7 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             preview::show(&delete_group(&admin, &group).await?, &format!("delete group {group}"), names, out)
         }
         GroupCommand::Delete { group, dry_run: false } => {
-            if let Err(error) = admin.delete_group(&group).await {
-                return Err(explain(&admin, &group, error, LIST_HINT).await);
-            }
+            admin.delete_group(&group).await?;
             out.show(&json!({ "group": group, "deleted": true }), || format!("deleted group {group}"))
         }
     }
@@ -270,24 +271,18 @@ fn pending_table(pending: &[Pending]) -> String {
     )
 }
 
-/// Describes a group. Commands call it first, so that a mistyped name does not create one.
+/// Describes a group. Commands call it first, so that a mistyped name does not create one. A missing group gets
+/// `hint`, unless a queue has its name.
 async fn existing(admin: &Admin, group: &str, hint: &str) -> Result<GroupDescription, Failure> {
-    match admin.describe_group(group).await {
-        Ok(description) => Ok(description),
-        Err(error) => Err(explain(admin, group, error, hint).await),
-    }
-}
-
-/// Converts an error about a group. A missing group gets `hint`, unless a queue has its name.
-async fn explain(admin: &Admin, group: &str, error: Error, hint: &str) -> Failure {
-    if error.code() != Some(ErrorCode::GroupNotFound) {
-        return error.into();
-    }
+    let error = match admin.describe_group(group).await {
+        Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => error,
+        described => return described.map_err(Failure::from),
+    };
     if admin.describe_queue(group).await.is_err() {
-        return Failure::from(error).hint(hint);
+        return Err(Failure::from(error).hint(hint));
     }
     let hint = format!("use `strandline queue`, as in `strandline queue describe {}`", shell::operand(group));
-    Failure::new(Exit::NotFound, format!("{group} is a queue, not a consumer group")).hint(hint)
+    Err(Failure::new(Exit::NotFound, format!("{group} is a queue, not a consumer group")).hint(hint))
 }
 
 /// Returns the partitions of a topic with these numbers; all of them if there is none.

@@ -26,6 +26,7 @@ pub fn shift_group<'a>(
         let has_none = !partitions.iter().any(|tp| committed.contains_key(tp));
         let (log, _) = Log::around(&admin, partitions, OffsetSpec::Earliest).await?;
         let mut targets = Offsets::new();
+        let mut skipped = Vec::new();
         let mut notes = Vec::new();
         let mut skipping = None;
         for (tp, &start) in &log.starts {
@@ -55,12 +56,18 @@ pub fn shift_group<'a>(
                 let message = format!(
                     "group {group} would skip records in several partitions, such as {other} and {tp}"
                 );
-                let hint = "name each partition in which it should skip records";
+                let hint = "name each partition that should move, with --partition or in `partitions`";
                 return Err(OperationError::new(Invalid, message).hint(hint));
             }
             targets.insert(tp.clone(), target);
+            skipped.push((target - from).max(0));
         }
         let mut reset = move_group(&admin, group, &targets).await?;
+        // The offsets before the first record are no loss.
+        reset.skipped = skipped.iter().sum();
+        for (partition, skipped) in reset.partitions.iter_mut().zip(skipped) {
+            partition.skipped = skipped;
+        }
         reset.notes.extend(notes);
         Ok(reset)
     })

@@ -11,8 +11,8 @@ use strandline_client::Admin;
 #[derive(Serialize)]
 struct TopicSize<'a> {
     name: &'a str,
-    /// The sum of the sizes that were reported.
-    disk_bytes: u64,
+    /// The sum of the sizes that were reported; `None` without any.
+    disk_bytes: Option<u64>,
     /// The size on each node with a replica; `None` if the node has not reported it.
     nodes: BTreeMap<u64, Option<u64>>,
 }
@@ -31,7 +31,8 @@ pub async fn show(admin: &Admin, out: Output) -> Result<(), Failure> {
             }
             nodes.insert(*node, reported.map(|figures| figures.size_bytes));
         }
-        sizes.push(TopicSize { name: &topic.name, disk_bytes: nodes.values().flatten().sum(), nodes });
+        let disk_bytes = nodes.values().flatten().copied().reduce(u64::saturating_add);
+        sizes.push(TopicSize { name: &topic.name, disk_bytes, nodes });
     }
     sizes.sort_by_key(|size| Reverse(size.disk_bytes));
     if !silent.is_empty() {
@@ -43,7 +44,11 @@ pub async fn show(admin: &Admin, out: Output) -> Result<(), Failure> {
 fn row(size: &TopicSize<'_>) -> [String; 3] {
     let mut nodes = Vec::new();
     for (node, bytes) in &size.nodes {
-        nodes.push(format!("{node}: {}", or_dash(bytes.map(|bytes| human_bytes(bytes as f64)))));
+        nodes.push(format!("{node}: {}", cell(*bytes)));
     }
-    [size.name.to_owned(), human_bytes(size.disk_bytes as f64), nodes.join(", ")]
+    [size.name.to_owned(), cell(size.disk_bytes), nodes.join(", ")]
+}
+
+fn cell(bytes: Option<u64>) -> String {
+    or_dash(bytes.map(|bytes| human_bytes(bytes as f64)))
 }
