@@ -240,6 +240,7 @@ fn dev_adds_nodes_skips_removed_ones_and_locks_its_directory() {
         assert!(removed.status.success(), "{remarks}");
         assert_eq!(remarks.contains("would have fewer replicas"), loses_replicas, "{remarks}");
     }
+    cli.ok(&["topic", "delete", "wide"]);
     let dev = dev.restart_with(4);
     let cli = dev.cli();
     assert!(serves(&cli, 1) && serves(&cli, 2));

@@ -214,7 +214,7 @@ async fn execute(command: TopicCommand, global: &Global, out: Output, watch: &Wa
             let named: Vec<String> = configs.iter().map(|(key, _)| key.clone()).collect();
             for (key, value) in configs {
                 // A number without a unit may have been meant as days or gigabytes.
-                if let Ok(number @ 1..i64::MAX) = value.parse::<i64>()
+                if let Ok(number @ 1..) = value.parse::<i64>()
                     && let Some(meaning) = meaning(&key, number)
                 {
                     out.remark(&format!("note: {key}={value} means {meaning}."));
