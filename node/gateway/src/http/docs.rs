@@ -115,7 +115,7 @@ h2{margin:2.5rem 0 .5rem}code,pre{font:14px/1.45 ui-monospace,monospace}\
 pre{background:#8881;padding:.75rem;overflow:auto}table{border-collapse:collapse}\
 td,th{text-align:left;vertical-align:top;padding:.2rem .8rem .2rem 0}.m{font-weight:700}\
 html{scroll-padding-top:5rem}nav{position:sticky;top:0;display:flex;gap:1rem;padding:.6rem 0;overflow-x:auto;\
-white-space:nowrap;background:Canvas;border-bottom:1px solid #8886}a{color:light-dark(#0b7285,#3bb7cc)}\
+font-size:14px;white-space:nowrap;background:Canvas;border-bottom:1px solid #8886}a{color:light-dark(#0b7285,#3bb7cc)}\
 nav a{text-decoration:none}details{border-bottom:1px solid #8883}details>div{padding:0 1rem 1rem;overflow-x:auto}\
 summary{padding:.3rem 0;cursor:pointer;overflow-wrap:anywhere}summary code{margin-right:.6rem}\
 .m{display:inline-block;min-width:3.3rem}h2+table{overflow-wrap:anywhere}h2+table td:first-child{width:30%}";
