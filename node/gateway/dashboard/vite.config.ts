@@ -28,6 +28,8 @@ export default defineConfig({
     assetsInlineLimit: 0,
     modulePreload: { polyfill: false },
     reportCompressedSize: false,
+    // One script on purpose: a page that is open during an upgrade could not load further parts of its build.
+    chunkSizeWarningLimit: 700,
   },
   // Forwards API requests of `npm run dev` to a running cluster: STRANDLINE=http://localhost:8081 npm run dev
   server: {

@@ -224,7 +224,7 @@ test("processed events are shown as they were sent, and lead to their records", 
   for (const body of [sent, sent, '{"client":"Acme"}']) assert.ok((await fetch(`${http}/api/events`, { method: "POST", body })).ok);
   await go("ingest?tab=processed");
   await titled("Processed · Ingest");
-  await stat("Duplicates", "and 1 resent to this gateway");
+  await stat("Duplicates", "1");
   await page.getByLabel("Client", { exact: true }).pressSequentially("Acme Ltd");
   await page.waitForURL(/clientId=Acme\+Ltd/);
   await page.getByRole("row", { name: sent }).getByRole("link").click();

@@ -113,7 +113,7 @@ test("rates, latency and lag are shown while there is traffic", async () => {
   await until(() => {
     const stats = [...document.querySelectorAll(".stat")].map((stat) => stat.innerText);
     const number = (name) => Number((stats.find((text) => text.startsWith(name)) ?? "").match(/\n([\d.,]+)/)?.[1]?.replaceAll(",", "") ?? 0);
-    return number("Events in") > 0 && number("Events out") > 0 && number("Write p99") > 0 && number("Queue depth") > 0;
+    return number("Events in") > 0 && number("Events out") > 0 && number("Write p99") > 0 && number("Backlog") > 0;
   });
   await until(() => [...document.querySelectorAll(".stat")].some((stat) => /^Write p99\s+\d[^]*all protocols/.test(stat.innerText)));
   await page.getByRole("link", { name: "analytics" }).waitFor();
@@ -171,6 +171,8 @@ test("the demonstration can be started, adjusted and stopped, and survives a kil
   await until(() => Number(document.querySelector(".stat .stat-value")?.textContent.match(/^[\d.,]+/)?.[0].replaceAll(",", "")) > 100);
   // The slow group falls behind.
   await until(() => Number.parseFloat(document.querySelector('[data-group="demo.notifications"] td:nth-child(3)')?.textContent.replaceAll(",", "")) > 2_000);
+  const [inDemo, inGroups] = await page.$$eval('a[href="#/groups/demo.notifications"]', (links) => links.map((a) => [...a.closest("tr").cells].slice(2, 4).map((cell) => cell.textContent)));
+  assert.deepEqual(inDemo, inGroups.toReversed(), "both tables have the same lag and rate");
   await shot("demo-light");
   const slider = card.getByLabel("Payments per minute, slider");
   const before = await rate.inputValue();

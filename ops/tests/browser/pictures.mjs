@@ -59,12 +59,12 @@ try {
   await go("");
   await seconds(45);
   await shot("overview-light");
+
+  await go(`topics/${TOPIC}`);
   await page.setViewportSize({ width: 390, height: 844 });
   await seconds(2);
   await shot("phone");
   await page.setViewportSize({ width: 1280, height: 860 });
-
-  await go(`topics/${TOPIC}`);
   await page.getByLabel("Filter").fill("key=customer-7 value.total.amount>50");
   await page.keyboard.press("Enter");
   await page.getByText(/^Searched .* matches/).waitFor();

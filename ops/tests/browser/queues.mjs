@@ -70,7 +70,7 @@ test("a queue opens with the keyboard, and its figures follow the workers", asyn
   await page.getByRole("rowgroup").press("Enter");
   await titled("senders · mail · Queues");
   for (const outcome of [{}, undefined, undefined, { outcome: "release", delayMs: HOUR_MS }, { outcome: "reject", reason: MARKUP }]) await work("mail", "senders", outcome);
-  for (const [label, value] of Object.entries({ Available: 15, Locked: 2, "In backoff": 1, Delayed: 4, Dead: 0 })) await stat(label, value);
+  for (const [label, value] of Object.entries({ Available: 15, Locked: 2, "In backoff": 1, Delayed: 4, Dead: 1 })) await stat(label, value);
   await pictures(page, shots, "queue");
   await page.getByRole("tab", { name: "Partitions" }).press("ArrowRight");
   await page.getByText("No members").waitFor();
@@ -150,4 +150,27 @@ test("a queue that is deleted no longer shows figures", async () => {
   await cluster.run("queue", "delete", "senders");
   await page.getByRole("alert").filter({ hasText: "senders" }).waitFor();
   assert.equal(await page.locator(".stat").count(), 0);
+});
+
+test("a queue is created in the page, which counts its dead jobs and sends them again", async () => {
+  await go("queues");
+  await page.getByRole("button", { name: "New queue" }).click();
+  await page.getByLabel("Topic", { exact: true }).fill("photos");
+  await page.getByLabel("Group", { exact: true }).fill("resizers");
+  await pictures(page, shots, "queue-new");
+  await page.getByRole("button", { name: "Create queue" }).click();
+  await titled("resizers · photos · Queues");
+  await post("/v1/topics/photos/records", [1, 2, 3].map((value) => ({ value })));
+  for (let job = 0; job < 3; job += 1) await work("photos", "resizers", { outcome: "reject" });
+  await go("");
+  await page.getByRole("link", { name: "3 dead" }).click();
+  await page.getByRole("row").filter({ hasText: "resizers" }).getByText("3", { exact: true }).click();
+  await stat("Dead", 3);
+  await page.getByRole("button", { name: "Redrive dead jobs" }).click();
+  await page.getByRole("button", { name: "Redrive", exact: true }).click();
+  await page.getByText("Sent 3 jobs again").waitFor();
+  await stat("Dead", 0);
+  await stat("Available", 3);
+  await go("queues?search=resizers");
+  await listed(["resizers"]);
 });

@@ -100,7 +100,7 @@ test("records are decoded, link to their schema, and say why they are not", asyn
   await go("topics/orders?start=oldest");
   await until(() => document.querySelectorAll(".record").length === 3);
   assert.deepEqual(await texts(".record .key"), ['{"shop":4}', "no key", "plain"]);
-  assert.deepEqual(await texts(".record .value"), [value, "not decoded00 00 00 03 e7 ff", '"text"']);
+  assert.deepEqual(await texts(".record .value"), [`schema ${orders[0]}${value}`, "not decoded00 00 00 03 e7 ff", 'no schema"text"']);
   await page.locator(".record").nth(1).click();
   await page.getByText(/Value not decoded:.*999/).waitFor();
   await page.locator(".record").first().click();

@@ -175,8 +175,8 @@ export function App() {
           {page === "links" && showsCluster && <LinksPage topic={route.parts[1]} />}
           {page === "access" && showsCluster && <AccessPage />}
           {OF_CLUSTER.includes(page) && isRefused && visible !== undefined && <NotAllowed />}
-          {page === "topics" && <TopicsPage name={route.parts[1]} />}
-          {page === "groups" && <GroupsPage name={route.parts[1]} />}
+          {page === "topics" && <TopicsPage name={route.parts[1]} theme={theme} />}
+          {page === "groups" && <GroupsPage name={route.parts[1]} theme={theme} />}
           {page === "queues" && <QueuesPage topic={route.parts[1]} group={route.parts[2]} />}
           {page === "schemas" && <SchemasPage subject={route.parts[1]} parameters={route.parameters} />}
           {page === "ingest" && <IngestPage theme={theme} />}

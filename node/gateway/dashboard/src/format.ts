@@ -31,6 +31,10 @@ export function bytes(value: number | null | undefined): string {
   return `${tenth.format(value)} ${units[power]}`;
 }
 
+export function byteRate(value: number | null | undefined): string {
+  return value === null || value === undefined ? NONE : `${bytes(value)}/s`;
+}
+
 export function clock(ms: number): string {
   return new Date(ms).toLocaleTimeString("en-GB");
 }
@@ -49,6 +53,10 @@ export function elapsed(ms: number, now: number): string {
   if (seconds < 60) return `${seconds} s`;
   if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
   return `${Math.floor(seconds / 3600)} h`;
+}
+
+export function age(ms: number | null | undefined): string {
+  return typeof ms === "number" ? elapsed(0, ms) : NONE;
 }
 
 export function plural(number: number, one: string, many = `${one}s`): string {

@@ -5,11 +5,11 @@ import uPlot from "uplot";
 import { clock } from "./format";
 import type { Point } from "./types";
 
-export interface Series {
+export interface Series<P = Point> {
   label: string;
   /// Name of a colour in the style sheet.
   color: string;
-  value: (point: Point) => number | null | undefined;
+  value: (point: P) => number | null | undefined;
   fill?: boolean;
   /// The series has gaps. Isolated values are drawn as points, because no line leads to them.
   sparse?: boolean;
@@ -31,11 +31,11 @@ function isolated(plot: uPlot, index: number): number[] {
   return Array.from(values, (_, i) => i).filter((i) => !none(values[i]) && none(values[i - 1]) && none(values[i + 1]));
 }
 
-function options(series: Series[], format: (value: number | null) => string, width: number, look: (index: number | null) => void): uPlot.Options {
+function options<P>(series: Series<P>[], format: (value: number | null) => string, width: number, height: number, look: (index: number | null) => void): uPlot.Options {
   const axis = { stroke: color("muted"), grid: { stroke: color("grid"), width: 1 }, ticks: { show: false }, font: "11px Inter Variable, sans-serif" };
   return {
     width,
-    height: HEIGHT,
+    height,
     padding: [10, 26, 0, 0],
     cursor: { y: false, points: { size: 6 } },
     legend: { show: false },
@@ -46,7 +46,7 @@ function options(series: Series[], format: (value: number | null) => string, wid
     },
     axes: [
       { ...axis, size: 26, space: 70, values: (_, ticks) => ticks.map((t) => clock(t * 1000).slice(0, t % 60 === 0 ? 5 : 8)) },
-      { ...axis, size: 58, space: 34, values: (_, ticks) => ticks.map((tick) => format(tick)) },
+      { ...axis, size: 66, space: height / 5, values: (_, ticks) => ticks.map((tick) => format(tick)) },
     ],
     series: [
       {},
@@ -62,8 +62,8 @@ function options(series: Series[], format: (value: number | null) => string, wid
   };
 }
 
-export function Plot(props: { points: Point[]; series: Series[]; format: (value: number | null) => string; label: string; theme: string }) {
-  const { points, series, format, theme } = props;
+export function Plot<P extends { t: number }>(props: { points: P[]; series: Series<P>[]; format: (value: number | null) => string; label: string; theme: string; height?: number }) {
+  const { points, series, format, theme, height = HEIGHT } = props;
   const box = useRef<HTMLDivElement>(null);
   const plot = useRef<uPlot | null>(null);
   const [width, setWidth] = useState(0);
@@ -82,7 +82,7 @@ export function Plot(props: { points: Point[]; series: Series[]; format: (value:
   useEffect(() => {
     const element = box.current;
     if (element === null || width === 0) return;
-    plot.current = new uPlot(options(series, format, width, setAt), data(), element);
+    plot.current = new uPlot(options(series, format, width, height, setAt), data(), element);
     return () => {
       plot.current?.destroy();
       plot.current = null;
@@ -95,11 +95,11 @@ export function Plot(props: { points: Point[]; series: Series[]; format: (value:
     // eslint-disable-next-line react-hooks/exhaustive-deps -- `data` is a new function in every rendering
   }, [points]);
   const shown = (at === null ? undefined : points[at]) ?? points.at(-1);
-  const value = (one: Series) => format((shown && one.value(shown)) ?? null);
+  const value = (one: Series<P>) => format((shown && one.value(shown)) ?? null);
   const description = series.map((one) => `${one.label} ${value(one)}`).join(", ");
   return (
     <>
-      <div className="plot" ref={box} role="img" aria-label={`${props.label}: ${description}`} style={{ minHeight: HEIGHT }} />
+      <div className="plot" ref={box} role="img" aria-label={`${props.label}: ${description}`} style={{ minHeight: height }} />
       <div className="legend" aria-hidden="true">
         {series.map((one) => (
           <span key={one.label}>

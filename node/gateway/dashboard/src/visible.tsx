@@ -40,10 +40,10 @@ export function RowsTable<T>(props: { label: string; rows: T[]; columns: Column<
   return <ScrollingTable {...props} {...viewport} sorting={sorting} total={rows.length} at={(index) => rows[index]} />;
 }
 
-/// The topics or groups that the user may describe, and whose name contains `search`.
-export function VisibleList<T>(props: { of: "topics" | "groups"; label: string; search: string; name: (row: T) => string; columns: Column<T>[]; open: (row: T) => void }): ReactNode {
+/// The topics or groups that the user may describe, and whose name contains `search` and has no `excluded` prefix.
+export function VisibleList<T>(props: { of: "topics" | "groups"; label: string; search: string; excluded?: string[]; name: (row: T) => string; columns: Column<T>[]; open: (row: T) => void }): ReactNode {
   const { data, problem } = useLoad<Record<string, T[]>>(`/v1/${props.of}`, 5_000);
-  const rows = data?.[props.of]?.filter((row) => props.name(row).includes(props.search));
+  const rows = data?.[props.of]?.filter((row) => props.name(row).includes(props.search) && !props.excluded?.some((prefix) => props.name(row).startsWith(prefix)));
   return (
     <>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}

@@ -1,9 +1,10 @@
-// The page of users and access rules.
+// The page of users, access rules and quotas.
 
 import { useLoad } from "../api";
 import type * as Api from "../openapi";
 import { forgetRights, useRights } from "../rights";
 import { ProblemMessage } from "../ui";
+import { Quotas } from "./access_quotas";
 import { AccessRules } from "./access_rules";
 import { Users } from "./access_users";
 import "./changes.css";
@@ -20,7 +21,7 @@ export function AccessPage() {
   const { me } = rights;
   return (
     <div className="access">
-      <h1 className="sr">Users and ACLs</h1>
+      <h1 className="sr">Users, ACLs and quotas</h1>
       {me !== undefined && !(me.loginRequired && me.rulesApply) && (
         <p className="notice">
           {!me.loginRequired && <>Clients need not log in: the nodes run without <code>client.authentication=required</code>. </>}
@@ -30,6 +31,7 @@ export function AccessPage() {
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       <Users names={names} rules={rules.data?.rules} rights={rights} changed={changed} />
       <AccessRules rules={rules.data?.rules} users={names ?? []} rights={rights} changed={changed} />
+      <Quotas rights={rights} />
     </div>
   );
 }

@@ -1,10 +1,11 @@
 // The panel that starts and shows the demonstration: a stream of payments and the groups that read it.
 
 import { useEffect, useRef, useState } from "react";
-import { Problem, request, useLoad } from "../api";
-import { NONE, compact, count, millis, plural, rate as perSecond, elapsed } from "../format";
+import { Problem, query, request, useLoad } from "../api";
+import { compact, count, millis, plural, rate as perSecond, elapsed } from "../format";
+import type * as Api from "../openapi";
 import { link } from "../route";
-import type { DemoStatus, DemoWork } from "../types";
+import type { DemoStatus, DemoWork, GroupSummary } from "../types";
 import { Badge, Field, Panel, ProblemMessage, type Tone } from "../ui";
 
 const PATH = "/v1/demo";
@@ -94,7 +95,20 @@ function Figures({ here, active }: { here: NonNullable<DemoStatus["here"]>; acti
   );
 }
 
-export function Demo() {
+/// The lag and the rate of a group, from the same source as in the other tables. `listed` has only the largest lags.
+function Progress({ group, listed }: { group: string; listed: GroupSummary[] }) {
+  const isListed = listed.some((row) => row.group === group);
+  const { data } = useLoad<Api.GroupsPage>(isListed ? null : `/v1/cluster/groups${query({ search: group })}`, 2_000);
+  const summary = (data?.groups ?? listed).find((row) => row.group === group && !row.pending);
+  return (
+    <>
+      <td className="num">{compact(summary?.lag)}</td>
+      <td className="num extra">{perSecond(summary?.rate)}</td>
+    </>
+  );
+}
+
+export function Demo({ listed }: { listed: GroupSummary[] }) {
   const [every, setEvery] = useState(3_000);
   const { data, problem, reload } = useLoad<DemoStatus>(PATH, every);
   const [chosen, setChosen] = useState<number | null>(null);
@@ -201,8 +215,7 @@ export function Demo() {
                       <div className="muted"><Work work={group.work} /></div>
                     </td>
                     <td className="num">{count(group.members)}</td>
-                    <td className="num">{compact(group.lag)}</td>
-                    <td className="num extra">{active ? perSecond(group.perSecond) : NONE}</td>
+                    <Progress group={group.group} listed={listed} />
                     <td className="num">{count(group.rebalances)}</td>
                     <td className="num extra">{compact(group.repeated)}</td>
                   </tr>

@@ -92,9 +92,9 @@ export function ResetOffsets(props: { group: string; members: number; topics: st
   const rights = useRights("group", props.group);
   const busy = props.members > 0 ? `The group has ${plural(props.members, "member")}; stop its consumers first` : undefined;
   return (
-    <div className="actions">
+    <>
       <Action refusal={rights.refusal("read") ?? busy ?? (props.topics === undefined ? "Loading the offsets" : undefined)} onClick={() => open(props.topics)}>Reset offsets</Action>
       {topics !== undefined && <ResetDialog group={props.group} topics={topics} close={() => (open(undefined), props.changed())} />}
-    </div>
+    </>
   );
 }

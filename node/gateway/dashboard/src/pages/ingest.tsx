@@ -104,8 +104,6 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
     );
   }
   const counts = status?.counts;
-  // Only this gateway knows of these, and forgets them when it restarts.
-  const resent = counts?.resent ?? 0;
   return (
     <>
       <h1 className="sr">Ingest</h1>
@@ -113,7 +111,7 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
       {status?.archiveError !== undefined && tab.id !== "archive" && <div className="trouble" role="status">{status.archiveError}</div>}
       <div className="stats">
         <Stat label="Processed" value={count(counts?.processed)} note="each counted once" />
-        <Stat label="Duplicates" value={count(counts && counts.duplicates - resent)} note={resent > 0 ? `and ${count(resent)} resent to this gateway` : "repeated events, ignored"} />
+        <Stat label="Duplicates" value={count(counts?.duplicates)} note="repeated events, ignored" />
         <Stat label="Rejected" value={count(counts?.rejected)} tone={(counts?.rejected ?? 0) > 0 ? "warn" : undefined} note="kept for audit" />
         <Stat label="Failed" value={count(counts?.failed)} tone={(counts?.failed ?? 0) > 0 ? "bad" : undefined} note={<a href={`${link("ingest")}${query({ tab: "failed", tenant })}`}>dead letters</a>} />
         {isOperator && <Stat label="Store lag" value={compact(status?.lag)} note="records to process" />}

@@ -3,12 +3,18 @@
 import { Demo } from "./demo";
 import { Events } from "./events";
 import { Findings } from "./findings";
-import { NONE, compact, millis, plural, rate } from "../format";
+import { BYTES } from "./history";
+import { deadCount } from "./queue_changes";
+import { useLoad } from "../api";
+import { NONE, byteRate, compact, millis, plural, rate } from "../format";
 import type { Live } from "../live";
+import type * as Api from "../openapi";
 import { Plot, type Series } from "../plot";
 import { link } from "../route";
 import { Badge, Empty, Meter, Panel, Stat, groupTone } from "../ui";
 import { isSilent } from "./cluster";
+
+const QUEUES_RELOAD_MS = 5_000;
 
 const RATES: Series[] = [
   { label: "in", color: "blue", value: (p) => p.in, fill: true },
@@ -27,12 +33,12 @@ const PROTOCOLS: Series[] = [
 const PRODUCE = percentiles("produce");
 const INGEST = percentiles("ingest");
 const WAITING: Series[] = [
-  { label: "queue depth", color: "blue", value: (p) => p.depth, fill: true },
+  { label: "unread by the slowest groups", color: "blue", value: (p) => p.depth, fill: true },
   { label: "lag of all groups", color: "orange", value: (p) => p.lag },
 ];
 const ANSWERS: Series[] = [
-  { label: "errors (5xx)", color: "red", value: (p) => p.errors },
-  { label: "refused (429)", color: "orange", value: (p) => p.refused },
+  { label: "server errors (5xx)", color: "red", value: (p) => p.errors },
+  { label: "over a limit (429)", color: "orange", value: (p) => p.refused },
 ];
 
 const perSecond = (value: number | null) => rate(value);
@@ -42,6 +48,21 @@ function partitionHealth(leaderless: number, underReplicated: number, reasons: s
   if (leaderless > 0) return `${plural(leaderless, "partition")} without a leader`;
   if (underReplicated > 0) return `${plural(underReplicated, "partition")} under-replicated`;
   return reasons[0] ?? "all partitions replicated";
+}
+
+/// The jobs of the work queues; nothing if there are no queues.
+function QueuedJobs() {
+  const { data, problem } = useLoad<Api.QueueList>("/v1/queues", QUEUES_RELOAD_MS);
+  if (data === undefined || data.total === 0) return null;
+  if (problem !== undefined) return <Stat label="Queued jobs" value={NONE} note="no report" />;
+  const { queues } = data;
+  const unfinished = queues.reduce((sum, queue) => sum + (queue.status?.lag ?? 0), 0);
+  // A group that reads several topics has the same dead jobs in each of its rows.
+  const ofGroups = [...new Map(queues.map((queue) => [queue.group, queue.deadJobs])).values()];
+  const dead = { count: ofGroups.reduce((sum, one) => sum + (one?.count ?? 0), 0), upperBound: ofGroups.some((one) => one?.upperBound) };
+  const isComplete = data.total === queues.length && queues.every((queue) => queue.status !== null && queue.deadJobs !== null);
+  const note = <a href={`${link("queues")}?sort=-dead`} className={dead.count > 0 ? "wrong" : ""}>{deadCount(dead)} dead{isComplete ? "" : "; not all counted"}</a>;
+  return <Stat label="Queued jobs" value={compact(unfinished)} note={note} />;
 }
 
 export function Overview({ live, theme }: { live: Live; theme: string }) {
@@ -56,14 +77,15 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
     <>
       <h1 className="sr">Overview</h1>
       <div className="stats">
-        <Stat label="Events in" value={rate(tick?.in)} note="whole cluster" />
-        <Stat label="Events out" value={rate(tick?.out)} note="read by groups" />
+        <Stat label="Events in" value={rate(tick?.in)} note={`${byteRate(tick?.bytesIn)} written`} />
+        <Stat label="Events out" value={rate(tick?.out)} note={`${byteRate(tick?.bytesOut)} read`} />
         <Stat label="Write p99" value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
-        <Stat label="Queue depth" value={compact(tick?.depth)} note={pending ?? "records, slowest readers"} />
+        <Stat label="Backlog" value={compact(tick?.depth)} note={pending ?? "records unread by groups"} />
+        <QueuedJobs />
         <Stat
-          label="Errors, refused"
-          value={tick === null ? "–" : `${compact(tick.errors)}, ${compact(tick.refused)}`}
-          note="this gateway, per second"
+          label="Failed HTTP requests"
+          value={rate(tick && tick.errors + tick.refused)}
+          note={tick?.refused ? `${rate(tick.refused)} over a limit` : "at this gateway"}
           tone={(tick?.errors ?? 0) > 0 ? "bad" : (tick?.refused ?? 0) > 0 ? "warn" : undefined}
         />
         <Stat
@@ -74,10 +96,13 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         />
       </div>
       <Findings cluster={cluster} brief />
-      <Demo />
+      <Demo listed={tick?.groups ?? []} />
       <div className="grid two">
         <Panel title="Events per second">
           <Plot label="Events per second" points={history} series={RATES} format={perSecond} theme={theme} />
+        </Panel>
+        <Panel title="Bytes per second">
+          <Plot label="Bytes per second" points={history} series={BYTES} format={byteRate} theme={theme} />
         </Panel>
         <Panel title="Backlog" aside={<span className="muted">{pending ?? "records"}</span>}>
           <Plot label="Records waiting" points={history} series={WAITING} format={records} theme={theme} />
@@ -98,8 +123,8 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
             <Plot label="Latency of ingested events" points={history} series={INGEST} format={millis} theme={theme} />
           </Panel>
         )}
-        <Panel title="Errors and refusals" aside={<span className="muted">this gateway, {rate(tick?.requests)} requests</span>}>
-          <Plot label="Errors and refusals per second" points={history} series={ANSWERS} format={perSecond} theme={theme} />
+        <Panel title="Failed HTTP requests" aside={<span className="muted">this gateway, {rate(tick?.requests)} requests</span>}>
+          <Plot label="Failed HTTP requests per second" points={history} series={ANSWERS} format={perSecond} theme={theme} />
         </Panel>
         <Panel title="Cluster activity" aside={<a href={link("cluster")}>Cluster</a>}>
           <Events events={live.events.slice(0, 40)} />
@@ -111,7 +136,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
             <div className="scroll">
               <table>
                 <thead>
-                  <tr><th>Partition</th><th>Slowest reader</th><th className="num">Depth</th><th className="bar" /></tr>
+                  <tr><th>Partition</th><th>Slowest reader</th><th className="num">Backlog</th><th className="bar" /></tr>
                 </thead>
                 <tbody>
                   {tick.deepest.map((queue) => (

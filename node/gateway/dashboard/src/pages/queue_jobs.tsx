@@ -24,7 +24,8 @@ type Decision = "run" | "reject" | "accept";
 const DECISIONS: [Decision, string][] = [["run", "Run now"], ["reject", "Reject: give it up as dead"], ["accept", "Accept: finish it without a run"]];
 const WORDS: Record<Decision, [string, string]> = { run: ["Run job", "is available"], reject: ["Reject job", "was rejected"], accept: ["Accept job", "was accepted"] };
 
-const stateOf = (job: Job) => (job.behindOffset !== null ? `behind offset ${job.behindOffset}` : job.state === "backoff" ? "in backoff" : job.state);
+const STATE_NAMES: Record<string, string> = { backoff: "in backoff", dead: "awaits its dead letter" };
+const stateOf = (job: Job) => (job.behindOffset !== null ? `behind offset ${job.behindOffset}` : (STATE_NAMES[job.state] ?? job.state));
 
 /// One line for each cause, with the first partition as its example. A full partition has a notice of its own.
 export function Holds({ partitions }: { partitions: JobsOfPartition[] }) {
@@ -39,7 +40,7 @@ export function Holds({ partitions }: { partitions: JobsOfPartition[] }) {
 
 export function Jobs({ partitions, settle }: { partitions: JobsOfPartition[]; settle: (place: Place) => void }) {
   const rows = partitions.flatMap(({ partition, jobs }) => jobs.map((job) => ({ ...job, partition })));
-  if (rows.length === 0) return <Empty title="No job is locked, dead, in backoff or delayed" />;
+  if (rows.length === 0) return <Empty title="No job is locked, in backoff or delayed" />;
   return (
     <>
       <RowsTable<(typeof rows)[number]>

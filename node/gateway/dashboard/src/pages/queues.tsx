@@ -3,7 +3,7 @@
 import { useState } from "react";
 import { query, useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
-import { NONE, compact, count, elapsed, plural } from "../format";
+import { NONE, age, compact, count, plural } from "../format";
 import { Action, announce } from "../forms";
 import type * as Api from "../openapi";
 import type { Column } from "../paged";
@@ -11,6 +11,7 @@ import { useRights } from "../rights";
 import { go, link, recordLink, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Prose, SearchBox, Stat, Tabs } from "../ui";
 import { RowsTable } from "../visible";
+import { CreateQueue, NotRedriven, Redrive, deadCount } from "./queue_changes";
 import { Holds, Jobs, SettleDialog, type Place } from "./queue_jobs";
 import { useSettled } from "./topic_usage";
 
@@ -20,7 +21,6 @@ const STATES = [
   ["locked", "Locked", "held by workers"],
   ["backoff", "In backoff", "wait for a retry"],
   ["delayed", "Delayed", "not due yet"],
-  ["dead", "Dead", "letter not written yet"],
 ] as const;
 const RELOAD_MS = 2_000;
 
@@ -30,7 +30,6 @@ type WithStatus<T> = T & { status: Figures | null };
 
 type Described = Api.QueueDetail;
 
-const age = (ms: number | null | undefined) => (typeof ms === "number" ? elapsed(0, ms) : NONE);
 const figure = (figures: Figures | null, state: (typeof STATES)[number][0]) => (state === "delayed" && figures?.estimate ? NONE : compact(figures?.[state]));
 
 function Trouble({ lag, blocked, lettersProblem }: Figures) {
@@ -47,9 +46,9 @@ const FIGURES: Column<Figures>[] = [
 function List() {
   const search = useSettled(useParameters()("search").trim());
   const { data, problem } = useLoad<Api.QueueList>(`/v1/queues${query({ search })}`, RELOAD_MS);
-  const rows = data?.queues.map((queue) => ({ ...queue, ...queue.status, address: link("queues", queue.topic, queue.group) })) ?? [];
+  const rows = data?.queues.map((queue) => ({ ...queue, ...queue.status, dead: queue.deadJobs?.count ?? 0, address: link("queues", queue.topic, queue.group) })) ?? [];
   return (
-    <Panel title="Queues" aside={<SearchBox label="Search queues by topic or group" />}>
+    <Panel title="Queues" aside={<div className="actions"><SearchBox label="Search queues by topic or group" /><CreateQueue /></div>}>
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
       {data?.total === 0 && search !== "" && <Empty title="No matching queues" />}
       {data?.total === 0 && search === "" && <Empty title="No queues yet">A queue hands each record of a topic to one worker: <code>strandline queue create mail senders</code></Empty>}
@@ -60,9 +59,10 @@ function List() {
           rowKey={(row) => row.address}
           open={(row) => go(row.address)}
           columns={[
-            { title: "Group", sort: "group", cell: (row) => <><Trouble {...row} /> <a href={row.address} tabIndex={-1}>{row.group}</a></>, width: "minmax(8rem, 2fr)" },
-            { title: "Topic", sort: "topic", cell: (row) => row.topic, width: "minmax(4rem, 1fr)" },
+            { title: "Group", sort: "group", cell: (row) => <><Trouble {...row} /> <a href={row.address} tabIndex={-1}>{row.group}</a></>, width: "minmax(6rem, 2fr)" },
+            { title: "Topic", sort: "topic", cell: (row) => row.topic, width: "minmax(2.5rem, 1fr)" },
             ...FIGURES,
+            { title: "Dead", sort: "dead", cell: (row) => <span className={row.dead > 0 ? "wrong" : ""}>{deadCount(row.deadJobs)}</span>, width: "3.6rem", number: true },
           ]}
         />
       )}
@@ -106,11 +106,13 @@ function Views({ topic, queue, settle }: { topic: string; queue: Described; sett
 
 function Detail({ topic, group }: { topic: string; group: string }) {
   const path = `/v1/queues/${encodeURIComponent(topic)}/${encodeURIComponent(group)}`;
-  const { data, problem } = useLoad<WithStatus<Described>>(path, RELOAD_MS);
+  const { data, problem, reload } = useLoad<WithStatus<Described>>(path, RELOAD_MS);
   const [place, setPlace] = useState<Place>();
+  const [redriven, setRedriven] = useState<Api.RedriveResponse>();
   const [onGroup, onTopic] = [useRights("group", group), useRights("topic", topic)];
   const refusal = onGroup.refusal("read") ?? onTopic.refusal("read");
   const queue = problem?.status === 404 ? undefined : data;
+  const dead = queue?.deadJobs ?? null;
   const letters = queue?.configs?.find((setting) => setting.name === "errors.deadletterqueue.topic.name")?.value;
   const lettersProblem = queue?.partitions.find((one) => one.status?.lettersProblem)?.status?.lettersProblem;
   const blocked = queue?.partitions.find((one) => one.blockingOffset !== null);
@@ -119,10 +121,12 @@ function Detail({ topic, group }: { topic: string; group: string }) {
       <div className="page-head">
         <p className="crumbs"><a href={link("queues")}>Queues</a> / <a href={link("topics", topic)}>{topic}</a> / <strong>{group}</strong></p>
         {letters !== undefined && <p className="muted">{letters === "" ? "No dead-letter topic: dead records are skipped" : <a href={link("topics", letters)} title={letters}>Show dead letters</a>}</p>}
+        {dead?.topic && <Redrive path={path} topic={topic} letters={dead.topic} dead={dead} done={(result) => (setRedriven(result), reload())} />}
         {queue !== undefined && <Action refusal={refusal} onClick={() => setPlace(blocked === undefined ? { partition: 0 } : { partition: blocked.partition, offset: blocked.blockingOffset ?? 0 })}>Settle a job</Action>}
       </div>
       {place !== undefined && <SettleDialog path={path} topic={topic} letters={letters} place={place} close={() => setPlace(undefined)} />}
       {problem !== undefined && <ProblemMessage problem={problem} retrying />}
+      {redriven !== undefined && dead?.topic && <NotRedriven letters={dead.topic} result={redriven} />}
       {lettersProblem && <p className="notice bad" role="alert"><strong>Dead letters wait.</strong> <Prose text={lettersProblem} /></p>}
       {blocked !== undefined && (
         <p className="notice bad" role="alert">
@@ -133,6 +137,8 @@ function Detail({ topic, group }: { topic: string; group: string }) {
         <>
           <div className="stats">
             {STATES.map(([state, label, note]) => <Stat key={state} label={label} value={figure(queue.status, state)} note={note} />)}
+            <Stat label="Dead" value={deadCount(dead)} note={dead?.topic === null ? "failed, and dropped" : "failed, await a redrive"} tone={dead?.count ? "bad" : undefined} />
+            <Stat label="Missed" value={compact(queue.status?.missed)} note="deleted while unfinished" tone={queue.status?.missed ? "bad" : undefined} />
             <Stat label="Oldest" value={age(queue.status?.oldestAgeMs)} note="unfinished record" />
           </div>
           <Views topic={topic} queue={queue} settle={(job) => (refusal === undefined ? setPlace(job) : announce(refusal, "warn"))} />

@@ -8,6 +8,7 @@ import { announce } from "../forms";
 import { link, recordLink } from "../route";
 import { Badge, Tabs } from "../ui";
 import { bytesOf, hex, hexDump, isBinary, isJson, preview, save, timeOf, type StoredBytes, type StoredRecord } from "./record_bytes";
+import { Resend } from "./record_resend";
 
 /// Longer contents are cut, because a browser needs seconds to lay them out.
 const MAX_CHARACTERS = 300_000;
@@ -68,7 +69,15 @@ function Part({ name, topic, record, part }: { name: "Key" | "Value"; topic: str
   );
 }
 
-export const RecordRow = memo(function RecordRow({ topic, record, isWanted }: { topic: string; record: StoredRecord; isWanted: boolean }) {
+function SchemaBadge({ value, amongSchemas }: { value: StoredBytes; amongSchemas: boolean }) {
+  if (value.error !== undefined) return <Badge tone="warn" title={value.error}>not decoded</Badge>;
+  if (value.schema !== undefined) return <Badge tone="info" title="Decoded with this schema">schema {value.schema.id}</Badge>;
+  return amongSchemas ? <Badge tone="warn" title="Stored without a schema id, unlike other records">no schema</Badge> : null;
+}
+
+/// `amongSchemas` tells that other values of the list have a schema. `sent` is called when the topic has got a copy.
+export const RecordRow = memo(function RecordRow(props: { topic: string; record: StoredRecord; isWanted: boolean; amongSchemas: boolean; sent: () => void }) {
+  const { topic, record, isWanted } = props;
   const [open, setOpen] = useState(isWanted);
   const { key, value, headers } = record;
   const time = dateTime(timeOf(record));
@@ -79,7 +88,7 @@ export const RecordRow = memo(function RecordRow({ topic, record, isWanted }: { 
         <span className="place"><span className="partition">{record.partition}</span>:<span className="offset">{record.offset}</span></span>
         <span className="key">{key === null ? <i>no key</i> : preview(key)}</span>
         <span className="value">
-          {value?.error !== undefined && <Badge tone="warn" title={value.error}>not decoded</Badge>}
+          {value !== null && <SchemaBadge value={value} amongSchemas={props.amongSchemas} />}
           {value === null ? <i>no value (tombstone)</i> : preview(value)}
         </span>
       </button>
@@ -102,6 +111,7 @@ export const RecordRow = memo(function RecordRow({ topic, record, isWanted }: { 
               </section>
             )}
             <a href={recordLink(topic, record.partition, record.offset)}>Link to offset {record.offset} of partition {record.partition}</a>
+            <Resend topic={topic} record={record} sent={props.sent} />
           </div>
         </div>
       )}

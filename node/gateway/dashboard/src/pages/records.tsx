@@ -1,7 +1,7 @@
 // The records of a topic: the form of a search, its progress and its results. The address holds the search.
 
 import "./records.css";
-import { useState, type KeyboardEvent } from "react";
+import { useCallback, useState, type KeyboardEvent } from "react";
 import { bytes, count, plural } from "../format";
 import { CheckField } from "../forms";
 import { setParameters, useParameters } from "../route";
@@ -156,11 +156,12 @@ function moveFocus(event: KeyboardEvent<HTMLElement>) {
   lines[next]?.focus();
 }
 
-function Found({ topic, search, follows }: { topic: string; search: Search; follows: boolean }) {
+function Found({ topic, search, follows, again }: { topic: string; search: Search; follows: boolean; again: () => void }) {
   const results = useSearch(topic, search, follows);
   const { records, last, running, problem, followProblem } = results;
   const continues = last?.complete !== true && !results.lacksEnd && problem?.status !== 400;
   const isFiltered = search.filter !== "";
+  const amongSchemas = records.some((record) => record.value?.schema !== undefined);
   return (
     <>
       <div className="record-status">
@@ -175,7 +176,7 @@ function Found({ topic, search, follows }: { topic: string; search: Search; foll
       {records.length === 0 && <NoRecords search={search} results={results} follows={follows} />}
       {records.length > 0 && <div className="record-head" aria-hidden="true"><span>Time</span><span className="place">Partition:offset</span><span>Key</span><span>Value</span></div>}
       <ol className="records" aria-label="Records" onKeyDown={moveFocus}>
-        {records.map((record) => <RecordRow key={`${record.partition}-${record.offset}`} topic={topic} record={record} isWanted={record.offset === search.offset} />)}
+        {records.map((record) => <RecordRow key={`${record.partition}-${record.offset}`} topic={topic} record={record} isWanted={record.offset === search.offset} amongSchemas={amongSchemas} sent={again} />)}
       </ol>
       {continues && (records.length > 0 || !(isFiltered || running)) && (
         <p className="record-foot">
@@ -203,10 +204,17 @@ export function Records({ topic, partitions, version }: { topic: string; partiti
   const parameter = useParameters();
   const { search, start } = searchOf(parameter);
   const [runs, setRuns] = useState(0);
+  const again = useCallback(() => setRuns((count) => count + 1), []);
+  // Only a phone folds the form away.
+  const [showsTools, setShowsTools] = useState(search.filter !== "");
+  const narrowed = [search.filter, search.partition !== undefined && `partition ${search.partition}`].filter(Boolean).join(", ");
   return (
-    <>
-      <SearchForm search={search} start={start} partitions={partitions} again={() => setRuns(runs + 1)} />
-      <Found key={JSON.stringify([search, runs, version])} topic={topic} search={search} follows={start === "newest" && parameter("follow") !== ""} />
-    </>
+    <div className={showsTools ? "" : "tools-folded"}>
+      <button type="button" className="quiet tools-toggle" aria-expanded={showsTools} onClick={() => setShowsTools(!showsTools)}>
+        Search and download{narrowed !== "" && `: ${narrowed}`}
+      </button>
+      <SearchForm search={search} start={start} partitions={partitions} again={again} />
+      <Found key={JSON.stringify([search, runs, version])} topic={topic} search={search} follows={start === "newest" && parameter("follow") !== ""} again={again} />
+    </div>
   );
 }

@@ -9,6 +9,7 @@ import { link } from "../route";
 import { Badge, Empty, Field, Panel, ProblemMessage, Stat } from "../ui";
 import { Diff } from "./schema_diff";
 import { RegisterSchema } from "./schema_register";
+import { ChangeScope } from "./schema_settings";
 import { References, TopicOfSubject } from "./schema_links";
 
 /// The value of the parameter `compare` that shows one version alone.
@@ -147,7 +148,15 @@ export function Subject({ subject, parameters }: { subject: string; parameters: 
             <Stat label="Versions" value={count(living)} note={history.deleted.size > 0 ? `and ${count(history.deleted.size)} deleted` : ""} />
             <ScopeStats scope={scopes.data?.[0]} own={scopes.data?.[1]} />
           </div>
-          <Panel title="Versions" aside={chosen.data !== undefined && <RegisterSchema prefix={subject} from={chosen.data} changed={reload} />}>
+          <Panel
+            title="Versions"
+            aside={
+              <div className="actions">
+                <ChangeScope name={subject} scope={scopes.data?.[0]} changed={scopes.reload} />
+                {chosen.data !== undefined && <RegisterSchema prefix={subject} from={chosen.data} changed={reload} />}
+              </div>
+            }
+          >
             <div className="controls">
               <Field label="Version">
                 <select value={version ?? ""} onChange={(event) => show(event.target.value, parameters.get("compare") ?? undefined)}>

@@ -10,6 +10,7 @@ import { useSorting } from "../sorting";
 import { Badge, Empty, Field, Panel, ProblemMessage, Stat } from "../ui";
 import { SchemaOfRecord, VersionsWithId } from "./schema_links";
 import { RegisterSchema } from "./schema_register";
+import { ChangeScope } from "./schema_settings";
 import { OtherSettings, ScopeStats, Subject } from "./schema_subject";
 
 /// Rows that are in view for less time are not looked up.
@@ -118,7 +119,7 @@ function List({ parameters }: { parameters: URLSearchParams }) {
         <Stat label="Context" value={<span className="word">{context === DEFAULT_CONTEXT ? "default" : context}</span>} note={names.length > 1 ? `one of ${count(names.length)}` : ""} />
         <ScopeStats scope={scope.data} />
       </div>
-      <Panel title="Subjects" aside={<div className="actions">{found}<RegisterSchema prefix={prefix(context)} changed={subjects.reload} /></div>}>
+      <Panel title="Subjects" aside={<div className="actions">{found}<ChangeScope name={prefix(context)} scope={scope.data} changed={scope.reload} /><RegisterSchema prefix={prefix(context)} changed={subjects.reload} /></div>}>
         <div className="controls">
           <label className="field search">
             <span>Search by name or schema id</span>

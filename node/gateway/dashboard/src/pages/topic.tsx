@@ -9,6 +9,7 @@ import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Stat, Tabs, groupTone } from "../ui";
 import { RowsTable } from "../visible";
+import { TopicCharts } from "./history";
 import { Partitions } from "./partitions";
 import { RecordSwitches, Records } from "./records";
 import { SubjectsOfTopic } from "./schema_links";
@@ -75,7 +76,7 @@ function OwnPartitions(props: { rows: Described["partitions"]; open: (row: { par
   );
 }
 
-export function Topic({ name }: { name: string }) {
+export function Topic({ name, theme }: { name: string; theme: string }) {
   const cluster = useRights();
   const rights = useRights("topic", name);
   const parameter = useParameters();
@@ -97,7 +98,7 @@ export function Topic({ name }: { name: string }) {
     source: setting.isDefault ? undefined : "set for this topic",
   }));
   return (
-    <>
+    <div className="topic-page">
       <div className="page-head">
         <p className="crumbs">
           <a href={link("topics")}>Topics</a> / <strong>{name}</strong>
@@ -134,6 +135,7 @@ export function Topic({ name }: { name: string }) {
             <Retention settings={settings.data?.configs} />
             <Stat label="Groups" value={count(usage.data?.groups.length)} note={usage.data?.groupsComplete === false ? "or more" : ""} />
           </div>
+          <TopicCharts topic={name} theme={theme} />
           <Panel
             title={<Tabs label="View" tabs={TABS} now={tab} go={(id) => setParameters({ tab: id === "records" ? "" : id, search: "", sort: "" })} />}
             aside={tab === "records" ? rights.may("read") && <RecordSwitches /> : tab === "settings" && <ConfigSearch />}
@@ -148,6 +150,6 @@ export function Topic({ name }: { name: string }) {
           </Panel>
         </>
       )}
-    </>
+    </div>
   );
 }

@@ -12,7 +12,8 @@ import { pairs, Produce } from "./topic_produce";
 import { Settings } from "./topic_settings";
 import { Counting, contents, ingestWarning, readers, topicPath, useSettled, useUsage } from "./topic_usage";
 
-const NAME = /^(?!\.\.?$)[\w.-]{1,249}$/;
+export const TOPIC_NAME = /^(?!\.\.?$)[\w.-]{1,249}$/;
+export const TOPIC_NAME_RULE = "Use 1 to 249 letters, digits, dots, underscores and hyphens";
 const MAX_INT = 2 ** 31 - 1;
 
 function CreateDialog({ close }: { close: () => void }) {
@@ -20,7 +21,7 @@ function CreateDialog({ close }: { close: () => void }) {
   const [partitions, setPartitions] = useState("");
   const [replicas, setReplicas] = useState("");
   const [settings, setSettings] = useState("");
-  const isValid = NAME.test(name);
+  const isValid = TOPIC_NAME.test(name);
   const asked = useSettled(isValid ? name : "");
   const onCluster = useRights();
   const onTopic = useRights(asked === "" || onCluster.may("create") ? "cluster" : "topic", asked);
@@ -34,7 +35,7 @@ function CreateDialog({ close }: { close: () => void }) {
   };
   return (
     <Dialog title="Create a topic" action="Create topic" submit={submit} close={close} blocked={!isValid || refusal !== undefined || configs.error !== undefined}>
-      <TextField label="Name" value={name} set={setName} error={name === "" || isValid ? refusal : "Use 1 to 249 letters, digits, dots, underscores and hyphens"} />
+      <TextField label="Name" value={name} set={setName} error={name === "" || isValid ? refusal : TOPIC_NAME_RULE} />
       <FieldRow>
         <TextField label="Partitions" type="number" min={1} max={MAX_INT} placeholder="default" value={partitions} set={setPartitions} hint="Can be raised later, never lowered" />
         <TextField label="Replicas" type="number" min={1} max={MAX_INT} placeholder="default" value={replicas} set={setReplicas} hint="Copies of each partition" />

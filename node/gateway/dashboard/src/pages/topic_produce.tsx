@@ -2,8 +2,10 @@
 
 import { useState } from "react";
 import { change } from "../change";
-import { Dialog, FieldRow, SelectField, TextArea, TextField } from "../forms";
+import { CheckField, Dialog, FieldRow, SelectField, TextArea, TextField } from "../forms";
 import type * as Api from "../openapi";
+import { useRights } from "../rights";
+import { useTopicSchemas } from "./topic_schemas";
 import { ingestWarning, topicPath } from "./topic_usage";
 
 type Format = "json" | "text" | "base64" | "schema" | "none";
@@ -12,7 +14,7 @@ const FORMATS: [Format, string][] = [
   ["json", "JSON"],
   ["text", "Text"],
   ["base64", "Bytes in Base64"],
-  ["schema", "JSON, encoded with the topic's latest schema"],
+  ["schema", "JSON, encoded with the topic's schema"],
   ["none", "No value (tombstone)"],
 ];
 
@@ -38,11 +40,22 @@ function jsonError(text: string): string | undefined {
   }
 }
 
+/// The announcement after a write.
+export function outcome(written: Api.ProduceResult): string {
+  const place = `offset ${written.offset} of partition ${written.partition}`;
+  return written.duplicate === true ? `Not written again: the topic has this record at ${place}.` : `Wrote the record at ${place}.`;
+}
+
 export function Produce(props: { topic: string; partitions: number; compacted: boolean; produced: (partition: number) => void; close: () => void }) {
   const { topic } = props;
   const [key, setKey] = useState("");
   const [partition, setPartition] = useState("");
-  const [format, setFormat] = useState<Format>("json");
+  const { data: schemas, problem } = useTopicSchemas(topic, useRights("topic", topic).may("read"));
+  const [chosen, setFormat] = useState<Format>();
+  const format = chosen ?? (schemas?.value === undefined ? "json" : "schema");
+  const [encodesKey, setEncodesKey] = useState(true);
+  const keySchema = encodesKey && key !== "" ? schemas?.key?.choice : undefined;
+  const keyError = keySchema === undefined || jsonError(key) === undefined ? undefined : 'Enter JSON, such as 7, "text" or {"id":7}';
   const [value, setValue] = useState("");
   const [headerLines, setHeaderLines] = useState("");
   const isJson = format === "json" || format === "schema";
@@ -50,31 +63,36 @@ export function Produce(props: { topic: string; partitions: number; compacted: b
   const headers = pairs(headerLines, ":");
   const submit = async () => {
     const members = JSON.stringify({
-      key: key === "" ? undefined : key,
+      keySchema,
       partition: partition === "" ? undefined : Number(partition),
       headers: headers.values,
       valueEncoding: format === "text" || format === "base64" ? format : undefined,
-      valueSchema: format === "schema" ? { version: "latest" } : undefined,
+      valueSchema: format === "schema" ? (schemas?.value?.choice ?? { version: "latest" }) : undefined,
     });
     // JSON is sent as it was typed, so that long numbers keep their digits.
     const text = isJson ? value : JSON.stringify(format === "none" ? null : format === "base64" ? value.replace(/\s/g, "") : value);
-    const written = await change<Api.ProduceResult>("POST", `${topicPath(topic)}/records`, `${members.slice(0, -1)},"value":${text}}`);
+    const keyText = keySchema === undefined ? JSON.stringify(key === "" ? null : key) : key;
+    const written = await change<Api.ProduceResult>("POST", `${topicPath(topic)}/records`, `${members.slice(0, -1)},"key":${keyText},"value":${text}}`);
     props.produced(written.partition);
-    const place = `offset ${written.offset} of partition ${written.partition}`;
-    return written.duplicate === true ? `Not written again: the topic has this record at ${place}.` : `Wrote the record at ${place}.`;
+    return outcome(written);
   };
-  const isTombstone = format === "none" || (format === "json" && value.trim() === "null");
+  const isTombstone = format === "none" || (isJson && value.trim() === "null");
   const losses = [
     props.compacted && key !== "" && <>The topic is compacted: this record {isTombstone ? "deletes" : "replaces"} the earlier ones with the key <strong>{key}</strong>.</>,
     ingestWarning(topic) !== "" && "The ingest pipeline reads this topic and acts on the record. Send events on the Ingest page instead.",
+    schemas?.value !== undefined && format !== "schema" && !isTombstone && `The value is not encoded with ${schemas.value.name}. Consumers that expect a schema may fail on it.`,
+    schemas?.key !== undefined && key !== "" && !encodesKey && `The key is not encoded with ${schemas.key.name}. Consumers that expect a schema may fail on it.`,
+    problem !== undefined && `The topic may have a schema, which could not be looked up: ${problem.message}.`,
   ];
+  const isLoading = schemas === undefined && problem === undefined;
   return (
-    <Dialog title={`Produce a record to ${topic}`} action="Produce" submit={submit} close={props.close} losses={losses} blocked={invalid !== undefined || headers.error !== undefined}>
+    <Dialog title={`Produce a record to ${topic}`} action="Produce" submit={submit} close={props.close} losses={losses} blocked={isLoading || (invalid ?? keyError ?? headers.error) !== undefined}>
       <FieldRow>
-        <TextField label="Key" value={key} set={setKey} required={props.compacted} placeholder={props.compacted ? "" : "none"} />
+        <TextField label="Key" value={key} set={setKey} required={props.compacted} placeholder={props.compacted ? "" : "none"} error={keyError} />
         <TextField label="Partition" type="number" min={0} max={props.partitions - 1} placeholder="automatic" value={partition} set={setPartition} />
       </FieldRow>
-      <SelectField label="Format" options={FORMATS} value={format} set={setFormat} />
+      {schemas?.key !== undefined && <CheckField label={`Encode the key with ${schemas.key.name}`} value={encodesKey} set={setEncodesKey} />}
+      <SelectField label="Format" options={FORMATS} value={format} set={setFormat} hint={format === "schema" && schemas?.value !== undefined && `Encoded with ${schemas.value.name}`} />
       {format !== "none" && <TextArea label="Value" value={value} set={setValue} error={value === "" ? undefined : invalid} />}
       <TextArea label="Headers" rows={2} placeholder="source: dashboard" value={headerLines} set={setHeaderLines} hint="Optional; one name: value on each line" error={headers.error} />
     </Dialog>
