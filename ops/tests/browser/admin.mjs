@@ -209,7 +209,7 @@ test("a user without rights sees why, and gets no errors", async () => {
   await says(page, "You may not read this topic");
   await go(page, "groups");
   await page.getByRole("link", { name: GROUP }).click();
-  await page.getByTitle(`You need the permission read on group ${GROUP}`).waitFor();
+  await page.getByTitle(`You need the permission read on group ${GROUP}`).and(page.getByRole("button", { name: "Reset offsets" })).waitFor();
   await go(page, "access");
   await says(page, "You may not describe the cluster");
   assert.deepEqual([page.refused, await page.getByRole("alert").count()], [[], 0]);
