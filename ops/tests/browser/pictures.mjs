@@ -69,7 +69,9 @@ try {
   await page.keyboard.press("Enter");
   await page.getByText(/^Searched .* matches/).waitFor();
   await page.locator(".record").nth(1).click();
+  await page.setViewportSize({ width: 1280, height: 1000 });
   await shot("records-light");
+  await page.setViewportSize({ width: 1280, height: 860 });
 
   await orderSchemas(cluster.http(1));
   await go("schemas/orders-value");
