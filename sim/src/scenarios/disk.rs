@@ -15,6 +15,7 @@ use crate::world::Failure;
 use rand::RngExt;
 use rand::seq::IndexedRandom;
 use std::time::Duration;
+use strandline_storage::CommitMode;
 use strandline_storage::disk::sim::{SimFault, SimOp, UnsyncedData};
 
 pub const TORN_WRITE: Scenario = Scenario {
@@ -31,6 +32,17 @@ pub const TORN_WRITE: Scenario = Scenario {
         };
     },
     script: torn_write,
+};
+
+pub const TORN_BULK: Scenario = Scenario {
+    name: "torn-bulk",
+    hazard: 35,
+    about: "machines lose power while bulk is synced in its segments, and other batches pass it in the journal",
+    setup: |plan: &mut RunPlan| {
+        (TORN_WRITE.setup)(plan);
+        plan.commit_mode = CommitMode::Alternating;
+    },
+    script: |harness| lose_power_at(harness, &["/logs/", "/journal/", "/logs/", "", "/journal/", "/logs/"]),
 };
 
 pub const TORN_SEGMENT: Scenario = Scenario {

@@ -123,6 +123,7 @@ static SCENARIOS: &[Scenario] = &[
     outcomes::EXPIRED_IN_FLIGHT,
     disk::TORN_WRITE,
     disk::TORN_SEGMENT,
+    disk::TORN_BULK,
     rot::BIT_ROT,
     rot::ROTTEN_READ,
     rot::JOURNAL_ROT,
