@@ -6,7 +6,7 @@ use crate::store::Store;
 use std::time::Duration;
 use strandline_metrics::{Counter, Histogram, LATENCY, Reading, SIZE};
 
-/// Counters of the journal's worker; nothing else updates them.
+/// Counters of the journal's workers; nothing else updates them.
 #[derive(Debug)]
 pub(crate) struct Meters {
     flush: Histogram,
@@ -21,6 +21,11 @@ impl Default for Meters {
 }
 
 impl Meters {
+    /// Records the time for which appends have waited for a sync of their segments.
+    pub fn waited_for_segments(&self, took: Duration) {
+        self.flush.record(took);
+    }
+
     /// Records that a group has become durable.
     pub fn flushed(&self, group: &[Pending], took: Duration) {
         self.flush.record(took);
@@ -46,7 +51,7 @@ pub struct StoreMetrics {
     /// Journal files that recovery would need after a crash, and the largest number of them.
     pub journal_files: usize,
     pub journal_files_max: usize,
-    /// Time to write and sync one group, in seconds.
+    /// Time to write and sync one group, or to sync bulk in its segments, in seconds.
     pub flush: Reading,
     /// Bytes of each flushed group.
     pub group_bytes: Reading,
@@ -75,7 +80,7 @@ impl Shared {
 }
 
 impl Store {
-    /// Time of each write and sync of the journal, in seconds.
+    /// Time of each write and sync of the journal, and of each sync of bulk, in seconds.
     pub fn flush_times(&self) -> Reading {
         self.shared().meters.flush.reading()
     }

@@ -94,6 +94,10 @@ fn unsent_batches_hold_a_bounded_number_of_descriptors() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs splice")]
 fn real_pinned_batches_outlive_truncation_and_the_freeing_of_their_file() {
     let dir = tempfile::tempdir().unwrap();
+    if !RealDisk::new().syncs_at_once(dir.path()) {
+        // A store pins nothing on this file system.
+        return;
+    }
     let host = ManualHost::new();
     let store = open(RealDisk::new(), dir.path(), &host);
     let log = fill(&store, &[900_000; 3]);

@@ -15,7 +15,7 @@ const QUIET_MS: u64 = 5;
 /// Largest response after which the next request may wait for the flush, in bytes.
 const QUIET_BYTES_MAX: usize = 64 << 10;
 /// While more bytes than this wait for the journal, a partition with bulk asks for more only after its flush. So the
-/// backlog stays below the limit at which the whole stream stops.
+/// backlog of a few partitions stays below the limit at which the whole stream stops.
 const BACKLOG_BYTES: usize = 24 << 20;
 
 pub struct Following {

@@ -21,7 +21,7 @@ use strandline_storage::LARGE_WRITE_BYTES;
 use tokio::time::Instant;
 
 /// While more bytes than this wait for the journal, no further large produce request is admitted.
-const MAX_PENDING_FOR_LARGE: usize = 48 << 20;
+const MAX_PENDING_FOR_LARGE: usize = 56 << 20;
 /// The same for small requests, which must not wait for bulk.
 const MAX_PENDING_FOR_SMALL: usize = 64 << 20;
 const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -10,7 +10,7 @@
 
 use super::choice::{Choice, Load, Pressure};
 use super::format::Place;
-use super::segment_sync::SegmentSync;
+use super::segment_sync::{SegmentSync, Target};
 use super::{PART_BYTES, ReleasedPart};
 use crate::shared::Shared;
 use crate::worker::Worker;
@@ -91,7 +91,9 @@ impl BulkWorker {
             Step::Sync { sync, began } => {
                 sync.run(&self.shared)?;
                 self.shared.journal.set_hedge(None);
-                self.choice.took(Place::Segments, sync.load, since(began));
+                let took = since(began);
+                self.shared.meters.waited_for_segments(took.min(self.patience(sync.load)));
+                self.choice.took(Place::Segments, sync.load, took);
             }
             Step::Journal { part, .. } if !self.shared.journal.is_durable(part) => return Ok(false),
             Step::Journal { part, began: Some(began) } => {
@@ -134,7 +136,10 @@ impl Worker for BulkWorker {
 pub fn release_held(shared: &Shared) -> io::Result<()> {
     let before = shared.journal.next_ticket();
     while let Some(sync) = shared.journal.next_sync(before) {
-        if shared.allows_segment_commits() {
+        // A checkpoint of few files must not wait for the writes of other programs.
+        let is_excessive =
+            matches!(sync.target, Target::Filesystem) && sync.load.files <= shared.config.sync_files_max;
+        if shared.allows_segment_commits() && !is_excessive {
             sync.run(shared)?;
         } else {
             shared.journal.release_part();

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use strandline_record::TopicPartition;
 
-/// Average of held bytes from which each log gets a sync of its own. Below, one sync of the file system costs less.
+/// If most logs hold so many bytes, each gets a sync of its own. Otherwise one sync of the file system costs less.
 const OWN_SYNC_BYTES: usize = 256 << 10;
 /// So few logs always get their own syncs.
 const FEW_LOGS: usize = 2;
@@ -114,7 +114,8 @@ impl HeldAppends {
     /// Returns a sync that covers the oldest append, if that was held before `before`.
     pub fn next_sync(&self, before: Ticket) -> Option<SegmentSync> {
         let (_, tp) = self.order.range(..before).next()?;
-        let is_concentrated = self.logs.len() <= FEW_LOGS || self.bytes >= self.logs.len() * OWN_SYNC_BYTES;
+        let large_logs = self.logs.values().filter(|log| log.bytes >= OWN_SYNC_BYTES).count();
+        let is_concentrated = self.logs.len() <= FEW_LOGS.max(2 * large_logs);
         if is_concentrated && let Some(sync) = self.sync_of_first_file(*tp) {
             return Some(sync);
         }

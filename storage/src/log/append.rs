@@ -146,6 +146,7 @@ impl PartitionLog {
     /// Creates the directory of a log that has no file yet. Otherwise its first append does, under the log's lock, and
     /// waits while the file system reads its tables to find a place.
     pub fn create_directory(&self) -> io::Result<()> {
+        let _directories = self.shared.directories.lock();
         let inner = self.lock();
         let is_needed = inner.usable().is_ok() && inner.segments.is_empty();
         drop(inner);

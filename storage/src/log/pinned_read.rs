@@ -55,6 +55,10 @@ impl PartitionLog {
         upto: Offset,
     ) -> Option<PinnedBatches> {
         let bytes_min = self.shared.disk.pinned_bytes_min()?;
+        if !self.shared.syncs_at_once {
+            // Others than the known local file systems may pin a copy, which the check would not read.
+            return None;
+        }
         let request = ReadRequest { from, max_bytes, min_one_batch, upto };
         let needs_file = self.find_cached(&request).ok()?.is_none();
         if !needs_file {

@@ -29,7 +29,7 @@ const RESPONSE_BYTES_MIN: usize = 16 << 10;
 const COPY_BYTES: i32 = 4 << 20;
 const COMPARE_BYTES: i32 = 512 << 10;
 /// No fetch begins while more bytes than this wait for the journal. Producers are held back only above it.
-const JOURNAL_PENDING_MAX: usize = 32 << 20;
+const JOURNAL_PENDING_MAX: usize = 48 << 20;
 /// Time for which the broker may wait for records. An idle copy is known to be complete up to twice this time ago.
 const IDLE_WAIT: Duration = Duration::from_millis(250);
 /// The same while another partition will soon want its turn, and the pause when none wants anything.

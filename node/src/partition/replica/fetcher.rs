@@ -31,8 +31,9 @@ const ASK_LATER: Duration = Duration::from_millis(20);
 const ASK_MUCH_LATER: Duration = Duration::from_secs(1);
 const RECONNECT: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_millis(500);
-/// While more bytes than this wait for the journal, no further data is requested.
-const MAX_PENDING_BYTES: usize = 64 << 20;
+/// While more bytes than this wait for the journal, no further data is requested. Producers have higher limits, or a
+/// replica that catches up would keep them out.
+const MAX_PENDING_BYTES: usize = 48 << 20;
 /// Interval between checks of the journal's backlog.
 const JOURNAL_PAUSE: Duration = Duration::from_millis(1);
 /// A head names at most 100 000 partitions. A body holds one message of batches, or a single larger batch.
