@@ -96,6 +96,8 @@ try {
   await page.click("button.primary");
   await page.waitForSelector("[data-testid=answer]");
   await page.locator('table[aria-label="Aggregates"] tbody tr').nth(2).waitFor();
+  await page.evaluate(() => window.scrollTo(0, 0));
+  await seconds(3);
   await shot("ingest-light");
   await page.goto("about:blank");
 
