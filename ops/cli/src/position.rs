@@ -19,9 +19,6 @@ impl FromStr for Position {
         let spec = match text {
             "earliest" | "beginning" => OffsetSpec::Earliest,
             "latest" | "end" => OffsetSpec::Latest,
-            _ if text.starts_with(['+', '-']) => {
-                return Err(format!("`{text}` is not a position, because it has a sign; use {HELP}"));
-            }
             _ if text.starts_with('@') => {
                 OffsetSpec::Timestamp(natural(&text[1..]).ok_or_else(|| wrong(text))?)
             }
@@ -60,7 +57,7 @@ fn wrong(text: &str) -> String {
 }
 
 fn natural(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|_| text.bytes().all(|byte| byte.is_ascii_digit()))
+    text.parse().ok().filter(|number| *number >= 0)
 }
 
 /// The time at which a record of this age was written. An age needs a unit.
@@ -87,16 +84,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signed_number_is_relative_or_refused() {
+    fn a_signed_number_is_relative_only_in_a_reset() {
         assert_eq!("+1".parse(), Ok(ResetTarget::Shift(1)));
         assert_eq!("-10".parse(), Ok(ResetTarget::Shift(-10)));
         assert_eq!("1".parse(), Ok(ResetTarget::At(OffsetSpec::Offset(1))));
-        for text in ["+1h", "-1h", "@+1", "+", "+99999999999999999999"] {
+        for text in ["+1h", "-1h", "+", "+99999999999999999999"] {
             assert!(text.parse::<ResetTarget>().is_err(), "{text}");
         }
-        for text in ["+1", "-0"] {
-            assert!(text.parse::<Position>().is_err(), "{text}");
-        }
+        assert_eq!("+5".parse(), Ok(Position(OffsetSpec::Offset(5))));
+        assert_eq!("@+5".parse(), Ok(Position(OffsetSpec::Timestamp(5))));
     }
 
     #[test]

@@ -136,12 +136,15 @@ fn all_commands_take_the_same_names(dev: &Dev) {
         assert_eq!(cli.json(&words(&format!("queue describe {name}")))["group"], "senders");
         assert_eq!(cli.json(&words(&format!("queue reset {name} --to 0 --dry-run")))["topic"], "mail");
     }
+    let reset = cli.run(&words("queue reset sharing --to +1 --dry-run"));
+    assert_says(&String::from_utf8_lossy(&reset.stdout), &["mail-0 to offset 1"]);
+    assert_says(&String::from_utf8_lossy(&reset.stderr), &["+1 means offset 1"]);
     cli.ok(&words("queue create senders --topic shop"));
     for (line, code, says) in [
         ("queue receive senders", 2, "several topics"),
         ("queue describe mail senders --topic shop", 2, "two topics"),
         ("queue describe shop sharing", 3, "does not read topic shop"),
-        ("queue reset sharing --to +1", 2, "queue reject"),
+        ("queue reset sharing --to -1", 2, "no single position"),
         ("queue describe billing", 3, "strandline group describe billing"),
         ("group describe senders", 3, "strandline queue describe senders"),
     ] {

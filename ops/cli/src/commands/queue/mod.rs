@@ -18,7 +18,7 @@ use name::{QueueName, check_reads, one_topic};
 use serde_json::json;
 use std::collections::BTreeMap;
 use strandline_client::queue::{JobAction, QueueDescription};
-use strandline_client::{Admin, Error, ErrorCode, shell};
+use strandline_client::{Admin, Error, ErrorCode, OffsetSpec, shell};
 use strandline_gateway::queues::own_settings;
 
 pub(super) use describe::dead_job_notes;
@@ -158,11 +158,8 @@ pub async fn run(command: QueueCommand, global: &Global, out: Output) -> Result<
             admin.alter_group_configs(group, set, unset).await?;
             out.show(&document, || format!("altered group {group}"))
         }
-        QueueCommand::Reset { to: ResetTarget::Shift(_), .. } => {
-            let hint = "`strandline queue reject GROUP --partition N --offset N` passes one job; --to takes an offset without a sign";
-            Err(Failure::usage("a queue has no single position to move from").hint(hint))
-        }
-        QueueCommand::Reset { name, partitions, to: ResetTarget::At(to), dry_run } => {
+        QueueCommand::Reset { name, partitions, to, dry_run } => {
+            let to = absolute_position(to)?;
             let (topic, group) = name.parts()?;
             let queue = existing(&admin, group).await?;
             let topic = one_topic(topic, &queue)?;
@@ -178,6 +175,23 @@ pub async fn run(command: QueueCommand, global: &Global, out: Output) -> Result<
             (Some(topic), group) => delete_progress(&admin, group, topic, dry_run, out).await,
             (None, group) => delete_group(&admin, group, dry_run, out).await,
         },
+    }
+}
+
+/// Returns the target of a reset. A queue has no single position to move from, so `+N` is offset N.
+fn absolute_position(to: ResetTarget) -> Result<OffsetSpec, Failure> {
+    match to {
+        ResetTarget::At(spec) => Ok(spec),
+        ResetTarget::Shift(offset @ 0..) => {
+            let hint = "`strandline queue reject GROUP --partition N --offset N` passes one job";
+            let warning = format!("warning: in a queue, +{offset} means offset {offset}; {hint}");
+            Output { json: false }.remark(&warning);
+            Ok(OffsetSpec::Offset(offset))
+        }
+        ResetTarget::Shift(_) => {
+            Err(Failure::usage("a queue has no single position to move from")
+                .hint("name an offset or a time"))
+        }
     }
 }
 
