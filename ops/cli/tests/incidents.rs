@@ -127,6 +127,7 @@ fn dead_jobs_count_until_they_are_sent_again(dev: &Dev) {
     wait_for_dead_jobs(dev, "senders", 0);
     wait_for_dead_jobs(dev, "sharing", 1);
     assert!(!cli.ok(&words("queue list")).contains("redrive"));
+    assert_says(&cli.ok(&words("queue list --json")), &["senders.redrive"]);
     assert_eq!(http::get(&dev.http(1), "/v1/queues").expect(200)["total"], 3);
 }
 

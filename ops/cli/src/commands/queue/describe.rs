@@ -1,7 +1,7 @@
 //! `strandline queue list` and `describe`. Figures that depend on a silent leader are unknown, not 0.
 
-use super::existing;
 use super::name::{QueueName, check_reads};
+use super::{existing, redrive};
 use crate::commands::watch::count;
 use crate::exit::Failure;
 use crate::output::{Output, human_age, human_ms};
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use strandline_client::queue::{DeadJobs, GroupConfig, QueueHold, QueueJob, QueueMember, QueuePartition};
 use strandline_client::{Admin, shell};
-use strandline_gateway::queues::without_redrives;
+use strandline_gateway::queues::{DEAD_LETTER_TOPIC, without_redrives};
 
 const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dead"];
 const NO_TOPIC: &str = "the group reads no topic that this user may see. If its topic was deleted and created \
@@ -21,7 +21,11 @@ const ESTIMATE: &str =
     "some figures come from saved progress, as in a mirror; their delayed records are unknown";
 
 pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
-    let queues = without_redrives(admin.list_queues().await?);
+    let mut queues = admin.list_queues().await?;
+    // Scripts read the unsent letters from the entry of `GROUP.redrive`.
+    if !out.json {
+        queues = without_redrives(queues);
+    }
     let groups: Vec<String> = queues.iter().map(|queue| queue.group.clone()).collect();
     let mut documents = Vec::new();
     let mut rows = Vec::new();
@@ -43,6 +47,7 @@ pub async fn show_all(admin: &Admin, out: Output) -> Result<(), Failure> {
 }
 
 /// Returns a line for each queue with dead jobs that can be sent again, as far as the user may know.
+#[cfg(feature = "ingest")]
 pub async fn dead_job_notes(admin: &Admin) -> Vec<String> {
     let queues = admin.list_queues().await.unwrap_or_default();
     let groups: Vec<String> = queues.into_iter().map(|queue| queue.group).collect();
@@ -74,7 +79,18 @@ pub async fn show(admin: &Admin, name: &QueueName, out: Output) -> Result<(), Fa
     let mut notes = BTreeSet::new();
     let mut jobs = Vec::new();
     let dead_jobs = queue.dead_jobs.as_ref();
-    let waiting = dead_jobs.filter(|dead| dead.topic.is_some()).map(|dead| dead.letters);
+    let mut waiting = dead_jobs.filter(|dead| dead.topic.is_some()).map(|dead| dead.letters);
+    let letters = configs.iter().find(|it| it.name == DEAD_LETTER_TOPIC).and_then(|it| it.value.as_deref());
+    if dead_jobs.is_none()
+        && let Some(topic) = letters
+    {
+        waiting = redrive::count_waiting(admin, group, topic).await;
+        if let Some(unsent @ 1..) = waiting {
+            notes.insert(format!(
+                "dead letters in {topic} that `strandline queue redrive` has not sent: {unsent}"
+            ));
+        }
+    }
     if queue.partitions.is_empty() {
         notes.insert(NO_TOPIC.to_owned());
     }

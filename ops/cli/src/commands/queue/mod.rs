@@ -21,6 +21,7 @@ use strandline_client::queue::{JobAction, QueueDescription};
 use strandline_client::{Admin, Error, ErrorCode, OffsetSpec, shell};
 use strandline_gateway::queues::own_settings;
 
+#[cfg(feature = "ingest")]
 pub(super) use describe::dead_job_notes;
 pub(super) use strandline_gateway::queues::DELIVERY_DELAY_MAX_MS;
 

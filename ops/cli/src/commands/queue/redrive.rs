@@ -18,6 +18,9 @@ use strandline_client::{
 use strandline_gateway::queues::redrive::{self, RedrivePlan, RedriveReport, header, source};
 use strandline_gateway::queues::{DEAD_LETTER_TOPIC, dead_letter_topic, own_settings};
 
+/// Time after which the number of unsent letters is unknown.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(3);
+
 /// Send the records of a group's dead letters to their topics again
 ///
 /// Every group of such a topic gets them as new records. The letters stay in the dead-letter topic, and the
@@ -131,6 +134,28 @@ async fn targets(
     }
     topics.retain(|topic| names.iter().any(|name| **name == *topic.name));
     Ok(topics)
+}
+
+/// Counts the records of a dead-letter topic that no run for this group has finished, if the user may know.
+/// Unlike the count of dead jobs, this works with older nodes, and needs only the leaders of the letters.
+pub async fn count_waiting(admin: &Admin, group: &str, topic: &str) -> Option<u64> {
+    let count = async {
+        let memory = match admin.describe_queue(&redrive_group(group)).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => Vec::new(),
+            described => described.ok()?.partitions,
+        };
+        let read: Vec<_> = memory.into_iter().filter(|it| *it.partition.topic == *topic).collect();
+        if !read.is_empty() {
+            return read.into_iter().map(|it| it.status.map(|status| status.lag)).sum::<Option<u64>>();
+        }
+        // The SDK would wait for an unknown topic to appear.
+        admin.list_topics().await.ok()?.iter().find(|it| *it.name == *topic)?;
+        let partitions = chosen_partitions(admin, topic, Vec::new()).await.ok()?;
+        let starts = admin.reset_targets(&partitions, OffsetSpec::Earliest).await.ok()?;
+        let ends = admin.reset_targets(&partitions, OffsetSpec::Latest).await.ok()?;
+        Some(starts.values().zip(ends.values()).map(|(start, end)| end.abs_diff(*start)).sum::<u64>())
+    };
+    tokio::time::timeout(COUNT_TIMEOUT, count).await.ok()?
 }
 
 /// Counts the letters that a run would try to send. It reads as a consumer, because a worker leaves progress.
