@@ -64,6 +64,7 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
     ] {
         assert_says(&cli.ok(&words(&format!("queue {line} --dry-run"))), &["would", says]);
     }
+    assert_says(&cli.ok(&words("group delete g --dry-run")), &["is a queue", "3 records unfinished"]);
     assert_eq!(total(cli, "g"), expected);
     cli.ok(&words("queue run mail g --partition 0 --offset 0"));
     assert_eq!(receive(cli, "g", 1, "accept"), ":later\n");

@@ -129,7 +129,6 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             show_moves(&reset, to, out)
         }
         GroupCommand::Delete { group, dry_run: true } => {
-            existing(&admin, &group, LIST_HINT).await?;
             let names = json!({ "group": group, "deleted": false });
             preview::show(&delete_group(&admin, &group).await?, &format!("delete group {group}"), names, out)
         }

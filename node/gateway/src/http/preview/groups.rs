@@ -4,7 +4,10 @@ use super::usage::{Log, Offsets, WITHIN, visible};
 use super::{Preview, plural, records};
 use futures::future::BoxFuture;
 use serde::Serialize;
-use strandline_client::{AclResource, Admin, Error, OffsetAndMetadata, OffsetSpec, TopicPartition};
+use strandline_client::queue::QueueDescription;
+use strandline_client::{
+    AclResource, Admin, Error, ErrorCode, OffsetAndMetadata, OffsetSpec, TopicPartition,
+};
 use tokio::time::timeout;
 use utoipa::ToSchema;
 
@@ -156,10 +159,16 @@ pub fn move_group<'a>(
     })
 }
 
-/// Previews the deletion of a group. Fails if it does not exist.
+/// Previews the deletion of a group, which may be a share group, as in Kafka. Fails if it does not exist.
 pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Result<Preview, Error>> {
     Box::pin(async move {
-        let members = admin.describe_group(group).await?.members.len();
+        let members = match admin.describe_group(group).await {
+            Err(error) if error.code() == Some(ErrorCode::GroupNotFound) => {
+                let Ok(queue) = admin.describe_queue(group).await else { return Err(error) };
+                return Ok(delete_queue(admin, queue).await);
+            }
+            described => described?.members.len(),
+        };
         let committed = admin.group_offsets(group).await?;
         let count = async {
             let all: Vec<TopicPartition> = committed.keys().cloned().collect();
@@ -189,6 +198,24 @@ pub fn delete_group<'a>(admin: &'a Admin, group: &'a str) -> BoxFuture<'a, Resul
             ..Preview::harmless()
         })
     })
+}
+
+async fn delete_queue(admin: &Admin, queue: QueueDescription) -> Preview {
+    let seen =
+        visible(admin, AclResource::Topic, queue.partitions, |it| it.partition.topic.to_string()).await;
+    let unfinished: Option<i64> =
+        seen.and_then(|seen| seen.into_iter().map(|it| it.status.map(|status| status.lag as i64)).sum());
+    let loss = format!(
+        "The group is a queue. Deletes its progress, with {} unfinished. Its settings stay, and a worker that \
+         joins later follows share.auto.offset.reset.",
+        records(unfinished)
+    );
+    Preview {
+        records: unfinished,
+        losses: vec![loss],
+        notes: Vec::from_iter(busy(queue.members.len())),
+        ..Preview::harmless()
+    }
 }
 
 #[cfg(test)]
