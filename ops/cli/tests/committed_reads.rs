@@ -198,6 +198,13 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     let passed = cli.json(&["group", "reset", "g", "--topic", "t", "--to", "+1"]);
     assert_eq!(passed["partitions"][0]["offset"], 7);
     assert_eq!(passed["skipped"], 1);
+    for (to, offset, figure, records) in
+        [("-2", 1, "read_again", 2), ("-5", 0, "read_again", 1), ("+3", 7, "skipped", 3)]
+    {
+        let moved = cli.json(&["group", "reset", "g", "--topic", "t", "--to", to]);
+        assert_eq!(moved["partitions"][0]["offset"], offset, "{to}");
+        assert_eq!(moved[figure], records, "{to}");
+    }
 
     let held = hold(&client).await;
     assert!(abandoned(10).await);

@@ -5,9 +5,21 @@ use super::usage::{Log, Offsets, WITHIN};
 use crate::OperationCause::{Invalid, Refused};
 use crate::OperationError;
 use futures::future::BoxFuture;
-use std::time::Duration;
+use std::ops::Range;
 use strandline_client::{Client, OffsetSpec, ReadOptions, TopicPartition};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
+
+/// A longer move counts offsets, because it would have to read too many records.
+const COUNTED_RECORDS_MAX: u64 = 10_000;
+/// Most offsets in one step of the search for earlier records.
+const STEP_OFFSETS_MAX: i64 = 1 << 20;
+
+/// A move in one partition.
+struct Shift {
+    target: i64,
+    /// Number of records between the old offset and `target`.
+    records: i64,
+}
 
 /// Previews a move by `records` in these partitions, within their logs.
 ///
@@ -26,9 +38,10 @@ pub fn shift_group<'a>(
         let has_none = !partitions.iter().any(|tp| committed.contains_key(tp));
         let (log, _) = Log::around(&admin, partitions, OffsetSpec::Earliest).await?;
         let mut targets = Offsets::new();
-        let mut skipped = Vec::new();
+        let mut counts = Vec::new();
         let mut notes = Vec::new();
         let mut skipping = None;
+        let deadline = Instant::now() + WITHIN;
         for (tp, &start) in &log.starts {
             let end = log.ends[tp].max(start);
             let Some(at) = committed.get(tp) else {
@@ -39,17 +52,22 @@ pub fn shift_group<'a>(
                 }
                 continue;
             };
-            let mut from = at.position.offset.clamp(start, end);
-            if records > 0 && from < end {
-                from = first_record(client, tp, from).await.unwrap_or(from);
-            }
-            if from != at.position.offset {
+            let from = at.position.offset.clamp(start, end);
+            let shift =
+                match timeout_at(deadline, shift_by_records(client, tp, start..end, from, records)).await {
+                    Ok(Some(shift)) => shift,
+                    Ok(None) | Err(_) => {
+                        notes.push(format!("The records of {tp} were not read, so the move counts offsets."));
+                        let target = from.saturating_add(records).clamp(start, end);
+                        Shift { target, records: (target - from).abs() }
+                    }
+                };
+            if (shift.target - from).abs() > shift.records {
                 notes.push(format!(
-                    "{tp} has no record at the committed offset, so the move counts from offset {from}."
+                    "In {tp}, the move also passes markers of transactions, aborted records or gaps."
                 ));
             }
-            let target = from.saturating_add(records).clamp(start, end);
-            if target > from
+            if shift.target > from
                 && !named
                 && let Some(other) = skipping.replace(tp)
             {
@@ -59,24 +77,85 @@ pub fn shift_group<'a>(
                 let hint = "name each partition that should move, with --partition or in `partitions`";
                 return Err(OperationError::new(Invalid, message).hint(hint));
             }
-            targets.insert(tp.clone(), target);
-            skipped.push((target - from).max(0));
+            targets.insert(tp.clone(), shift.target);
+            counts.push(shift.records);
         }
         let mut reset = move_group(&admin, group, &targets).await?;
-        // The offsets before the first record are no loss.
-        reset.skipped = skipped.iter().sum();
-        for (partition, skipped) in reset.partitions.iter_mut().zip(skipped) {
-            partition.skipped = skipped;
+        // Offsets without a record are neither skipped nor read again.
+        for (partition, count) in reset.partitions.iter_mut().zip(counts) {
+            partition.skipped = partition.skipped.min(count);
+            partition.read_again = partition.read_again.min(count);
         }
+        reset.skipped = reset.partitions.iter().map(|partition| partition.skipped).sum();
+        reset.read_again = reset.partitions.iter().map(|partition| partition.read_again).sum();
         reset.notes.extend(notes);
         Ok(reset)
     })
 }
 
-/// Returns the offset of the record that a consumer at `from` gets next, past markers of transactions, aborted
-/// records and gaps. Returns `None` if it cannot be read, which may be the very reason for the move.
-async fn first_record(client: &Client, tp: &TopicPartition, from: i64) -> Option<i64> {
-    let one = ReadOptions { max_records: 1, max_bytes: 64 << 10, max_wait: Duration::ZERO };
-    let page = timeout(WITHIN, client.read(tp, OffsetSpec::Offset(from), one)).await.ok()?.ok()?;
-    Some(page.records.first().map_or(page.next_offset, |record| record.offset))
+/// Finds the offset that lies `records` committed records after or before `from`, as far as the log has them.
+/// Returns `None` if they are too many or cannot be read, which may be the very reason for the move.
+async fn shift_by_records(
+    client: &Client,
+    tp: &TopicPartition,
+    log: Range<i64>,
+    from: i64,
+    records: i64,
+) -> Option<Shift> {
+    if records.unsigned_abs() > COUNTED_RECORDS_MAX {
+        return None;
+    }
+    let count = records.unsigned_abs() as usize;
+    if records > 0 {
+        let offsets = first_records(client, tp, from..log.end, count).await?;
+        Some(Shift { target: offsets.last().map_or(from, |last| last + 1), records: offsets.len() as i64 })
+    } else {
+        let offsets = last_records(client, tp, log.start..from, count).await?;
+        Some(Shift { target: offsets.last().copied().unwrap_or(from), records: offsets.len() as i64 })
+    }
+}
+
+/// Returns the offsets of the first `count` records in a range.
+async fn first_records(
+    client: &Client,
+    tp: &TopicPartition,
+    range: Range<i64>,
+    count: usize,
+) -> Option<Vec<i64>> {
+    let mut offsets = Vec::new();
+    let mut next = range.start;
+    while next < range.end && offsets.len() < count {
+        let mut options = ReadOptions::default();
+        options.max_records = options.max_records.min(count - offsets.len());
+        let page = client.read(tp, OffsetSpec::Offset(next), options).await.ok()?;
+        if page.next_offset <= next {
+            // The rest waits for an open transaction.
+            break;
+        }
+        offsets
+            .extend(page.records.iter().map(|record| record.offset).filter(|offset| range.contains(offset)));
+        next = page.next_offset;
+    }
+    Some(offsets)
+}
+
+/// Returns the offsets of the last `count` records in a range, the newest first.
+async fn last_records(
+    client: &Client,
+    tp: &TopicPartition,
+    range: Range<i64>,
+    count: usize,
+) -> Option<Vec<i64>> {
+    let mut offsets = Vec::new();
+    let mut end = range.end;
+    let mut step = count as i64;
+    while end > range.start && offsets.len() < count {
+        let start = (end - step).max(range.start);
+        let found = first_records(client, tp, start..end, step as usize).await?;
+        offsets.extend(found.into_iter().rev());
+        end = start;
+        step = (2 * step).min(STEP_OFFSETS_MAX);
+    }
+    offsets.truncate(count);
+    Some(offsets)
 }
