@@ -2,7 +2,7 @@
 
 use super::format::{BatchReader, GroupBackup, Manifest, TopicBackup};
 use super::state::CheckedState;
-use super::{Options, Pass, Progress, Report, adopt, plan, queues, targets, tiered};
+use super::{Options, Pass, Progress, Report, adopt, plan, queues, retention, targets, tiered};
 use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use crate::ingest::IngestHold;
@@ -118,6 +118,9 @@ async fn run(
     let missing = targets::missing(&manifest.topics, &targets);
     validate_topics(admin, &missing).await?;
     if options.dry_run {
+        let of_retention = retention::warn_of_exceeded(client, &manifest.topics, directory, &plan).await?;
+        warn(&of_retention);
+        warnings.extend(of_retention);
         return Ok(Report::new(manifest, warnings));
     }
     progress(Progress::Changing);

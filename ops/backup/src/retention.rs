@@ -87,6 +87,34 @@ pub(crate) async fn raise(
     Ok(warnings)
 }
 
+/// Returns the warnings of a dry run about the saved limits that the records already exceed.
+pub(crate) async fn warn_of_exceeded(
+    client: &Client,
+    topics: &[TopicBackup],
+    directory: &dyn Directory,
+    plan: &Plan<'_>,
+) -> Result<Vec<String>, Failure> {
+    let mut warnings = Vec::new();
+    for topic in topics {
+        let deletes = topic.configs.get("cleanup.policy").is_none_or(|policy| policy.contains("delete"));
+        if !deletes || plan.adopted.contains_key(&topic.name) {
+            continue;
+        }
+        let needs = needs_of_backup(topic, directory, plan, client.now_ms()).await?;
+        for (key, least, _) in needs.by_key() {
+            if let Some(saved) = topic.configs.get(key).or(topic.retention.get(key))
+                && limit(saved) < least
+            {
+                warnings.push(format!(
+                    "topic {} would get a higher {key}, because {saved} could delete restored records",
+                    topic.name
+                ));
+            }
+        }
+    }
+    Ok(warnings)
+}
+
 async fn raise_limits_of(
     admin: &Admin,
     topic: &TopicBackup,

@@ -463,6 +463,7 @@ fn a_restore_beside_healthy_topics_shows_its_plan_and_endangers_none() {
         cli.ok(&["topic", "create", topic, "--partitions", "1"]);
         cli.produce_ok(&[topic], "old\n");
     }
+    cli.ok(&["topic", "alter", "orders", "--config", "retention.bytes=1"]);
     cli.ok(&["group", "reset", "g", "--topic", "audit", "--to", "earliest", "--create"]);
     let directory = tempfile::tempdir().unwrap();
     let parent = directory.path().to_str().unwrap();
@@ -485,6 +486,8 @@ fn a_restore_beside_healthy_topics_shows_its_plan_and_endangers_none() {
     assert!(advice.contains("--topic orders`") && !advice.contains("delete"), "{advice}");
     cli.refuses(&restore(&["--topic", "audit"]), "", 6, &["--as audit.restored"]);
     assert_says(&cli.ok(&restore(&["--topic", "orders", "--dry-run"])), &["missing", "would restore 1 "]);
+    let planned = cli.json(&restore(&["--topic", "orders", "--dry-run"]));
+    assert_says(&planned["warnings"].to_string(), &["a higher retention.bytes"]);
     cli.refuses(&["topic", "describe", "orders"], "", 3, &[]);
 
     cli.refuses(&restore(&["--as", "copy"]), "", 2, &["choose one with --topic"]);
