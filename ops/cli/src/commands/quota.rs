@@ -242,7 +242,7 @@ fn exact_name(name: Option<&QuotaName>) -> Option<&str> {
 }
 
 /// Parses bytes per second: `500000`, `1MB` or `1.5 MiB/s`.
-fn parse_rate(text: &str) -> Result<u64, String> {
+pub fn parse_rate(text: &str) -> Result<u64, String> {
     let size = text.trim().trim_end_matches("/s");
     // `100.000` may mean a hundred thousand.
     if size.contains('.') && size.parse::<f64>().is_ok() {

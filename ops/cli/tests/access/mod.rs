@@ -316,6 +316,16 @@ fn removing_a_user_opens_no_topic_to_everybody() {
     let again = cluster.run_as("admin", ADMIN_PASSWORD, &["user", "remove", "alice"]);
     let said = String::from_utf8_lossy(&[again.stdout, again.stderr].concat()).into_owned();
     assert!(said.contains(says[1]), "{said}");
+
+    // Pruning removes that rule only when another one protects the topic.
+    let file = cluster.directory.path().join("secret.yaml").display().to_string();
+    for (acls, outcome) in [("", "no changes"), ("{user: ann, topic: 'sec*', allow: read}", "delete acl")] {
+        let text = format!("prefixes: [sec]\ntopics: [secret]\nacls: [{acls}]");
+        std::fs::write(&file, text).expect("it is written");
+        let printed = cluster.admin(&["apply", &file, "--prune"]);
+        assert!(printed.contains(outcome), "{printed}");
+        assert!(!cluster.ok_as("bob", "x", &["topic", "list"]).contains("secret"));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

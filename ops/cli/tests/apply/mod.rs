@@ -40,7 +40,12 @@ fn an_export_of_every_kind_of_object_gives_an_empty_cluster_the_same_objects() {
     ];
     assert_says(&yaml, &kinds);
     let toml = source.dir.path().join("export.toml").display().to_string();
+    cli.refuses(&["export", &toml, "--format", "yaml"], "", 2, &["ending"]);
     cli.ok(&["export", &toml]);
+    let json = source.dir.path().join("export.json").display().to_string();
+    cli.ok(&["export", &json]);
+    assert!(std::fs::read_to_string(&json).unwrap().starts_with('{'));
+    cli.ok(&["apply", &json, "--dry-run"]);
     let target = Dev::start_with_env(1, &["--apply", &toml], &[(VARIABLE, PASSWORD)]);
     assert_eq!(target.ok(&["export"]), yaml);
     apply(&target.cli(), &yaml, &["--dry-run"], 0);
@@ -55,15 +60,25 @@ fn a_file_changes_and_deletes_only_what_it_may() {
     cli.produce_ok(&["shop.orders"], "a\nb\n");
     let before = cli.ok(&["export"]);
 
+    let password_file = single.dir.path().join("password");
+    std::fs::write(&password_file, "\u{feff}third-secret").unwrap();
+    let marked_password = format!("users: [{{name: new, password_file: '{}'}}]", password_file.display());
     for (wrong, code, cause) in [
         ("- {name: shop.orders, partitions: 1}", 6, "cannot shrink"),
         ("schemas: [{subject: shop.size, type: avro, text: '\"long\"'}]", 6, "not compatible"),
         ("schemas: [{subject: new, compatibility: none, type: avro, text: '{'}]", 2, "invalid Avro"),
         ("users: [{name: new, password_env: UNSET_PASSWORD}]", 2, "UNSET_PASSWORD"),
         ("acls: [{user: a, topic: 'a*b', allow: read}]", 2, "no topic matches"),
+        ("groups: [{name: g, config: {consumer.session.timeout.ms: 2s}}]", 2, "must be less than"),
+        ("quotas: [{user: a, producer_byte_rate: 10Mb}]", 2, "means bits"),
+        (marked_password.as_str(), 2, "byte order mark"),
     ] {
         assert_says(&apply(cli, &format!("topics:\n- new\n{wrong}"), &[], code), &["input:3: ", cause]);
     }
+    let doubtful = "topics: [{name: new, config: {retention.ms: 7}}]\n\
+                    quotas: [{user: 'User:a', producer_byte_rate: 1MB}]";
+    assert_says(&apply(cli, doubtful, &["--dry-run"], 8), &["7 milliseconds", "without `User:`"]);
+    assert_says(&apply(cli, "prefixes: [dlq.]", &["--prune"], 0), &["queue shop.senders needs it"]);
     // Without its key, the topic would return to the shorter default retention.
     assert_says(&apply(cli, "topics: [new, shop.orders]", &[], 6), &["older than 7 days", "--yes"]);
     assert_says(&apply(cli, "topics: [new]", &["--prune", "--yes"], 2), &["needs `prefixes`"]);

@@ -7,9 +7,10 @@ use super::plan::{Action, Change, Comparison, Plan};
 use super::state::ClusterState;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
-use strandline_client::{AccessRule, AclOperation, ResourceType};
+use strandline_client::{AccessRule, AclOperation, Client, ResourceType};
 use strandline_metadata::access::{self, MAX_ACLS};
 
+const ALLOW_EVERYONE: &str = "allow.everyone.if.no.acl.found";
 const KEYS: [&str; 11] = [
     "user",
     "topic",
@@ -130,19 +131,52 @@ fn check_names(rule: &AccessRule) -> Result<(), strandline_metadata::Rejection> 
 }
 
 /// Plans the removal of the rules that the file lacks. Those that deny go last.
-pub fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) {
-    let &Comparison { file, cluster, pruned, .. } = comparison;
+pub async fn prune(comparison: &Comparison<'_>, own_principal: &str, plan: &mut Plan) -> Result<(), Failure> {
+    let &Comparison { client, file, cluster, pruned } = comparison;
     let mut surplus =
         bundled(cluster.acls.iter().filter(|rule| is_within(rule, pruned) && !file.acls.contains_key(*rule)));
+    if surplus.is_empty() {
+        return Ok(());
+    }
+    let allows_everyone = allows_everyone(client).await?;
+    let mut remaining: Vec<&AccessRule> = file.acls.keys().collect();
+    remaining.extend(cluster.acls.iter().filter(|rule| !is_within(rule, pruned)));
     surplus.sort_by_key(|rules| !rules[0].allow);
     for rules in surplus {
         let name = describe(&rules);
         if rules[0].allow && rules[0].principal == own_principal {
             plan.warnings.push(format!("the ACL `{name}` is not pruned, because this run may need it"));
+        } else if allows_everyone && !remaining.iter().any(|other| covers(other, &rules[0])) {
+            plan.warnings.push(format!(
+                "the ACL `{name}` is not pruned, because its resource would be open to everybody \
+                 ({ALLOW_EVERYONE}); declare another ACL for it, or use `strandline acl remove`"
+            ));
         } else {
             plan.changes.push(Change::new(Action::Delete, "acl", &name, Operation::RemoveAcls(rules)));
         }
     }
+    Ok(())
+}
+
+/// Whether a node opens the resources without ACLs to all users.
+async fn allows_everyone(client: &Client) -> Result<bool, Failure> {
+    let nodes = client.admin().describe_nodes().await?;
+    // A report has only the keys that differ from their defaults.
+    Ok(nodes
+        .into_iter()
+        .filter_map(|node| node.report)
+        .any(|report| report.config.contains_key(ALLOW_EVERYONE)))
+}
+
+/// Whether `wide` protects all names that `narrow` protects.
+fn covers(wide: &AccessRule, narrow: &AccessRule) -> bool {
+    if wide.resource != narrow.resource {
+        return false;
+    }
+    if wide.prefixed {
+        return narrow.name.starts_with(&wide.name);
+    }
+    wide.name == "*" || (!narrow.prefixed && wide.name == narrow.name)
 }
 
 /// Whether all names that a rule protects are within the prefixes. The owner of a resource decides who may use it.

@@ -45,6 +45,8 @@ pub enum Operation {
     },
     RegisterSchema(SchemaContent),
     DeleteSubject,
+    /// Sets rates and removes none, which nodes of earlier releases can do too.
+    SetQuota(Quota),
     ReplaceQuota(Quota),
     AddUser {
         password: String,
@@ -148,6 +150,7 @@ impl Executor<'_> {
             Operation::DeleteSubject => {
                 self.client.schemas().delete(name, None, false).await?;
             }
+            Operation::SetQuota(quota) => admin.set_quota(quota).await?,
             Operation::ReplaceQuota(quota) => admin.replace_quota(quota).await?,
             Operation::AddUser { password } => admin.add_user(name, password).await?,
             Operation::SetPassword { password } => admin.set_password(name, password).await?,

@@ -40,6 +40,13 @@ pub struct ExportArgs {
 }
 
 pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), Failure> {
+    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
+    let of_ending = path.and_then(Format::of_path);
+    let format = args.format.or(of_ending).unwrap_or(Format::Yaml);
+    if of_ending.is_some_and(|other| other != format) {
+        return Err(Failure::usage("--format contradicts the file's ending, by which `apply` reads it"));
+    }
+
     let mut sections = TableBuilder::default();
     sections.texts(
         "prefixes",
@@ -59,9 +66,12 @@ pub async fn run(args: ExportArgs, global: &Global, out: Output) -> Result<(), F
     sections.list("quotas", quotas::export(cluster, selected));
     let document = sections.build();
 
-    let path = args.file.as_deref().filter(|path| *path != Path::new("-"));
-    let format = args.format.or(path.and_then(Format::of_path)).unwrap_or(Format::Yaml);
-    let text = format!("{HEADING}{}", format.write(&document));
+    let text =
+        if args.format.is_none() && path.and_then(Path::extension).is_some_and(|ending| ending == "json") {
+            format!("{:#}\n", json!(document))
+        } else {
+            format!("{HEADING}{}", format.write(&document))
+        };
     match path {
         Some(path) => {
             let written = File::create_new(path).and_then(|mut file| file.write_all(text.as_bytes()));

@@ -18,7 +18,9 @@ use strandline_gateway::queues::{
 use strandline_metadata::Rejection;
 use strandline_metadata::configs::ConfigKind;
 use strandline_metadata::machine::check_group_id;
-use strandline_metadata::share::{DEAD_LETTER_TOPIC, find_group_key, validate_group_configs};
+use strandline_metadata::share::{
+    CONSUMER_PREFIX, ConsumerTimeouts, DEAD_LETTER_TOPIC, find_group_key, validate_group_configs,
+};
 use strandline_node::config::plain_number;
 
 /// A group of the file.
@@ -86,6 +88,22 @@ pub fn needed_topics(file: &Declaration) -> BTreeSet<&String> {
     file.groups.values().flat_map(|group| group.topics.iter().chain(group.dead_letter_topic())).collect()
 }
 
+/// Returns the dead-letter topics of the queues that the file neither declares nor prunes, each with one such queue.
+pub fn foreign_dead_letter_topics<'a>(comparison: &Comparison<'a>) -> BTreeMap<&'a String, &'a String> {
+    let &Comparison { file, cluster, pruned, .. } = comparison;
+    let mut topics = BTreeMap::new();
+    for (group, settings) in &cluster.group_settings {
+        let is_foreign = !pruned.cover(group) && !file.groups.contains_key(group);
+        if is_foreign
+            && cluster.queues.contains_key(group)
+            && let Some(topic) = settings.get(DEAD_LETTER_TOPIC)
+        {
+            topics.insert(topic, group);
+        }
+    }
+    topics
+}
+
 fn own_settings(cluster: &ClusterState, group: &str) -> Settings {
     cluster.group_settings.get(group).cloned().unwrap_or_default()
 }
@@ -126,6 +144,7 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
         if !create && details.is_empty() {
             continue;
         }
+        check_timeouts(&client.admin(), name, group).await?;
         let action = if create { Action::Create } else { Action::Alter };
         let kind = if group.is_queue { "queue" } else { "group" };
         let settings = SettingsChange::between(&current, &group.settings);
@@ -133,6 +152,28 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
         plan.changes.push(change.at(&group.location).with_details(details));
     }
     Ok(())
+}
+
+/// Checks the timeouts of a group's consumers together with the nodes' defaults, as the change itself will.
+async fn check_timeouts(admin: &Admin, name: &str, group: &DeclaredGroup) -> Result<(), Failure> {
+    if !group.settings.keys().any(|key| key.starts_with(CONSUMER_PREFIX)) {
+        return Ok(());
+    }
+    let location = &group.location;
+    let known = admin.group_configs(name).await.map_err(|error| location.locate(error))?;
+    if let Some(key) = group.settings.keys().find(|key| known.iter().all(|config| config.name != **key)) {
+        let message = format!("the node's release lacks the setting {key}; upgrade all nodes first");
+        return Err(location.locate(Failure::new(Exit::Refused, message)));
+    }
+    let mut in_force = group.settings.clone();
+    for config in known.into_iter().filter(|config| config.is_default) {
+        if let Some(value) = config.value {
+            in_force.entry(config.name).or_insert(value);
+        }
+    }
+    // A node does not tell the default of a key that the group still sets.
+    let unlimited = ConsumerTimeouts { session_ms: u32::MAX, heartbeat_ms: 0 };
+    unlimited.check(&settings::shared(&in_force)).map_err(|error| location.mistake(error))
 }
 
 /// Returns the settings that a topic will have; `None` if neither the file nor the cluster has it.

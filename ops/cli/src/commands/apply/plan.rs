@@ -64,7 +64,7 @@ impl Plan {
                 schemas::prune(comparison, registry, &mut plan);
                 users::prune(comparison, &own_principal, &mut plan);
                 quotas::prune(comparison, &mut plan);
-                acls::prune(comparison, &own_principal, &mut plan);
+                acls::prune(comparison, &own_principal, &mut plan).await?;
             }
             Ok(plan)
         })

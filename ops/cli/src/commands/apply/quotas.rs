@@ -6,7 +6,7 @@ use super::execute::Operation;
 use super::plan::{Action, Change, Comparison, Plan};
 use super::settings::{self, Settings};
 use super::state::ClusterState;
-use crate::cli::parse_size;
+use crate::commands::quota::parse_rate;
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use strandline_client::{Quota, QuotaName};
@@ -64,18 +64,6 @@ fn read_name(fields: &Fields, key: &str) -> Result<Option<QuotaName>, Failure> {
     Ok(Some(QuotaName::Named(name.to_owned())))
 }
 
-fn parse_rate(text: &str) -> Result<u64, String> {
-    let size = text.strip_suffix("/s").unwrap_or(text);
-    // `500.000` may mean half a million.
-    if size.contains('.') && size.ends_with(|c: char| c.is_ascii_digit()) {
-        return Err(format!("`{text}` is not a whole number; a fraction needs a unit, as in 1.5MB"));
-    }
-    match parse_size(size)? {
-        0 => Err("a rate is at least 1; leave the key out for no limit".to_owned()),
-        rate => Ok(rate),
-    }
-}
-
 /// Returns the user and the client id that a quota has, with their keys.
 fn names(quota: &Quota) -> impl Iterator<Item = (&'static str, &QuotaName)> {
     let both = [("user", &quota.user), ("client_id", &quota.client_id)];
@@ -100,16 +88,20 @@ pub fn plan(comparison: &Comparison<'_>, plan: &mut Plan) {
     let existing: BTreeMap<String, Settings> =
         comparison.cluster.quotas.iter().map(|quota| (describe(quota), rates(quota))).collect();
     for (name, DeclaredQuota { location, quota }) in &comparison.file.quotas {
-        if names(quota).any(|(_, name)| matches!(name, QuotaName::Named(name) if name.ends_with('*'))) {
-            plan.warnings.push(format!(
-                "{location}: * is not a wildcard in a quota; `default_user` and `default_client_id` stand for all"
-            ));
+        // Kafka's tools accept such names, so an export may have them.
+        if let Err(error) = quota.check_names() {
+            plan.warnings.push(format!("{location}: {error}"));
         }
         let current = existing.get(name).cloned().unwrap_or_default();
         let details = settings::describe(&current, &rates(quota));
         if !details.is_empty() {
             let action = if current.is_empty() { Action::Create } else { Action::Alter };
-            let change = Change::new(action, "quota", name, Operation::ReplaceQuota(quota.clone()));
+            let operation = if current.keys().all(|key| quota.limits.contains_key(key)) {
+                Operation::SetQuota(quota.clone())
+            } else {
+                Operation::ReplaceQuota(quota.clone())
+            };
+            let change = Change::new(action, "quota", name, operation);
             plan.changes.push(change.at(location).with_details(details));
         }
     }

@@ -5,6 +5,7 @@ use super::document::{Fields, Node, Value};
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use strandline_gateway::preview::meaning;
 use strandline_metadata::Rejection;
 
 /// Keys with their values in the form that the cluster stores.
@@ -78,6 +79,7 @@ pub fn describe(current: &Settings, wanted: &Settings) -> Vec<String> {
     let change = SettingsChange::between(current, wanted);
     let mut lines = Vec::new();
     for (key, value) in &change.set {
+        let value = with_unit(key, value);
         lines.push(match current.get(key) {
             Some(before) => format!("{key}: {before} → {value}"),
             None => format!("{key}: {value}"),
@@ -87,4 +89,13 @@ pub fn describe(current: &Settings, wanted: &Settings) -> Vec<String> {
         lines.push(format!("{key}: {} → the default", current[key]));
     }
     lines
+}
+
+/// Adds the meaning of a time or a size, because a plain number may have been meant as days or gigabytes.
+fn with_unit(key: &str, value: &str) -> String {
+    let number = value.parse::<i64>().ok().filter(|number| *number > 0);
+    match number.and_then(|number| meaning(key, number)) {
+        Some(text) => format!("{value} ({text})"),
+        None => value.to_owned(),
+    }
 }

@@ -209,15 +209,24 @@ fn check_minimum(topic: &DeclaredTopic, replication: u32) -> Result<(), Failure>
     }
 }
 
-/// Plans the deletion of the topics that neither the file, its queues nor the ingest pipeline need.
+/// Plans the deletion of the topics that neither the file, a remaining queue nor the ingest pipeline need.
 pub async fn prune(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Failure> {
     let &Comparison { client, file, cluster, pruned } = comparison;
     let admin = &client.admin();
     let of_queues = groups::needed_topics(file);
-    let surplus = cluster.topics.keys().filter(|name| {
-        let is_needed = file.topics.contains_key(*name) || of_queues.contains(name) || is_ingest_topic(name);
-        pruned.cover(name) && !is_needed
-    });
+    let of_other_queues = groups::foreign_dead_letter_topics(comparison);
+    let mut surplus = Vec::new();
+    for name in cluster.topics.keys().filter(|name| pruned.cover(name)) {
+        if file.topics.contains_key(name) || of_queues.contains(&name) || is_ingest_topic(name) {
+            continue;
+        }
+        match of_other_queues.get(&name) {
+            Some(queue) => {
+                plan.warnings.push(format!("topic {name} is not pruned, because queue {queue} needs it"))
+            }
+            None => surplus.push(name),
+        }
+    }
     let previews =
         stream::iter(surplus).map(|name| async move { (name, preview::delete_topic(admin, name).await) });
     let mut previews = previews.buffered(REQUESTS_AT_ONCE);

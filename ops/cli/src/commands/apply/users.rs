@@ -47,7 +47,15 @@ pub fn read(
 fn read_password(fields: &Fields, directory: &Path) -> Result<Password, Failure> {
     fields.refuse_both("password_file", "password_env")?;
     if let Some(node) = fields.get("password_file") {
-        return single_line(&read_named_file(node, directory)?, &node.location);
+        let text = read_named_file(node, directory)?;
+        // Clients send the mark as a part of the password, so they could not log in with the same file.
+        if has_byte_order_mark(&directory.join(node.text()?)) {
+            return Err(node
+                .location
+                .mistake("the password's file begins with a byte order mark")
+                .hint("save it as UTF-8 without that mark, as --password-file needs it"));
+        }
+        return single_line(&text, &node.location);
     }
     let Some(node) = fields.get("password_env") else { return Ok(Password::Unmanaged) };
     let variable = node.text()?;
@@ -63,6 +71,15 @@ fn read_password(fields: &Fields, directory: &Path) -> Result<Password, Failure>
             Err(node.location.mistake(format_args!("{variable} is not text in UTF-8")))
         }
     }
+}
+
+fn has_byte_order_mark(path: &Path) -> bool {
+    // A pipe cannot be read twice.
+    if !path.is_file() {
+        return false;
+    }
+    let bytes = std::fs::read(path).unwrap_or_default();
+    matches!(bytes.as_slice(), [0xef, 0xbb, 0xbf, ..] | [0xff, 0xfe, ..] | [0xfe, 0xff, ..])
 }
 
 fn single_line(text: &str, location: &Location) -> Result<Password, Failure> {
