@@ -19,7 +19,8 @@ use strandline_metadata::Rejection;
 use strandline_metadata::configs::ConfigKind;
 use strandline_metadata::machine::check_group_id;
 use strandline_metadata::share::{
-    CONSUMER_PREFIX, ConsumerTimeouts, DEAD_LETTER_TOPIC, find_group_key, validate_group_configs,
+    CONSUMER_CONFIGS, CONSUMER_PREFIX, ConsumerTimeouts, DEAD_LETTER_TOPIC, find_group_key,
+    validate_group_configs,
 };
 use strandline_node::config::plain_number;
 
@@ -144,7 +145,7 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
         if !create && details.is_empty() {
             continue;
         }
-        check_timeouts(&client.admin(), name, group).await?;
+        check_timeouts(&client.admin(), group).await?;
         let action = if create { Action::Create } else { Action::Alter };
         let kind = if group.is_queue { "queue" } else { "group" };
         let settings = SettingsChange::between(&current, &group.settings);
@@ -155,25 +156,22 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
 }
 
 /// Checks the timeouts of a group's consumers together with the nodes' defaults, as the change itself will.
-async fn check_timeouts(admin: &Admin, name: &str, group: &DeclaredGroup) -> Result<(), Failure> {
+async fn check_timeouts(admin: &Admin, group: &DeclaredGroup) -> Result<(), Failure> {
     if !group.settings.keys().any(|key| key.starts_with(CONSUMER_PREFIX)) {
         return Ok(());
     }
-    let location = &group.location;
-    let known = admin.group_configs(name).await.map_err(|error| location.locate(error))?;
-    if let Some(key) = group.settings.keys().find(|key| known.iter().all(|config| config.name != **key)) {
-        let message = format!("the node's release lacks the setting {key}; upgrade all nodes first");
-        return Err(location.locate(Failure::new(Exit::Refused, message)));
-    }
     let mut in_force = group.settings.clone();
-    for config in known.into_iter().filter(|config| config.is_default) {
-        if let Some(value) = config.value {
-            in_force.entry(config.name).or_insert(value);
+    // For a user who may not describe the cluster, only the file's values are compared.
+    let nodes = admin.describe_nodes().await.unwrap_or_default();
+    if let Some(report) = nodes.into_iter().find_map(|node| node.report) {
+        for key in CONSUMER_CONFIGS {
+            let default =
+                report.config.get(&format!("group.{}", key.name)).map_or(key.default, String::as_str);
+            in_force.entry(key.name.to_owned()).or_insert_with(|| default.to_owned());
         }
     }
-    // A node does not tell the default of a key that the group still sets.
     let unlimited = ConsumerTimeouts { session_ms: u32::MAX, heartbeat_ms: 0 };
-    unlimited.check(&settings::shared(&in_force)).map_err(|error| location.mistake(error))
+    unlimited.check(&settings::shared(&in_force)).map_err(|error| group.location.mistake(error))
 }
 
 /// Returns the settings that a topic will have; `None` if neither the file nor the cluster has it.
