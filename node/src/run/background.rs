@@ -86,8 +86,7 @@ pub async fn watch_consumers(context: Arc<Context>) {
 }
 
 /// Loads the end of each log after a start or a truncation, and creates the directory of a new one. Otherwise the
-/// first append would wait for the disk.
-/// One log is loaded at a time, so that reader threads stay free for clients.
+/// first append would wait for the disk. One log is loaded at a time, so that reader threads stay free for clients.
 pub async fn read_log_ends(context: Arc<Context>, broker: Arc<Broker>) {
     while let Some(unloaded) = context.unless_stopping(broker.schedule().unloaded()).await {
         for partition in unloaded.into_iter().filter_map(|tp| broker.partition(tp)) {

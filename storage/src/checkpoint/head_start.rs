@@ -1,4 +1,4 @@
-//! Writes the dirty files of many logs back in small steps, before a checkpoint syncs them with one call.
+//! Syncs the dirty files of many logs in small steps, before a checkpoint syncs all of them with one call.
 //!
 //! That call would hand thousands of writes to the device at once, and each acknowledgement would wait for them.
 //! Logs are written to during a pass, so shorter passes follow until few files are left. Durability does not depend
@@ -15,12 +15,12 @@ use std::io;
 use std::time::Duration;
 use strandline_record::TopicPartition;
 
-/// Files whose write-back is started between two pauses.
+/// Files that are synced between two pauses.
 const STEP_FILES: usize = 16;
 /// Time after which the checkpoint begins, however many files are left.
 const PATIENCE: Duration = Duration::from_secs(15);
 
-/// Writes files back until at most `few` are dirty, or somebody waits for the checkpoint. An error is fatal.
+/// Syncs files until at most `few` are dirty, or somebody waits for the checkpoint. An error is fatal.
 pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
     let mut pauses = Pauses::for_at_most(shared, PATIENCE);
     let mut written = BTreeMap::new();
@@ -36,8 +36,8 @@ pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
             if !pauses.has_time() {
                 break;
             }
+            sync_files(shared, step)?;
             for (tp, segment) in step {
-                start_write_back(shared, *tp, segment)?;
                 written.insert((*tp, segment.number), segment.bytes);
             }
             pauses.step();
@@ -55,11 +55,16 @@ fn grown_segments(log: &PartitionLog, written: &BTreeMap<FileKey, u64>) -> Vec<(
     grown.map(|segment| (tp, *segment)).collect()
 }
 
-fn start_write_back(shared: &Shared, tp: TopicPartition, segment: &Segment) -> io::Result<()> {
-    // Past the cache, which would close other files for it.
-    match shared.disk.open_without_spares(&segment_path(shared, tp, segment), OpenMode::Read) {
-        Ok(file) => file.start_write_back(0, 0),
-        // The checkpoint's sync covers the file, if it still exists.
-        Err(_) => Ok(()),
+fn sync_files(shared: &Shared, segments: &[(TopicPartition, Segment)]) -> io::Result<()> {
+    let mut files = Vec::new();
+    for (tp, segment) in segments {
+        // Past the cache, which would close other files for it. The checkpoint covers a file that does not open.
+        if let Ok(file) = shared.disk.open_without_spares(&segment_path(shared, *tp, segment), OpenMode::Read)
+        {
+            file.start_write_back(0, 0)?;
+            files.push(file);
+        }
     }
+    // The write-back alone would leave a block of metadata for each file.
+    files.iter().try_for_each(|file| file.sync_data())
 }

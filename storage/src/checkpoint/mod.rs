@@ -153,7 +153,9 @@ fn run_routine(shared: &Arc<Shared>, kind: Kind) -> io::Result<bool> {
 }
 
 fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::Result<bool> {
-    head_start::run(shared, shared.config.sync_files_max.saturating_mul(UNHURRIED_FILES_FACTOR))?;
+    if shared.syncs_at_once {
+        head_start::run(shared, shared.config.sync_files_max.saturating_mul(UNHURRIED_FILES_FACTOR))?;
+    }
     let is_urgent = shared.checkpoint_begins();
     let mut pauses = if is_urgent { Pauses::none(shared) } else { Pauses::begin(shared) };
     let position = shared.journal.begin_checkpoint();
@@ -275,12 +277,6 @@ fn sync(shared: &Shared, unsynced: UnsyncedFiles, pauses: &mut Pauses<'_>) -> io
     let is_synced = !unsynced.all && sync_one_by_one(shared, &unsynced, pauses)?;
     let UnsyncedFiles { files, closed, cold, .. } = unsynced;
     if !is_synced {
-        for (file, written) in &files {
-            if pauses.has_time() {
-                file.start_write_back(written.start, 0)?;
-                pauses.step();
-            }
-        }
         shared.volumes.sync(&*shared.disk)?;
     }
     files.iter().try_for_each(|(file, written)| check_kept(&**file, written.clone()))?;

@@ -2,6 +2,7 @@
 
 use super::{Inner, PartitionLog, StorageFault};
 use crate::cache;
+use crate::checkpoint;
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::dedup::DuplicateRecord;
 use crate::error::AppendError;
@@ -146,14 +147,21 @@ impl PartitionLog {
     /// Creates the directory of a log that has no file yet. Otherwise its first append does, under the log's lock, and
     /// waits while the file system reads its tables to find a place.
     pub fn create_directory(&self) -> io::Result<()> {
-        let _directories = self.shared.directories.lock();
+        let directories = self.shared.directories.lock();
         let inner = self.lock();
         let is_needed = inner.usable().is_ok() && inner.segments.is_empty();
         drop(inner);
         if !is_needed || self.shared.is_full() || !self.shared.has_logs() {
             return Ok(());
         }
-        self.shared.disk.create_dir_all(&log_dir(&self.shared.root, self.tp))
+        let directory = log_dir(&self.shared.root, self.tp);
+        if self.shared.disk.exists(&directory)? {
+            return Ok(());
+        }
+        self.shared.disk.create_dir_all(&directory)?;
+        drop(directories);
+        // Otherwise the next checkpoint would write the directories of a large topic all at once.
+        checkpoint::sync_dir_or_end(&self.shared, &directory)
     }
 
     /// Checks one or more producer batches, including their records, without appending them. Holds no lock
