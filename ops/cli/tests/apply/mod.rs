@@ -49,6 +49,11 @@ fn an_export_of_every_kind_of_object_gives_an_empty_cluster_the_same_objects() {
     let target = Dev::start_with_env(1, &["--apply", &toml], &[(VARIABLE, PASSWORD)]);
     assert_eq!(target.ok(&["export"]), yaml);
     apply(&target.cli(), &yaml, &["--dry-run"], 0);
+
+    // The export of one node names the replicas that it awaits. The topic of a mirror awaits none.
+    target.ok(&["topic", "create", "copy", "--replication", "1"]);
+    let applied = apply(&target.cli(), "topics: [{name: copy, replication: 3}]", &[], 0);
+    assert_says(&applied, &["too few nodes", "no changes"]);
 }
 
 #[test]

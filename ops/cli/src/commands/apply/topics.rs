@@ -82,9 +82,10 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
         ));
     }
 
+    let nodes = nodes_for_more_replicas(comparison, plan).await?;
     let existing = file.topics.iter().filter(|(name, _)| cluster.topics.contains_key(*name));
     let alterations = stream::iter(existing).map(|(name, topic)| async move {
-        let change = alteration(client, name, topic, &cluster.topics[name]).await;
+        let change = alteration(client, name, topic, &cluster.topics[name], nodes).await;
         change.map_err(|failure| topic.location.locate(failure))
     });
     let mut alterations = alterations.buffered(REQUESTS_AT_ONCE);
@@ -92,6 +93,35 @@ pub async fn plan(comparison: &Comparison<'_>, plan: &mut Plan) -> Result<(), Fa
         plan.changes.extend(change?);
     }
     Ok(())
+}
+
+/// Counts the nodes that can hold replicas, and warns of existing topics that ask for more. Returns `None`, without
+/// asking the cluster, if no topic is to get more replicas.
+async fn nodes_for_more_replicas(
+    comparison: &Comparison<'_>,
+    plan: &mut Plan,
+) -> Result<Option<u32>, Failure> {
+    let &Comparison { client, file, cluster, .. } = comparison;
+    let mut growing = Vec::new();
+    for (name, topic) in &file.topics {
+        if cluster.topics.get(name).is_some_and(|current| topic.replication > Some(current.replication)) {
+            growing.push((name, topic.replication));
+        }
+    }
+    if growing.is_empty() {
+        return Ok(None);
+    }
+    let brokers = client.admin().cluster_status().await?.brokers;
+    let nodes = brokers.iter().filter(|broker| !broker.draining).count() as u32;
+    growing.retain(|(_, wanted)| *wanted > Some(nodes));
+    if let Some((first, _)) = growing.first() {
+        plan.warnings.push(format!(
+            "the cluster has too few nodes for the replicas of {}, such as {first}; apply the file again when nodes \
+             have joined",
+            count(growing.len(), "existing topic")
+        ));
+    }
+    Ok(Some(nodes))
 }
 
 impl DeclaredTopic {
@@ -142,10 +172,12 @@ async fn alteration(
     name: &str,
     topic: &DeclaredTopic,
     current: &TopicState,
+    nodes: Option<u32>,
 ) -> Result<Option<Change>, Failure> {
     let admin = client.admin();
+    let possible = topic.replication.zip(nodes).map(|(wanted, nodes)| wanted.min(nodes));
     let alteration = TopicAlteration {
-        more_replicas: topic.replication.filter(|wanted| *wanted > current.replication),
+        more_replicas: possible.filter(|wanted| *wanted > current.replication),
         settings: SettingsChange::between(&current.settings, &topic.settings),
         fewer_replicas: topic.replication.filter(|wanted| *wanted < current.replication),
         partitions: topic.partitions.filter(|wanted| *wanted != current.partitions),
