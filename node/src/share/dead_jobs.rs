@@ -5,44 +5,47 @@
 
 use super::Shares;
 use super::scan::LogScan;
+use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{ControlFlow, Range};
-use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::Image;
 use strandline_metadata::share::{OpenState, ShareProgress};
-use strandline_record::{BrokerId, Isolation, Offset, PartitionId, TopicPartition};
+use strandline_record::{BrokerId, Isolation, LeaderEpoch, Offset, PartitionId, TopicPartition};
 use strandline_wire::letters::{HEADER_PREFIX, redrive_group};
 use strandline_wire::peer::LedDeadJobs;
 use tokio::time::{Instant, timeout_at};
 
-/// Time for all reads of shared dead-letter topics in one request or scrape.
+/// Time for all reads of dead-letter topics in one request or scrape.
 const SCAN_TIME: Duration = Duration::from_millis(500);
+
+/// For each partition of a group's dead-letter topic, offsets that are known to hold only its letters. So a topic
+/// with one writer is read only once.
+#[derive(Debug, Default)]
+pub struct KnownLetters(Mutex<BTreeMap<LetterKey, Range<Offset>>>);
+
+/// A partition, the epoch in which this node leads it, and a group.
+type LetterKey = (TopicPartition, LeaderEpoch, String);
 
 /// Counts dead jobs in the partitions that this node leads.
 pub struct DeadJobCounter<'a> {
     shares: &'a Shares,
     image: &'a Image,
-    /// The number of groups that write to each dead-letter topic.
-    writers: BTreeMap<Arc<str>, usize>,
     deadline: Instant,
 }
 
 impl<'a> DeadJobCounter<'a> {
     pub fn new(shares: &'a Shares, image: &'a Image) -> Self {
-        let mut writers = BTreeMap::<Arc<str>, usize>::new();
-        for group in image.group_configs.keys() {
-            if let Some(topic) = image.share_settings(group).dead_letter_topic {
-                *writers.entry(topic).or_default() += 1;
-            }
-        }
-        DeadJobCounter { shares, image, writers, deadline: Instant::now() + SCAN_TIME }
+        shares.known_letters.0.lock().retain(|(tp, epoch, group), _| {
+            let is_current = image.partition(*tp).is_some_and(|agreed| agreed.leader_epoch == *epoch);
+            is_current && image.share_settings(group).dead_letter_topic.is_some()
+        });
+        DeadJobCounter { shares, image, deadline: Instant::now() + SCAN_TIME }
     }
 
     /// Returns this node's part of a group's figure, or `None` if it does not serve one of its partitions yet.
     pub async fn count(&self, group: &str) -> Option<LedDeadJobs> {
         let topic = self.image.share_settings(group).dead_letter_topic;
-        let is_shared = topic.as_ref().is_some_and(|topic| self.writers[topic] > 1);
         let mut dead = LedDeadJobs::default();
         for tp in letter_partitions(self.image, group) {
             if !self.leads(tp) {
@@ -52,8 +55,10 @@ impl<'a> DeadJobCounter<'a> {
             let scan = LogScan::new(self.shares.broker.context(), &partition, Isolation::Uncommitted).await?;
             let unsent = unsent(self.image.share_progress(&redrive_group(group), tp), scan.visible());
             let mut letters: u64 = unsent.iter().map(length).sum();
-            if is_shared && letters > 0 {
-                match self.count_own_letters(&scan, group, &unsent).await {
+            // Today's settings do not tell which groups have written to the topic.
+            if letters > 0 {
+                let key = (tp, partition.leader_epoch().ok()?, group.to_owned());
+                match self.count_own_letters(&scan, key, &unsent).await {
                     Some(own) => letters = own,
                     None => dead.is_upper_bound = true,
                 }
@@ -85,27 +90,40 @@ impl<'a> DeadJobCounter<'a> {
     async fn count_own_letters(
         &self,
         scan: &LogScan<'_>,
-        group: &str,
+        key: LetterKey,
         unsent: &[Range<Offset>],
     ) -> Option<u64> {
+        let start = unsent.first()?.start;
+        let known = self.shares.known_letters.0.lock().get(&key).cloned();
+        let mut own = known.filter(|own| own.contains(&start)).unwrap_or(start..start);
+        let from = own.end;
+        let mut count: u64 =
+            unsent.iter().map(|offsets| length(&(offsets.start.min(from)..offsets.end.min(from)))).sum();
+        if from >= unsent.last()?.end {
+            return Some(count);
+        }
         if Instant::now() >= self.deadline {
             return None;
         }
+        let (_, _, group) = &key;
         let name = format!("{HEADER_PREFIX}group");
-        let mut count = 0;
-        timeout_at(
+        let scanned = timeout_at(
             self.deadline,
-            scan.visit(unsent.first()?.start, &mut |letter| {
+            scan.visit(from, &mut |letter| {
                 let nearest = unsent.get(unsent.partition_point(|offsets| offsets.end <= letter.offset));
                 let is_unsent = nearest.is_some_and(|offsets| offsets.contains(&letter.offset));
                 let header = letter.headers.iter().find(|header| header.key == name.as_bytes());
                 let is_own = header.is_some_and(|header| header.value.as_deref() == Some(group.as_bytes()));
                 count += u64::from(is_unsent && is_own);
+                if is_own && letter.offset == own.end {
+                    own.end = Offset(letter.offset.0 + 1);
+                }
                 ControlFlow::Continue(())
             }),
         )
-        .await
-        .ok()??;
+        .await;
+        self.shares.known_letters.0.lock().insert(key, own);
+        scanned.ok()??;
         Some(count)
     }
 

@@ -66,6 +66,7 @@ pub struct Shares {
     broker: Arc<Broker>,
     common: Arc<Common>,
     queues: Mutex<Queues>,
+    known_letters: dead_jobs::KnownLetters,
     image_changed: Notify,
     /// Numbers the fetches.
     tickets: AtomicU64,
@@ -138,6 +139,7 @@ impl Shares {
                 is_winding_down: AtomicBool::new(false),
             }),
             queues: Mutex::default(),
+            known_letters: Default::default(),
             image_changed: Notify::new(),
             tickets: AtomicU64::new(0),
             backlogs: Default::default(),
