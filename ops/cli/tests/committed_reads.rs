@@ -192,15 +192,19 @@ async fn commands_end_at_the_stable_end_and_count_lag_to_the_high_watermark() {
     let passed = async { while abandoned(7).await {} };
     tokio::time::timeout(LIMIT, passed).await.expect("the group is not behind");
     crate::common::wait_for("no time lag", || cli.json(&["group", "describe", "g"])["lag_ms"] == 0);
-    // A marker and aborted records lie between offset 2 and the next record, which has offset 6.
+    // After the marker at offset 2, a consumer may be stuck on the aborted `x`. It must not lose `y` and `c`.
     let after_b = [(tp(), OffsetAndMetadata::new(2))].into();
     client.admin().set_group_offsets("g", after_b).await.unwrap();
     let passed = cli.json(&["group", "reset", "g", "--topic", "t", "--to", "+1"]);
-    assert_eq!(passed["partitions"][0]["offset"], 7);
+    assert_eq!(passed["partitions"][0]["offset"], 4);
+    assert_says(&passed["notes"].to_string(), &["read_committed, move it to offset 7"]);
     assert_eq!(passed["skipped"], 1);
-    for (to, offset, figure, records) in
-        [("-2", 1, "read_again", 2), ("-5", 0, "read_again", 1), ("+3", 7, "skipped", 3)]
-    {
+    for (to, offset, figure, records) in [
+        ("+2", 7, "skipped", 2),
+        ("-2", 1, "read_again", 2),
+        ("-5", 0, "read_again", 1),
+        ("+3", 4, "skipped", 3),
+    ] {
         let moved = cli.json(&["group", "reset", "g", "--topic", "t", "--to", to]);
         assert_eq!(moved["partitions"][0]["offset"], offset, "{to}");
         assert_eq!(moved[figure], records, "{to}");

@@ -6,7 +6,7 @@ use crate::OperationCause::{Invalid, Refused};
 use crate::OperationError;
 use futures::future::BoxFuture;
 use std::ops::Range;
-use strandline_client::{Client, OffsetSpec, ReadOptions, TopicPartition};
+use strandline_client::{Client, Isolation, OffsetSpec, ReadOptions, TopicPartition};
 use tokio::time::{Instant, timeout_at};
 
 /// A longer move counts offsets, because it would have to read too many records.
@@ -19,6 +19,8 @@ struct Shift {
     target: i64,
     /// Number of records between the old offset and `target`.
     records: i64,
+    /// The target for consumers that see only committed records, if it lies further on.
+    committed_target: Option<i64>,
 }
 
 /// Previews a move by `records` in these partitions, within their logs.
@@ -59,12 +61,18 @@ pub fn shift_group<'a>(
                     Ok(None) | Err(_) => {
                         notes.push(format!("The records of {tp} were not read, so the move counts offsets."));
                         let target = from.saturating_add(records).clamp(start, end);
-                        Shift { target, records: (target - from).abs() }
+                        Shift { target, records: (target - from).abs(), committed_target: None }
                     }
                 };
             if (shift.target - from).abs() > shift.records {
                 notes.push(format!(
                     "In {tp}, the move also passes markers of transactions, aborted records or gaps."
+                ));
+            }
+            if let Some(further) = shift.committed_target {
+                notes.push(format!(
+                    "In {tp}, the move counts aborted records, which consumers with read_uncommitted get. If the \
+                     group uses read_committed, move it to offset {further} instead."
                 ));
             }
             if shift.target > from
@@ -93,7 +101,7 @@ pub fn shift_group<'a>(
     })
 }
 
-/// Finds the offset that lies `records` committed records after or before `from`, as far as the log has them.
+/// Finds the offset that lies `records` records after or before `from`, as far as the log has them.
 /// Returns `None` if they are too many or cannot be read, which may be the very reason for the move.
 async fn shift_by_records(
     client: &Client,
@@ -107,11 +115,17 @@ async fn shift_by_records(
     }
     let count = records.unsigned_abs() as usize;
     if records > 0 {
-        let offsets = first_records(client, tp, from..log.end, count).await?;
-        Some(Shift { target: offsets.last().map_or(from, |last| last + 1), records: offsets.len() as i64 })
+        // The group's isolation is unknown. With aborted records counted, no consumer loses more than `count`.
+        let uncommitted = client.with_isolation(Isolation::Uncommitted);
+        let offsets = first_records(&uncommitted, tp, from..log.end, count).await?;
+        let target = offsets.last().map_or(from, |last| last + 1);
+        let committed = first_records(client, tp, from..log.end, count).await.unwrap_or_default();
+        let committed_target = committed.last().map(|last| last + 1).filter(|further| *further > target);
+        Some(Shift { target, records: offsets.len() as i64, committed_target })
     } else {
         let offsets = last_records(client, tp, log.start..from, count).await?;
-        Some(Shift { target: offsets.last().copied().unwrap_or(from), records: offsets.len() as i64 })
+        let target = offsets.last().copied().unwrap_or(from);
+        Some(Shift { target, records: offsets.len() as i64, committed_target: None })
     }
 }
 
