@@ -9,6 +9,7 @@ use crate::metadata::{Broker, TopicDescription};
 use crate::read::{Page, ReadOptions};
 use crate::types::{OffsetSpec, TopicPartition};
 use futures::StreamExt;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_wire::shell;
 
@@ -93,8 +94,7 @@ pub(super) async fn gather(
             if is_read && lag > 0 {
                 is_read = reads_left > 0 && {
                     reads_left -= 1;
-                    let page = read_one(admin, &partition, next).await;
-                    page.is_some_and(|page| page.records.is_empty() && page.next_offset >= log.end)
+                    has_no_record(admin, &partition, next, log.end).await
                 };
             }
             if lag > most && committed.commit_time_ms >= 0 && now_ms - committed.commit_time_ms > STUCK_MS {
@@ -121,6 +121,18 @@ pub(super) async fn gather(
         waiting.record_ms = page.and_then(|page| Some(page.records.first()?.timestamp_ms));
     }
     Ok(behind)
+}
+
+/// Whether only markers and aborted records lie between `next` and the `end` of the log.
+async fn has_no_record(admin: &Admin, partition: &TopicPartition, next: i64, end: i64) -> bool {
+    // A time lag proves a record without a fetch, which would count as a consumer's traffic.
+    let next_offsets = BTreeMap::from([(partition.clone(), next)]);
+    let backlogs = Box::pin(admin.backlogs(&next_offsets, READ_TIMEOUT)).await;
+    if backlogs.get(partition).is_none_or(|backlog| backlog.lag_ms > Some(0)) {
+        return false;
+    }
+    let page = read_one(admin, partition, next).await;
+    page.is_some_and(|page| page.records.is_empty() && page.next_offset >= end)
 }
 
 /// Reads the next record at or after an offset; `None` if that fails or takes too long.
@@ -167,11 +179,12 @@ pub(super) fn examine(groups: &[GroupFacts], now_ms: i64) -> Vec<Finding> {
     for group in groups.iter().filter(|group| group.missed > 0) {
         let records = count(group.missed as usize, "record");
         let what = format!(
-            "retention or a purge has deleted {records} that group {} had not read",
+            "group {} may have missed up to {records}: retention or a purge has passed its committed offsets",
             shell::word(&group.name)
         );
         let cure = format!(
-            "`strandline group describe {}` shows the partitions. Lengthen the retention, or add consumers",
+            "`strandline group describe {}` shows the partitions. If producers use transactions, one offset in a \
+             partition is usually just a marker. Otherwise lengthen the retention, or add consumers",
             shell::operand(&group.name)
         );
         add(&mut findings, &GROUP_MISSED, Vec::new(), what, cure);

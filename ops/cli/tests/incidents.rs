@@ -34,6 +34,7 @@ fn each_question_has_one_answer_in_all_views() {
     a_group_is_behind_passes_a_record_and_misses_others(&dev);
     dead_jobs_count_until_they_are_sent_again(&dev);
     all_commands_take_the_same_names(&dev);
+    letters_of_other_groups_and_topics_stay_apart(&dev);
     the_largest_topic_comes_first(&dev);
 }
 
@@ -81,7 +82,13 @@ fn a_group_is_behind_passes_a_record_and_misses_others(dev: &Dev) {
 
     cli.ok(&words("topic purge shop --partition 0 --before 4"));
     wait_for_backlog(dev, 2, 5, 3);
-    wait_for("the finding", || findings(dev).contains("3 records that group billing had not read"));
+    wait_for("the finding", || findings(dev).contains("group billing may have missed up to 3 records"));
+    assert_says(&cli.ok(&words("group list --lag")), &["up to 3"]);
+    let fetched = || sum(dev, r#"strandline_topic_fetched_bytes_total{topic="shop"}"#);
+    wait_for("a diagnosis that counts as no consumer", || {
+        let before = fetched();
+        findings(dev).contains("billing has no members") && fetched() == before
+    });
     cli.ok(&words("group reset billing --topic shop --to latest"));
     wait_for_backlog(dev, 0, 0, 0);
 }
@@ -128,7 +135,8 @@ fn dead_jobs_count_until_they_are_sent_again(dev: &Dev) {
     wait_for_dead_jobs(dev, "sharing", 1);
     assert!(!cli.ok(&words("queue list")).contains("redrive"));
     assert_says(&cli.ok(&words("queue list --json")), &["senders.redrive"]);
-    assert_eq!(http::get(&dev.http(1), "/v1/queues").expect(200)["total"], 3);
+    assert_eq!(http::get(&dev.http(1), "/v1/queues").expect(200)["total"], 4);
+    assert_eq!(http::get(&dev.http(1), "/v1/queues?redrives=false").expect(200)["total"], 3);
 }
 
 fn all_commands_take_the_same_names(dev: &Dev) {
@@ -151,6 +159,17 @@ fn all_commands_take_the_same_names(dev: &Dev) {
     ] {
         cli.refuses(&words(line), "", code, &[says]);
     }
+}
+
+fn letters_of_other_groups_and_topics_stay_apart(dev: &Dev) {
+    dev.ok(&words("queue delete senders"));
+    wait_for_dead_jobs(dev, "sharing", 1);
+    dev.ok(&words("queue create sharing --topic shop"));
+    wait_for("a redrive of the other topic", || {
+        let response = http::post(&dev.http(1), "/v1/queues/shop/sharing/redrive", "").expect(200);
+        assert_eq!(response["notSent"], json!([]));
+        response["ofOtherTopics"] == 1
+    });
 }
 
 fn the_largest_topic_comes_first(dev: &Dev) {

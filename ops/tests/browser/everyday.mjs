@@ -85,7 +85,7 @@ test("a group shows its lag in records and in time, skips one record, and misses
   await confirm("Skip record");
   await stat("Lag", 9);
   await call("DELETE", `${http}/v1/topics/shop/records`);
-  await stat("Missed", 9);
+  await stat("Missed", "up to 9");
   await stat("Lag", 0);
   await pictures(page, shots, "group-missed");
   await go("");

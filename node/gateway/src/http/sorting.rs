@@ -38,8 +38,8 @@ impl TopicSort {
             TopicSort::Records => a.records.cmp(&b.records),
             TopicSort::Bytes => a.bytes.cmp(&b.bytes),
             TopicSort::DiskBytes => a.disk_bytes.cmp(&b.disk_bytes),
-            TopicSort::BytesIn => a.bytes_in.total_cmp(&b.bytes_in),
-            TopicSort::BytesOut => a.bytes_out.total_cmp(&b.bytes_out),
+            TopicSort::BytesIn => a.bytes_in.unwrap_or(0.0).total_cmp(&b.bytes_in.unwrap_or(0.0)),
+            TopicSort::BytesOut => a.bytes_out.unwrap_or(0.0).total_cmp(&b.bytes_out.unwrap_or(0.0)),
         }
     }
 }

@@ -1,11 +1,14 @@
 //! Readers of the cluster, their progress and their lag. Pure.
 
 use super::documents::{GroupProgress, GroupSummary, rounded};
-use super::rate::CommitRate;
+use super::rate::{CommitRate, MAX_INTERVAL};
 use super::series::Series;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::{LogExtent, TopicPartition};
 use tokio::time::Instant;
+
+/// Number of advances in a row that count as resets, if they look like one. More of them come from a consumer.
+const RESETS_IN_A_ROW: u32 = 2;
 
 /// Next offsets by partition.
 pub(super) type Offsets = BTreeMap<TopicPartition, i64>;
@@ -18,6 +21,8 @@ pub(super) struct Commits {
     pub(super) offsets: Offsets,
     /// The time of the newest commit; -1 if unknown.
     pub(super) wall_ms: i64,
+    /// Whether the newest commit names the leader epoch of a record, as most consumers do and a reset does not.
+    pub(super) has_epoch: bool,
 }
 
 /// A reader with its committed offsets.
@@ -28,6 +33,8 @@ pub(super) struct Reader {
     /// Whether its offsets were fetched at least once.
     pub(super) is_fetched: bool,
     rate: CommitRate,
+    /// The time of the last advance that looked like a reset, and the number of such advances in a row.
+    resets: Option<(Instant, u32)>,
     /// The figures at the last tick, when its first offsets arrived, or when the view became complete.
     pub(super) progress: GroupProgress,
     missed: i64,
@@ -44,11 +51,28 @@ impl Reader {
                 processed = processed.saturating_add(u64::try_from(offset - before).unwrap_or(0));
             }
         }
+        if commits.offsets != self.offsets {
+            let may_be_reset = processed > 0 && self.state == "Empty" && !commits.has_epoch;
+            if !may_be_reset {
+                self.resets = None;
+            } else if self.count_reset(now) <= RESETS_IN_A_ROW {
+                // The first commit of a new rate is only its starting point.
+                self.rate = CommitRate::default();
+            }
+        }
         if !commits.offsets.is_empty() {
             self.rate.add(now, commits.wall_ms, processed);
         }
         self.offsets = commits.offsets;
         self.is_fetched = true;
+    }
+
+    /// Notes an advance that looks like a reset, and returns the number of those in a row.
+    fn count_reset(&mut self, now: Instant) -> u32 {
+        let recent = self.resets.filter(|(at, _)| now.saturating_duration_since(*at) <= MAX_INTERVAL);
+        let count = recent.map_or(1, |(_, count)| count.saturating_add(1));
+        self.resets = Some((now, count));
+        count
     }
 
     /// Computes the rate, the lag and the missed records. Partitions whose log is unknown are left out.

@@ -214,10 +214,12 @@ pub(super) struct Point {
     /// Records processed per second by groups and by this gateway's ingest pipeline.
     #[serde(rename = "out")]
     pub(super) events_out: f64,
-    /// Bytes of record batches that the nodes receive from producers per second.
-    pub(super) bytes_in: f64,
-    /// Bytes of record batches that the nodes send to consumers per second.
-    pub(super) bytes_out: f64,
+    /// Bytes of record batches that the nodes receive from producers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(super) bytes_in: Option<f64>,
+    /// Bytes of record batches that the nodes send to consumers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(super) bytes_out: Option<f64>,
     /// Figures of this gateway, per second: requests, errors (5xx), refusals (429), records written and read.
     pub(super) requests: f64,
     pub(super) errors: f64,
@@ -268,7 +270,7 @@ pub(crate) struct GroupSummary {
     pub(crate) state: String,
     /// Number of records after the committed offsets that still exist, in all its partitions.
     pub(crate) lag: i64,
-    /// Number of records after the committed offsets that have been deleted.
+    /// Upper bound of the deleted records after the committed offsets. It includes markers of transactions.
     pub(crate) missed: i64,
     /// Number of partitions with a committed offset.
     pub(crate) partitions: usize,
@@ -300,10 +302,12 @@ pub(crate) struct TopicSummary {
     pub(crate) disk_bytes: Option<u64>,
     /// Records written per second, over the last five seconds.
     pub(crate) rate: f64,
-    /// Bytes received from producers per second.
-    pub(crate) bytes_in: f64,
-    /// Bytes sent to consumers per second.
-    pub(crate) bytes_out: f64,
+    /// Bytes received from producers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(crate) bytes_in: Option<f64>,
+    /// Bytes sent to consumers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(crate) bytes_out: Option<f64>,
     /// Sum of the queues of its partitions; missing if the topic has no reader.
     #[schema(required = true)]
     pub(crate) depth: Option<i64>,
@@ -315,10 +319,12 @@ pub(crate) struct TopicSummary {
 pub(crate) struct TopicRates {
     /// Records written per second.
     pub(crate) rate: f64,
-    /// Bytes received from producers per second.
-    pub(crate) bytes_in: f64,
-    /// Bytes sent to consumers per second.
-    pub(crate) bytes_out: f64,
+    /// Bytes received from producers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(crate) bytes_in: Option<f64>,
+    /// Bytes sent to consumers per second; null if no node reports them.
+    #[schema(required = true)]
+    pub(crate) bytes_out: Option<f64>,
 }
 
 /// One point of a topic's charts.

@@ -237,7 +237,7 @@ impl Live {
             if run.received.ends && run.received.groups && !run.received.all {
                 if let Some((name, next)) = &reader {
                     let offsets = run.cluster.traffic.by_topic_name(next);
-                    let commits = Commits { offsets, wall_ms: self.client.now_ms() };
+                    let commits = Commits { offsets, wall_ms: self.client.now_ms(), has_epoch: false };
                     run.cluster.traffic.update_offsets(Instant::now(), name, commits);
                 }
                 run.cluster.traffic.measure_readers(Instant::now());

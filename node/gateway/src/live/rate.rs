@@ -9,7 +9,7 @@ const WINDOW: Duration = Duration::from_secs(5);
 /// The default of Kafka's `auto.commit.interval.ms`.
 const USUAL_COMMIT_INTERVAL: Duration = Duration::from_secs(5);
 /// A longer time between two readings or commits is a pause, and says nothing about the next one.
-const MAX_INTERVAL: Duration = Duration::from_secs(150);
+pub(super) const MAX_INTERVAL: Duration = Duration::from_secs(150);
 /// Steps that are this much shorter than a window still fill it, because timers are not exact.
 const JITTER: Duration = Duration::from_millis(500);
 /// Number of steps that are kept. There is at most about one a second.

@@ -86,10 +86,13 @@ pub(super) async fn read_offsets(live: &Live, groups: Vec<String>) {
 async fn read_group(live: &Live, group: String, deadline: Instant) {
     let admin = live.client.admin();
     let Ok(Ok(committed)) = timeout_at(deadline, admin.group_offsets(&group)).await else { return };
-    let wall_ms = committed.values().map(|commit| commit.commit_time_ms).max().unwrap_or(-1);
+    let newest = committed.values().max_by_key(|commit| commit.commit_time_ms);
+    let wall_ms = newest.map_or(-1, |commit| commit.commit_time_ms);
+    let has_epoch = newest.is_some_and(|commit| commit.position.leader_epoch.is_some());
     let offsets =
         committed.into_iter().map(|(partition, commit)| (partition, commit.position.offset)).collect();
-    live.with_traffic(|traffic| traffic.update_offsets(Instant::now(), &group, Commits { offsets, wall_ms }));
+    let commits = Commits { offsets, wall_ms, has_epoch };
+    live.with_traffic(|traffic| traffic.update_offsets(Instant::now(), &group, commits));
 }
 
 /// Reads the offsets of an extension's reader, which are always current.
@@ -98,7 +101,7 @@ fn read_own_reader(live: &Live) {
     let wall_ms = live.client.now_ms();
     live.with_traffic(|traffic| {
         let offsets = traffic.by_topic_name(&next);
-        traffic.update_offsets(Instant::now(), name, Commits { offsets, wall_ms });
+        traffic.update_offsets(Instant::now(), name, Commits { offsets, wall_ms, has_epoch: false });
     });
 }
 

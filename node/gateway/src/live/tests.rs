@@ -190,7 +190,7 @@ async fn the_first_list_has_the_lag_and_does_not_wait_for_a_tick() {
     let partition = TopicPartition::new("t", 0);
     app.live.with_traffic(|traffic| {
         traffic.update_readers([("g".to_owned(), "Empty".to_owned())].into(), false);
-        let commits = Commits { offsets: [(partition.clone(), 40)].into(), wall_ms: 0 };
+        let commits = Commits { offsets: [(partition.clone(), 40)].into(), wall_ms: 0, has_epoch: false };
         traffic.update_offsets(Instant::now(), "g", commits);
         traffic.update_extents(Instant::now(), [(partition, LogExtent::new(0, 100))].into());
     });

@@ -9,7 +9,7 @@ use super::{RECORDS_AT_ONCE, acknowledge, begin, owned};
 use crate::OperationError;
 use crate::preview::usage::partitions;
 use futures::future::BoxFuture;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_client::letters::{HEADER_PREFIX, letter_checksum, redrive_group};
 use strandline_client::queue::{LockedRecord, Outcome, Receipt, ReceiveOptions};
@@ -45,6 +45,8 @@ pub struct RedriveReport {
     pub of_other_groups: u64,
     /// The letters that stay, with the reasons.
     pub not_sent: BTreeMap<LetterPosition, String>,
+    /// Those of `not_sent` that name a topic outside the plan's targets.
+    pub of_other_topics: BTreeSet<LetterPosition>,
     /// Number of letters that were not tried.
     pub not_reached: u64,
     /// The error that has ended the run.
@@ -83,10 +85,11 @@ pub fn run<'a>(
             sent: BTreeMap::new(),
             foreign: 0,
             not_sent: BTreeMap::new(),
+            of_other_topics: BTreeSet::new(),
             held: BTreeMap::new(),
         };
         let ended = redrive.send_all(must_stop).await;
-        let Redrive { memory, sent, foreign, not_sent, held, .. } = redrive;
+        let Redrive { memory, sent, foreign, not_sent, of_other_topics, held, .. } = redrive;
         let returned =
             acknowledge(client, topic, &memory, held.into_values().collect(), &Outcome::Return).await;
         let not_reached =
@@ -95,6 +98,7 @@ pub fn run<'a>(
             sent,
             of_other_groups: foreign,
             not_sent,
+            of_other_topics,
             not_reached,
             error: ended.and(returned).err(),
         })
@@ -116,6 +120,7 @@ struct Redrive<'a> {
     /// Records of the topic that are no letters of this group.
     foreign: u64,
     not_sent: BTreeMap<LetterPosition, String>,
+    of_other_topics: BTreeSet<LetterPosition>,
     /// Letters that are given back at the end.
     held: BTreeMap<LetterPosition, Receipt>,
 }
@@ -124,6 +129,8 @@ struct Redrive<'a> {
 enum Obstacle {
     /// Other letters may succeed.
     Letter(String),
+    /// Like `Letter`, for a letter whose topic is not among the targets.
+    OtherTopic(String),
     /// The run ends, because each further letter could take as long to fail.
     Cluster(Error),
 }
@@ -179,6 +186,10 @@ impl Redrive<'_> {
                     finished.extend(self.held.remove(&place));
                 }
                 Err(Obstacle::Letter(why)) => drop(self.not_sent.insert(place, why)),
+                Err(Obstacle::OtherTopic(why)) => {
+                    self.not_sent.insert(place, why);
+                    self.of_other_topics.insert(place);
+                }
                 Err(Obstacle::Cluster(error)) => {
                     self.not_sent.insert(place, error.to_string());
                     if ended.is_ok() || error.may_have_happened() {
@@ -197,7 +208,7 @@ impl Redrive<'_> {
         let unfit = || Obstacle::Letter("its headers do not name a record".to_owned());
         let (tp, offset) = source(letter).ok_or_else(unfit)?;
         let unknown = || {
-            Obstacle::Letter(format!(
+            Obstacle::OtherTopic(format!(
                 "it names topic {:?}, which is missing, hidden from this user, or not among the group's topics \
                  that were chosen; `strandline queue redrive TOPIC GROUP` chooses one",
                 tp.topic

@@ -128,8 +128,8 @@ table! {
         "Age of the oldest record that the group has not read in the partitions led by this node; take the \
         maximum over all nodes for the group's time lag");
     GROUP_MISSED = gauge("strandline_group_missed_records", &["group", "topic"],
-        "Deleted records after the group's committed offsets in the partitions led by this node; 0 again once \
-        the group commits later offsets");
+        "Upper bound of the deleted records after the group's committed offsets in the partitions led by this \
+        node, which includes markers of transactions; 0 again once the group commits later offsets");
     GROUP_MEMBERS = gauge("strandline_group_members", &["group"], "Members of a group that this node coordinates");
 
     // Queues.

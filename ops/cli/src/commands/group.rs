@@ -39,7 +39,8 @@ Examples:
     strandline group describe billing --json | jq .total_lag
 
 The lag counts the unread records, and the time lag is the age of the oldest one. Missed records were deleted \
-before the group had read them; they count until it commits a later offset.")]
+before the group had read them; they count until it commits a later offset. Their number is an upper bound, \
+because a deleted offset may have held the marker of a transaction.")]
     Describe {
         /// Name of the group
         group: String,
@@ -162,9 +163,17 @@ async fn list_with_lag(admin: &Admin, timeout: Duration, out: Output) -> Result<
         totals.add_to(&mut document);
         documents.push(document);
         let time_lag = or_dash(totals.lag_ms.map(human_age));
-        rows.push([listed.group, listed.state, or_dash(totals.lag), or_dash(totals.missed), time_lag]);
+        rows.push([listed.group, listed.state, or_dash(totals.lag), missed_text(totals.missed), time_lag]);
     }
     out.show(&documents, || table(["group", "state", "lag", "missed", "time lag"], rows))
+}
+
+/// Shows missed offsets as an upper bound, because the log no longer tells which of them held records.
+fn missed_text(offsets: Option<i64>) -> String {
+    match offsets {
+        Some(offsets) if offsets > 0 => format!("up to {}", grouped(offsets.unsigned_abs())),
+        other => or_dash(other),
+    }
 }
 
 async fn totals_of(admin: &Admin, group: &str, timeout: Duration) -> Result<Totals, Failure> {
@@ -454,7 +463,7 @@ fn page(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progress>)
         ("coordinator", format!("node {}", group.coordinator)),
         ("lag", or_dash(totals.lag.map(|lag| grouped(lag.unsigned_abs())))),
         ("time lag", or_dash(totals.lag_ms.map(human_age))),
-        ("missed", or_dash(totals.missed.map(|missed| grouped(missed.unsigned_abs())))),
+        ("missed", missed_text(totals.missed)),
     ]);
     let members = group.members.iter().map(|m| {
         [
@@ -474,7 +483,7 @@ fn page(group: &GroupDescription, progress: &BTreeMap<TopicPartition, Progress>)
             or_dash(p.lag()),
             p.commit_time_ms.map_or_else(|| "-".to_owned(), time_of_ms),
             or_dash(p.owner.as_ref()),
-            or_dash(p.missed()),
+            missed_text(p.missed()),
             or_dash(p.lag_ms().map(human_age)),
         ]
     });

@@ -21,8 +21,11 @@ const SHOWN = 300;
 const SETTLE_MS = 300;
 const TIME_LAG_RELOAD_MS = 10_000;
 
+/// An upper bound, because a deleted offset may have held the marker of a transaction.
+const missedCount = (offsets: number | null | undefined) => `${offsets ? "up to " : ""}${compact(offsets)}`;
+
 function Missed({ records }: { records: number | null }) {
-  return <span className={records ? "wrong" : ""}>{compact(records)}</span>;
+  return <span className={records ? "wrong" : ""}>{missedCount(records)}</span>;
 }
 
 /// The leaders read a record for this figure, so only the rows in view ask for it.
@@ -105,7 +108,7 @@ function AllGroups({ search }: { search: string }) {
         { title: "State", sort: "state", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
         { title: "Partitions", sort: "partitions", cell: (group) => compact(known(group, group.partitions)), width: "5.5rem", number: true, extra: true },
         { title: "Read rate", sort: "rate", cell: (group) => rate(known(group, group.rate)), width: "5.5rem", number: true, extra: true },
-        { title: "Missed", sort: "missed", cell: (group) => <Missed records={known(group, group.missed)} />, width: "minmax(3rem, 5rem)", number: true, extra: true },
+        { title: "Missed", sort: "missed", cell: (group) => <Missed records={known(group, group.missed)} />, width: "minmax(3rem, 6rem)", number: true, extra: true },
         { title: "Time lag", cell: (group) => <TimeLag group={group} />, width: "minmax(3rem, 5rem)", number: true, extra: true },
         { title: "Lag", sort: "lag", cell: (group) => compact(known(group, group.lag)), width: "5rem", number: true },
       ]}
@@ -146,7 +149,7 @@ function Figures({ name, group, lag, theme, changed }: { name: string; group: Gr
         <Stat label="State" value={group === undefined ? "–" : <Badge tone={groupTone(group.state)}>{group.state}</Badge>} note={group === undefined ? "" : `generation ${group.generation}`} />
         <Stat label="Lag" value={compact(measured?.lag)} note={silent > 0 ? `without ${plural(silent, "partition")}` : "unread records"} />
         <Stat label="Time lag" value={age(measured?.lagMs)} note="oldest unread record" />
-        <Stat label="Missed" value={compact(measured?.missed)} note="deleted while unread" tone={measured?.missed ? "bad" : undefined} />
+        <Stat label="Missed" value={missedCount(measured?.missed)} note="deleted while unread" tone={measured?.missed ? "bad" : undefined} />
         <Stat label="Members" value={group === undefined ? "–" : group.members.length} />
         <Stat label="Assignor" value={group?.protocol || "–"} />
         <Stat label="Coordinator" value={group === undefined ? "–" : `Node ${group.coordinator}`} />

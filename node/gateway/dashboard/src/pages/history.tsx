@@ -10,7 +10,7 @@ import { Panel } from "../ui";
 const RELOAD_MS = 2_000;
 const HEIGHT = 112;
 
-export const BYTES: Series<{ bytesIn: number; bytesOut: number }>[] = [
+export const BYTES: Series<{ bytesIn: number | null; bytesOut: number | null }>[] = [
   { label: "in", color: "blue", value: (p) => p.bytesIn, fill: true },
   { label: "out", color: "green", value: (p) => p.bytesOut },
 ];

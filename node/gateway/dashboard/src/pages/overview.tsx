@@ -52,16 +52,18 @@ function partitionHealth(leaderless: number, underReplicated: number, reasons: s
 
 /// The jobs of the work queues; nothing if there are no queues.
 function QueuedJobs() {
-  const { data, problem } = useLoad<Api.QueueList>("/v1/queues", QUEUES_RELOAD_MS);
+  const { data, problem } = useLoad<Api.QueueList>("/v1/queues?redrives=false", QUEUES_RELOAD_MS);
   if (data === undefined || data.total === 0) return null;
-  if (problem !== undefined) return <Stat label="Queued jobs" value={NONE} note="no report" />;
+  if (problem !== undefined || data.queues.every((queue) => queue.status === null)) return <Stat label="Queued jobs" value={NONE} note="no report" />;
   const { queues } = data;
   const unfinished = queues.reduce((sum, queue) => sum + (queue.status?.lag ?? 0), 0);
   // A group that reads several topics has the same dead jobs in each of its rows.
   const ofGroups = [...new Map(queues.map((queue) => [queue.group, queue.deadJobs])).values()];
   const dead = { count: ofGroups.reduce((sum, one) => sum + (one?.count ?? 0), 0), upperBound: ofGroups.some((one) => one?.upperBound) };
   const isComplete = data.total === queues.length && queues.every((queue) => queue.status !== null && queue.deadJobs !== null);
-  const note = <a href={`${link("queues")}?sort=-dead`} className={dead.count > 0 ? "wrong" : ""}>{deadCount(dead)} dead{isComplete ? "" : "; not all counted"}</a>;
+  const isKnown = ofGroups.some((one) => one !== null);
+  const counted = `${deadCount(dead)} dead${isComplete ? "" : "; not all counted"}`;
+  const note = <a href={`${link("queues")}?sort=-dead`} className={dead.count > 0 ? "wrong" : ""}>{isKnown ? counted : "dead jobs unknown"}</a>;
   return <Stat label="Queued jobs" value={compact(unfinished)} note={note} />;
 }
 

@@ -90,7 +90,8 @@ export function Redrive(props: { path: string; topic: string; letters: string; d
   const submit = async () => {
     const result = await redriveAll(props.path, dead.count, setSent);
     props.done(result);
-    announce(`Sent ${plural(result.sent, "job")} again.`, result.sent > 0 ? "good" : "warn");
+    const others = result.ofOtherTopics > 0 ? ` The group's other topics still have ${plural(result.ofOtherTopics, "dead job")}.` : "";
+    announce(`Sent ${plural(result.sent, "job")} again.${others}`, result.sent > 0 ? "good" : "warn");
   };
   return (
     <>

@@ -45,7 +45,7 @@ const FIGURES: Column<Figures>[] = [
 
 function List() {
   const search = useSettled(useParameters()("search").trim());
-  const { data, problem } = useLoad<Api.QueueList>(`/v1/queues${query({ search })}`, RELOAD_MS);
+  const { data, problem } = useLoad<Api.QueueList>(`/v1/queues${query({ search, redrives: "false" })}`, RELOAD_MS);
   const rows = data?.queues.map((queue) => ({ ...queue, ...queue.status, dead: queue.deadJobs?.count ?? 0, address: link("queues", queue.topic, queue.group) })) ?? [];
   return (
     <Panel title="Queues" aside={<div className="actions"><SearchBox label="Search queues by topic or group" /><CreateQueue /></div>}>

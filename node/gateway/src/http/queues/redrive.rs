@@ -35,6 +35,8 @@ pub(super) struct RedriveResponse {
     sent: u64,
     /// Letters that stay. The next request tries them again.
     not_sent: Vec<UnsentLetter>,
+    /// Letters of the group's other topics. They stay for a redrive of those topics.
+    of_other_topics: usize,
     /// Letters that were not tried, because the time was over or another redrive holds them.
     not_reached: u64,
 }
@@ -92,10 +94,13 @@ pub(super) async fn redrive(
     if let Some(error) = report.error {
         return Err(Problem::from(error).may_have_happened(true).with("sent", sent));
     }
-    let not_sent = report.not_sent.into_iter().map(|((partition, offset), reason)| UnsentLetter {
-        partition,
-        offset,
-        reason,
-    });
-    Ok(Json(RedriveResponse { sent, not_sent: not_sent.collect(), not_reached: report.not_reached }))
+    let others = report.of_other_topics;
+    let failed = report.not_sent.into_iter().filter(|(position, _)| !others.contains(position));
+    let not_sent = failed.map(|((partition, offset), reason)| UnsentLetter { partition, offset, reason });
+    Ok(Json(RedriveResponse {
+        sent,
+        not_sent: not_sent.collect(),
+        of_other_topics: others.len(),
+        not_reached: report.not_reached,
+    }))
 }

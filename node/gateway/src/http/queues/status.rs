@@ -11,7 +11,9 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use strandline_client::queue::{QueueDescription, QueueHold, QueueJob, QueuePartition, QueueStatus};
+use strandline_client::queue::{
+    QueueDescription, QueueHold, QueueJob, QueueListing, QueuePartition, QueueStatus,
+};
 use strandline_client::{AccessQuestion, AclOperation, AclResource};
 use utoipa::{IntoParams, ToSchema};
 
@@ -25,6 +27,8 @@ pub(super) struct ListParams {
     /// Text that the name of the topic or the group must contain.
     #[serde(default)]
     search: String,
+    /// `false` leaves out the groups `GROUP.redrive`, which only remember the redrives of another group.
+    redrives: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -193,10 +197,17 @@ struct SettingOfQueue {
 )]
 pub(super) async fn list(
     State(app): State<AppState>,
-    QueryParams(ListParams { search }): QueryParams<ListParams>,
+    QueryParams(ListParams { search, redrives }): QueryParams<ListParams>,
     _request: ReadRequest,
 ) -> Result<Json<QueueList>, Problem> {
-    find(&app, &|topic, group| topic.contains(&search) || group.contains(&search)).await.map(Json)
+    let admin = app.client().admin();
+    let mut listings = admin.list_queues().await?;
+    if redrives == Some(false) {
+        listings = without_redrives(listings);
+    }
+    find_among(&app, listings, &|topic, group| topic.contains(&search) || group.contains(&search))
+        .await
+        .map(Json)
 }
 
 /// Returns the queues that the caller may see, and whose topic and group are `wanted`.
@@ -205,8 +216,18 @@ pub(crate) async fn find(
     wanted: &(dyn Fn(&str, &str) -> bool + Sync),
 ) -> Result<QueueList, Problem> {
     let admin = app.client().admin();
+    let listings = admin.list_queues().await?;
+    find_among(app, listings, wanted).await
+}
+
+async fn find_among(
+    app: &App,
+    listings: Vec<QueueListing>,
+    wanted: &(dyn Fn(&str, &str) -> bool + Sync),
+) -> Result<QueueList, Problem> {
+    let admin = app.client().admin();
     let mut queues = Vec::new();
-    for listed in without_redrives(admin.list_queues().await?) {
+    for listed in listings {
         let topics = listed.topics.into_iter().filter(|topic| wanted(topic, &listed.group));
         queues.extend(topics.map(|topic| QueueSummary {
             topic,

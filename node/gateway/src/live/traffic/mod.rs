@@ -58,6 +58,8 @@ struct TopicMeter {
     records: Rate,
     bytes_in: Rate,
     bytes_out: Rate,
+    /// Whether a node reports its bytes. Nodes of older releases do not.
+    has_bytes: bool,
     series: Series<TopicRates>,
 }
 
@@ -65,8 +67,8 @@ impl TopicMeter {
     fn rates(&self) -> TopicRates {
         TopicRates {
             rate: rounded(self.records.per_second()),
-            bytes_in: self.bytes_in.per_second().round(),
-            bytes_out: self.bytes_out.per_second().round(),
+            bytes_in: self.has_bytes.then(|| self.bytes_in.per_second().round()),
+            bytes_out: self.has_bytes.then(|| self.bytes_out.per_second().round()),
         }
     }
 }
@@ -112,6 +114,7 @@ impl Traffic {
             let sum = growth.get(&**name).copied().unwrap_or_default();
             meter.bytes_in.add(now, sum.produced);
             meter.bytes_out.add(now, sum.fetched);
+            meter.has_bytes = counts.values().any(|topics| topics.contains_key(&**name));
         }
         self.byte_counts = counts;
     }
@@ -174,8 +177,8 @@ impl Traffic {
             t: wall_ms,
             events_in: total(self.topics.values().map(|topic| topic.records.per_second())),
             events_out: total(self.readers.values().map(|reader| reader.progress.rate)),
-            bytes_in: total(self.topics.values().map(|topic| topic.bytes_in.per_second())).round(),
-            bytes_out: total(self.topics.values().map(|topic| topic.bytes_out.per_second())).round(),
+            bytes_in: self.total_bytes(|rates| rates.bytes_in),
+            bytes_out: self.total_bytes(|rates| rates.bytes_out),
             requests: rate(reading.requests.saturating_sub(before.requests)),
             errors: rate(reading.errors.saturating_sub(before.errors)),
             refused: rate(reading.refused.saturating_sub(before.refused)),
@@ -201,6 +204,12 @@ impl Traffic {
         };
         self.record(tick.point.clone());
         Some(tick)
+    }
+
+    /// The sum of a byte rate over all topics; `None` if there are topics, but no node reports their bytes.
+    fn total_bytes(&self, rate: fn(TopicRates) -> Option<f64>) -> Option<f64> {
+        let is_known = self.topics.is_empty() || self.topics.values().any(|topic| topic.has_bytes);
+        is_known.then(|| total(self.topics.values().filter_map(|topic| rate(topic.rates()))))
     }
 
     fn record(&mut self, point: Point) {

@@ -45,7 +45,11 @@ impl Scene {
 
     fn commit(&mut self, group: &str, offsets: &[(i32, i64)]) {
         let offsets = offsets.iter().map(|&(partition, offset)| (tp(partition), offset)).collect();
-        self.traffic.update_offsets(self.now, group, Commits { offsets, wall_ms: self.wall_ms });
+        self.traffic.update_offsets(
+            self.now,
+            group,
+            Commits { offsets, wall_ms: self.wall_ms, has_epoch: false },
+        );
     }
 
     fn tick(&mut self) -> Tick {
@@ -84,6 +88,25 @@ fn a_tick_contains_rates_backlogs_and_lag() {
 }
 
 #[test]
+fn resets_are_no_reading_but_steady_commits_without_members_are() {
+    let mut scene = Scene::new(&[]);
+    scene.traffic.update_readers([("g".to_owned(), "Empty".to_owned())].into(), false);
+    for (offset, rate) in [(0, 0.0), (50_000, 0.0), (0, 0.0), (50_000, 0.0), (50_500, 0.0), (51_000, 100.0)] {
+        scene.pass(5);
+        scene.commit("g", &[(0, offset)]);
+        assert_eq!(scene.tick().point.events_out, rate, "at {offset}");
+    }
+}
+
+#[test]
+fn the_bytes_of_older_nodes_are_unknown() {
+    let mut scene = Scene::new(&[]);
+    scene.traffic.update_bytes(scene.now, [(1, BTreeMap::new())].into());
+    assert_eq!(scene.tick().point.bytes_in, None);
+    assert_eq!(scene.traffic.rates("t").bytes_out, None);
+}
+
+#[test]
 fn purged_records_are_missed_and_no_backlog() {
     let mut scene = Scene::new(&["g"]);
     scene.commit("g", &[(0, 40)]);
@@ -103,7 +126,7 @@ fn only_new_bytes_count_also_when_a_node_appears_or_restarts() {
         scene.pass(5);
         scene.traffic.update_bytes(scene.now, [(1, node(first)), (2, node(second))].into());
         let point = scene.tick().point;
-        assert_eq!((point.bytes_in, point.bytes_out), (rate, 2.0 * rate));
+        assert_eq!((point.bytes_in, point.bytes_out), (Some(rate), Some(2.0 * rate)));
     }
     assert_eq!(scene.traffic.disk_bytes("t"), Some(14));
 }

@@ -77,7 +77,7 @@ pub async fn run(args: RedriveArgs, client: &Client, timeout: Duration, out: Out
         signal.is_some()
     })
     .await?;
-    let RedriveReport { sent: by_topic, of_other_groups, not_sent, not_reached, error } = report;
+    let RedriveReport { sent: by_topic, of_other_groups, not_sent, not_reached, error, .. } = report;
     let sent: u64 = by_topic.values().sum();
     let listed = not_sent.iter().map(|(at, why)| json!({ "partition": at.0, "offset": at.1, "reason": why }));
     let document = json!({
