@@ -205,22 +205,11 @@ pub(super) async fn list(
     if redrives == Some(false) {
         listings = without_redrives(listings);
     }
-    find_among(&app, listings, &|topic, group| topic.contains(&search) || group.contains(&search))
-        .await
-        .map(Json)
+    find(&app, listings, &|topic, group| topic.contains(&search) || group.contains(&search)).await.map(Json)
 }
 
 /// Returns the queues that the caller may see, and whose topic and group are `wanted`.
-pub(crate) async fn find(
-    app: &App,
-    wanted: &(dyn Fn(&str, &str) -> bool + Sync),
-) -> Result<QueueList, Problem> {
-    let admin = app.client().admin();
-    let listings = admin.list_queues().await?;
-    find_among(app, listings, wanted).await
-}
-
-async fn find_among(
+async fn find(
     app: &App,
     listings: Vec<QueueListing>,
     wanted: &(dyn Fn(&str, &str) -> bool + Sync),
