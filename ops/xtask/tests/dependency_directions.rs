@@ -119,6 +119,7 @@ const SEAMS: &[(&str, &[&str])] = &[
     (
         "std::fs",
         &[
+            "storage/src/disk/pinned.rs",
             "storage/src/disk/real.rs",
             "storage/src/disk/syncfs.rs",
             "raft/src/state_store/sled_store.rs",
