@@ -101,6 +101,8 @@ pub(crate) struct Shared {
     pub dedup: Arc<crate::dedup::KeyBudget>,
     /// Held while idempotency keys of all logs are dropped to make room.
     pub making_room: Mutex<()>,
+    /// Held while `logs/directory.id` is checked and written.
+    pub mending_identity: Mutex<()>,
     /// Held while a checkpoint is taken.
     pub checkpointing: Mutex<Progress>,
     /// Number of threads that take a checkpoint without pauses, or wait for that lock to do so.
@@ -203,6 +205,7 @@ impl Shared {
             disk,
             dedup: crate::dedup::KeyBudget::new(config.dedup_keys_max),
             making_room: Mutex::new(()),
+            mending_identity: Mutex::new(()),
             config,
         })
     }

@@ -89,12 +89,22 @@ fn check_lock(shared: &Shared) {
     }
 }
 
+/// Writes `logs/directory.id` again if it is damaged or gone, while the directory of a log shows that the volume is there.
+pub(crate) fn check_identity_of_logs(shared: &Shared) -> io::Result<()> {
+    // The scrub and a checkpoint must not write the file at the same time.
+    let _turn = shared.mending_identity.lock();
+    let disk = &*shared.disk;
+    volumes::mend(disk, &shared.root.join(LOGS), shared.directory_id, || {
+        volumes::holds_logs(disk, &shared.root)
+    })
+}
+
 fn check_volumes(shared: &Shared) -> io::Result<()> {
     let disk = &*shared.disk;
     let root = &shared.root;
     let directory = shared.directory_id;
     let has_end = || JournalEnd::read(disk, root, directory).is_some();
-    volumes::mend(disk, &root.join(LOGS), directory, || volumes::holds_logs(disk, root))?;
+    check_identity_of_logs(shared)?;
     volumes::mend(disk, &root.join(JOURNAL), directory, || volumes::holds_journal(disk, root, directory))?;
     // The first read may have met a write.
     if !has_end() && !has_end() && shared.has_journal() {

@@ -103,3 +103,34 @@ fn each_file_system_of_a_store_is_synced() {
         assert!(node.store.get(tp(0)).is_none());
     }
 }
+
+#[test]
+fn a_store_starts_again_after_it_has_lost_the_identity_of_its_logs_and_deleted_the_last_one() {
+    let node = Node::open(&SimDisk::new(1));
+    append(&node, 0, 1).unwrap();
+    node.checkpoint();
+    node.disk.erase(Path::new("/data/logs/directory.id")).unwrap();
+    assert!(node.store.delete_log(tp(0)));
+    node.store.close_clean(None).unwrap();
+    assert_eq!(Node::open(&node.kill()).store.logs(), []);
+}
+
+#[test]
+fn a_directory_is_created_ahead_only_for_an_open_log_on_a_mounted_volume() {
+    let node = Node::open(&SimDisk::new(1));
+    let directories =
+        || node.disk.read_dir(Path::new("/data/logs")).unwrap().iter().filter(|it| it.is_dir).count();
+    let log = node.log(0);
+    log.create_directory().unwrap();
+    assert_eq!(directories(), 1);
+
+    assert!(node.store.quarantine_log(tp(0)));
+    node.checkpoint();
+    log.create_directory().unwrap();
+    assert_eq!(directories(), 0);
+    assert!(!node.disk.exists(Path::new("/data/orphaned")).unwrap(), "an empty directory is no orphan");
+
+    unmount(&node.disk, "logs");
+    node.log(1).create_directory().unwrap();
+    assert_eq!(directories(), 0);
+}

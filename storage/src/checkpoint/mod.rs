@@ -37,7 +37,7 @@ use crate::segment::{
     segment_name,
 };
 use crate::shared::{Garbage, Shared};
-use crate::small_files::Fingerprint;
+use crate::small_files::{Fingerprint, check_identity_of_logs};
 use crate::worker::Worker;
 use std::io;
 use std::ops::Range;
@@ -226,6 +226,13 @@ fn run_locked(shared: &Arc<Shared>, kind: Kind, progress: &mut Progress) -> io::
         noted.log.checkpointed(noted.end, noted.journaled, noted.truncations);
     }
     shared.listeners_notified();
+    if !garbage.is_empty() && !shared.has_logs() {
+        // Without that file and without its last log, the volume would count as not mounted at the next start.
+        match check_identity_of_logs(shared) {
+            Err(error) if error.kind() == io::ErrorKind::StorageFull => shared.space.mark_full(),
+            checked => checked?,
+        }
+    }
     for garbage in garbage {
         remove(shared, garbage);
         pauses.step();
