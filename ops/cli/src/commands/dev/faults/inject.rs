@@ -205,6 +205,10 @@ impl Injector {
         if !status.confirmed || !status.brokers.iter().any(|broker| broker.id == id && !broker.fenced) {
             return Err("it is still fenced".to_owned());
         }
+        // It refuses writes until its next ping has a response, even if it is back in the ISR.
+        if is_cut_off(admin, id).await.map_err(|error| error.to_string())? {
+            return Err("it is still cut off".to_owned());
+        }
         // Also if it is in sync: a marked node leaves again as soon as the others are.
         end_slow_mark(admin, id).await.map_err(|error| error.to_string())?;
         let topics = admin.list_topics().await.map_err(|error| error.to_string())?;
@@ -298,6 +302,12 @@ async fn end_slow_mark(admin: &Admin, id: u64) -> Result<(), strandline_client::
         admin.undrain(id).await?;
     }
     Ok(())
+}
+
+async fn is_cut_off(admin: &Admin, id: u64) -> Result<bool, strandline_client::Error> {
+    let nodes = admin.describe_nodes().await?;
+    let report = nodes.iter().find(|node| node.id == id).and_then(|node| node.report.as_ref());
+    Ok(report.is_some_and(|report| report.is_cut_off))
 }
 
 /// Fencing a node and electing the new leaders of its partitions are one step.
