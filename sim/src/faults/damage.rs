@@ -159,10 +159,10 @@ impl FileDamage {
         let is_sign =
             |path: &Path| path.extension().is_some_and(|it| it == "id" || it == "log" || it == "journal");
         volume.filter(|_| self.change == Change::Delete).is_some_and(|volume| {
-            !disk
-                .durable_files()
-                .iter()
-                .any(|(path, _)| path.starts_with(volume) && *path != self.path && is_sign(path))
+            let mut others = disk.durable_files();
+            others.retain(|(path, _)| path.starts_with(volume) && *path != self.path && is_sign(path));
+            // A file that the node has removed stays among the durable ones until its directory is synced.
+            others.iter().all(|(path, _)| disk.peek(path).is_none())
         })
     }
 
