@@ -26,40 +26,58 @@ pub struct UncleanChoice {
 }
 
 impl Controller {
-    /// Moves the leadership of a partition to an in-sync replica; `None`: to the preferred one. The new leader
+    /// Moves the leadership of a partition to an in-sync replica; `None`: to the preferred one. A chosen leader
     /// becomes the preferred one and the partition is pinned, otherwise it would lose the leadership again within seconds.
     pub async fn elect(&self, tp: TopicPartition, to: Option<BrokerId>) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
         let is_chosen = to.is_some();
-        let to = to.unwrap_or(partition.replicas[0]);
+        let to = to.unwrap_or_else(|| preferred_leader(&image, partition));
         if let Some(why) = obstacle(&image, partition, to) {
             let name = name(&image, tp);
             return Err(ServeError::Rejected(Rejection::Invalid(format!(
                 "node {to} cannot lead {name}: {why}"
             ))));
         }
-        let elect = Command::ElectLeader { tp, kind: Election::To(to) };
-        let elected = self.context.metadata.propose(elect, DEADLINE).await?;
         // While replicas move, new ones must stay at the end of the list.
         let moves = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
+        let pins = is_chosen && !moves;
+        // The controller takes the leadership from such a node at once, unless the pin is there already.
+        let pins_first = pins && image.lacking_listener.contains(&to);
+        if pins_first {
+            self.pin_leader(&image, tp, partition, to).await?;
+        }
+        let elect = Command::ElectLeader { tp, kind: Election::To(to) };
+        let elected = self.context.metadata.propose(elect, DEADLINE).await?;
         if let Response::Partition(now) = elected
-            && now.replicas[0] != to
-            && !moves
+            && pins
+            && !pins_first
         {
-            let others = now.replicas.iter().copied().filter(|id| *id != to);
-            let replicas = [to].into_iter().chain(others).collect();
-            let prefer = Command::SetReplicas { tp, partition_epoch: now.partition_epoch, replicas };
+            self.pin_leader(&image, tp, &now, to).await?;
+        }
+        self.wait_for_own_change().await;
+        Ok(())
+    }
+
+    /// Makes `leader` the first replica of a partition, and pins that order.
+    async fn pin_leader(
+        &self,
+        image: &Image,
+        tp: TopicPartition,
+        partition: &Partition,
+        leader: BrokerId,
+    ) -> Result<(), ServeError> {
+        if partition.replicas[0] != leader {
+            let others = partition.replicas.iter().copied().filter(|id| *id != leader);
+            let replicas = [leader].into_iter().chain(others).collect();
+            let prefer = Command::SetReplicas { tp, partition_epoch: partition.partition_epoch, replicas };
             self.context.metadata.propose(prefer, DEADLINE).await?;
         }
         let number = tp.partition.0;
-        if let Some(pin) =
-            operations::pin(&image, tp.topic, number..number + 1).filter(|_| is_chosen && !moves)
-        {
+        if let Some(pin) = operations::pin(image, tp.topic, number..number + 1) {
             self.context.metadata.propose(pin, DEADLINE).await?;
         }
-        self.wait_for_own_change().await;
         Ok(())
     }
 
@@ -178,6 +196,12 @@ fn leaderless(image: &Image, tp: TopicPartition) -> Result<&Arc<Partition>, Serv
     }
 }
 
+/// The first replica that all clients can reach, or else the first of all.
+fn preferred_leader(image: &Image, partition: &Partition) -> BrokerId {
+    let reachable = partition.replicas.iter().copied().find(|id| !image.lacking_listener.contains(id));
+    reachable.unwrap_or(partition.replicas[0])
+}
+
 /// The reason why this broker cannot be made the leader.
 fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String> {
     if !partition.replicas.contains(&to) {
@@ -190,12 +214,7 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
     if let Some(slowness) = image.relief(to) {
         return Some(format!("it is slow: {slowness}. Wait until it has recovered"));
     }
-    if image.lacking_listener.contains(&to) {
-        return Some(
-            "it lacks a listener of the other nodes. `strandline cluster doctor` names it".to_owned(),
-        );
-    }
-    if image.gives_up_leadership(to) {
+    if image.refuses_leadership(to) {
         return Some(format!("it is being drained. Run `strandline cluster drain {to} --undo` first"));
     }
     (!partition.isr.contains(&to)).then(|| "its replica is not in sync yet. Wait until it is".to_owned())

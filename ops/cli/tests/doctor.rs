@@ -107,7 +107,7 @@ fn the_doctor_says_that_a_node_was_refused_with_an_empty_directory_until_it_retu
 }
 
 #[test]
-fn a_node_without_kafka_joins_but_leads_nothing() {
+fn a_node_without_kafka_joins_but_leads_only_on_request() {
     let dev = Dev::start(1);
     let cli = dev.cli();
     let join = format!("127.0.0.1:{}", dev.peer_port());
@@ -121,7 +121,13 @@ fn a_node_without_kafka_joins_but_leads_nothing() {
     cli.ok(&["topic", "create", "double", "--partitions", "4", "--replication", "2"]);
     let status = cli.json(&["cluster", "status", "--wait"]);
     assert_eq!(status["brokers"][1]["leads"], 0, "{status}");
-    cli.refuses(&["topic", "elect-leader", "double:0", "--to", "2"], "", 6, &["lacks a listener"]);
+    assert_says(&cli.ok(&["topic", "elect-leader", "double"]), &["nothing to do"]);
+
+    cli.ok(&["topic", "elect-leader", "double:0", "--to", "2"]);
+    assert_says(&cli.ok(&["topic", "elect-leader", "double:0", "--to", "2"]), &["nothing to do"]);
+    let returned = cli.json(&["topic", "elect-leader", "double"]);
+    assert_eq!(returned["elected"][0]["to"], 1, "{returned}");
+    assert_says(&cli.ok(&["topic", "elect-leader", "double"]), &["nothing to do"]);
 }
 
 #[test]

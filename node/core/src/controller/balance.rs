@@ -22,6 +22,10 @@ impl Controller {
             }
             let Some(partition) = image.partition(tp) else { continue };
             let Some(leader) = partition.leader else { continue };
+            // A leader that a person has chosen stays, even if it lacks a listener.
+            if image.is_pinned(tp) && partition.replicas[0] == leader && !image.refuses_leadership(leader) {
+                continue;
+            }
             // Leadership on a broker that gives it up is moved at once: waiting would not make anything more stable.
             let leader_drains = image.gives_up_leadership(leader);
             let to = match leader_drains {

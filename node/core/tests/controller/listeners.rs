@@ -3,6 +3,7 @@
 use super::{led, to};
 use crate::common::{Cluster, id, ids, tp};
 use strandline_core::controller::placement::place;
+use strandline_metadata::balancing::PlacementRule;
 use strandline_metadata::{
     BrokerEndpoints, BrokerListener, Command, ListenerProtocol, MetadataVersion, Response, snapshot,
 };
@@ -122,4 +123,18 @@ fn a_drain_of_leaders_uses_a_broker_without_the_listener_as_the_last_resort() {
     assert_eq!(led.cluster.partition(0).leader, Some(id(2)));
     assert_eq!(led.cluster.partition(1).leader, Some(id(3)));
     assert_eq!(coordinators(&led.cluster), [1, 2]);
+}
+
+#[test]
+fn a_chosen_leader_without_the_listener_stays_until_it_is_drained() {
+    let mut cluster = listening(MetadataVersion::V14, &[KAFKA, KAFKA, NONE]);
+    cluster.topic(&[&[3, 1, 2]], &[]);
+    cluster.apply(Command::SetPlacementRule { partitions: vec![tp(0)], rule: PlacementRule::Manual });
+    cluster.apply(to(0, 3));
+    let mut led = led(cluster);
+    led.carry_on(30_000);
+    assert_eq!(led.cluster.partition(0).leader, Some(id(3)));
+    led.agree(Command::SetStandby { id: id(3), standby: true });
+    led.carry_on(30_000);
+    assert_eq!(led.cluster.partition(0).leader, Some(id(1)));
 }

@@ -54,8 +54,10 @@ async fn clean(
 ) -> Result<(), Failure> {
     let mut elected = Vec::new();
     let mut refused = Vec::new();
+    let passed_over = if args.to.is_none() { nodes_lacking_listener(admin).await } else { Vec::new() };
     for (partition, now) in partitions {
-        let Some(to) = args.to.or(now.replicas.first().copied()).filter(|to| now.leader != Some(*to)) else {
+        let preferred = now.replicas.iter().copied().min_by_key(|id| passed_over.contains(id));
+        let Some(to) = args.to.or(preferred).filter(|to| now.leader != Some(*to)) else {
             continue;
         };
         let done = match args.dry_run {
@@ -64,7 +66,7 @@ async fn clean(
                 Exit::Refused,
                 format_args!("the replica of {partition} on node {to} is not in sync"),
             )),
-            false => admin.move_leadership(&partition, Some(to)).await.map_err(Failure::from),
+            false => admin.move_leadership(&partition, args.to).await.map_err(Failure::from),
         };
         match done {
             Ok(()) => elected.push((partition, now.leader, to)),
@@ -97,6 +99,12 @@ async fn clean(
         }
     })?;
     if refused.is_empty() { Ok(()) } else { Err(summary_of(refused, is_done)) }
+}
+
+/// The nodes that the cluster does not prefer as leaders, as far as it tells this user.
+async fn nodes_lacking_listener(admin: &Admin) -> Vec<u64> {
+    let nodes = admin.describe_nodes().await.unwrap_or_default();
+    nodes.iter().filter(|node| node.lacks_listener).map(|node| node.id).collect()
 }
 
 /// One failure for several partitions, with the number of the others. An election whose outcome is unknown comes
