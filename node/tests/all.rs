@@ -39,6 +39,7 @@ mod listener_config;
 mod listeners;
 mod metadata_damage;
 mod peer_listener;
+mod placement;
 mod power_loss;
 mod queues;
 mod quiet_partitions;

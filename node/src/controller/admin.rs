@@ -80,6 +80,7 @@ impl Controller {
             let why = format!("a new topic can have 1 to {MAX_NEW_PARTITIONS} partitions, not {partitions}");
             return Err(ServeError::InvalidPartitions(why));
         }
+        let pending = self.pending_topics.begin(&new.name);
         let wanted = match chosen.map(|chosen| chosen[0].len() as i32).or(new.replication) {
             Some(asked) if !(1..=MAX_REPLICAS as i32).contains(&asked) => {
                 return Err(ServeError::InvalidReplication(format!(
@@ -93,8 +94,8 @@ impl Controller {
         let placed = match new.assignments {
             Some(chosen) => Ok(chosen),
             None => {
-                let place = if may_grow { placement::place } else { placement::place_all };
-                place(&image, None, partitions as usize, wanted, self.context.random_u64())
+                let placed = pending.place(&self.context, partitions as usize, wanted);
+                if may_grow { placed } else { placed.and_then(|lists| placement::require_all(lists, wanted)) }
             }
         };
         let replication = placed.as_ref().map_or(wanted, |lists| lists[0].len());

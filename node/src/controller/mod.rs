@@ -6,6 +6,7 @@ pub mod bucket;
 mod leadership;
 pub mod log_ends;
 mod operations;
+mod pending_topics;
 mod replace;
 pub mod settings;
 mod space;
@@ -70,6 +71,7 @@ pub struct Controller {
     handed_over_ms: parking_lot::Mutex<Option<u64>>,
     clocks: parking_lot::Mutex<ClusterClock>,
     latest_fitness: space::LatestFitness,
+    pending_topics: pending_topics::PendingTopics,
 }
 
 impl std::fmt::Debug for Event {
@@ -90,6 +92,7 @@ impl Controller {
             handed_over_ms: parking_lot::Mutex::default(),
             clocks: parking_lot::Mutex::default(),
             latest_fitness: space::LatestFitness::default(),
+            pending_topics: pending_topics::PendingTopics::default(),
         })
     }
 

@@ -30,6 +30,18 @@ pub fn place(
     replication: usize,
     seed: u64,
 ) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
+    place_after(image, &[], topic, partitions, replication, seed)
+}
+
+/// Like [`place`], and also counts `pending`: the replica lists of other topics, which the image does not show yet.
+pub fn place_after(
+    image: &Image,
+    pending: &[&[BrokerId]],
+    topic: Option<TopicId>,
+    partitions: usize,
+    replication: usize,
+    seed: u64,
+) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
     if partitions == 0 || replication == 0 {
         return Err(PlacementError::Empty);
     }
@@ -43,6 +55,10 @@ pub fn place(
     let candidates: Vec<NodeIndex> =
         (0..states.len()).filter(|index| !states[*index].is_leaving && !states[*index].is_cordoned).collect();
     let mut ranking = Ranking::new(image, states, &fitness.space);
+    for replicas in pending {
+        let replicas = ranking.indexes(replicas);
+        ranking.add_to_nodes(0, &replicas);
+    }
     // No topic has the id of all zeros.
     let topic = topic.unwrap_or(TopicId(Default::default()));
     let mut lists = Vec::with_capacity(partitions);
@@ -69,6 +85,14 @@ pub fn place_all(
     seed: u64,
 ) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
     let lists = place(image, topic, partitions, replication, seed)?;
+    require_all(lists, replication)
+}
+
+/// Refuses a result of [`place`] whose lists are shorter than `replication`.
+pub fn require_all(
+    lists: Vec<Vec<BrokerId>>,
+    replication: usize,
+) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
     match lists[0].len() {
         available if available < replication => {
             Err(PlacementError::NotEnoughBrokers { wanted: replication, available })

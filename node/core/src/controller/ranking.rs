@@ -413,7 +413,8 @@ impl<'a> Ranking<'a> {
         }
     }
 
-    fn add_to_nodes(&mut self, bytes: u64, replicas: &[NodeIndex]) {
+    /// Counts a partition in the loads of its nodes, but not in the shares of a topic.
+    pub fn add_to_nodes(&mut self, bytes: u64, replicas: &[NodeIndex]) {
         if let Some(leader) = self.leader(replicas.iter().copied()) {
             self.nodes[leader].load.leads += 1;
         }
