@@ -5,7 +5,7 @@ use crate::common;
 use crate::common::{channel, client, cluster};
 use std::collections::BTreeSet;
 use std::time::Duration;
-use strandline_testbed::block_on;
+use strandline_testbed::{block_on, run_for};
 use strandline_wire::v1::strandline_client::StrandlineClient;
 use strandline_wire::v1::*;
 use tokio::time::Instant;
@@ -31,6 +31,36 @@ fn a_node_that_removes_itself_answers_after_it_has_left_raft() {
         assert!(!status.voters.contains(&4) && !status.learners.contains(&4), "{status:?}");
         assert_eq!(status.brokers.len(), 3, "{status:?}");
     });
+}
+
+#[test]
+fn removed_nodes_leave_no_tasks_behind() {
+    let mut lasting = cluster(1, 20_270_103).remove(0);
+    lasting.start();
+    let mut admin = block_on(client(&lasting, 1));
+    let others = cluster(5, 20_270_104);
+    // A bounded cache has a channel for each address, so all nodes use the same one.
+    let address = others[0].config.listen_peer.clone();
+    let mut tasks = Vec::new();
+    for (id, mut node) in (1..).zip(others).skip(1) {
+        node.config.form_cluster = None;
+        node.config.join = vec![lasting.config.listen_peer.clone()];
+        node.config.listen_peer = address.clone();
+        node.start();
+        block_on(async {
+            client(&lasting, 2).await;
+            assert_eq!(create(&mut admin, &format!("topic-{id}"), 2).await.error, None);
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            let mut steps = admin.remove_node(RemoveNodeRequest { id }).await.unwrap().into_inner();
+            while let Some(step) = steps.message().await.unwrap() {
+                assert_eq!(step.error, None);
+            }
+        });
+        node.stop();
+        run_for(Duration::from_secs(10));
+        tasks.push(lasting.count_tasks());
+    }
+    assert!(tasks[3] < tasks[0] + 3, "each removal has left a task: {tasks:?}");
 }
 
 async fn create(client: &mut Client, name: &str, replication_factor: i32) -> CreateTopicResponse {

@@ -165,6 +165,8 @@ pub async fn watch_leadership(inner: Arc<Inner>, publish: watch::Sender<Leadersh
     let mut delayed_vote = inner.log.delayed_vote();
     loop {
         *inner.peers.own_address.lock() = inner.address(inner.id).unwrap_or_default();
+        let members = metrics.borrow_watched().membership_config.clone();
+        inner.peers.retain_members(|id| members.get_node(&id).is_some());
         let now = leadership_of(&inner.raft, *delayed_vote.borrow_and_update());
         publish.send_if_modified(|known| {
             let changed = *known != now;

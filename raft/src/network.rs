@@ -128,6 +128,11 @@ impl Peers {
         }
     }
 
+    /// Drops the channels to nodes that have left, each of which has a task. Calls under way keep theirs.
+    pub fn retain_members(&self, is_member: impl Fn(u64) -> bool) {
+        self.channels.lock().retain(|(id, _), _| is_member(*id));
+    }
+
     /// Opens a separate connection, to find out whether a process listens.
     pub async fn connect(&self, target: u64, address: String) -> io::Result<BoxedIo> {
         let fallback = self.fallback_addresses.lock().get(&target).cloned();

@@ -112,6 +112,13 @@ impl Node {
         self.running.as_ref().expect("the node runs").0.pace()
     }
 
+    /// Counts the tasks of the node's process.
+    pub fn count_tasks(&self) -> usize {
+        let (process, ..) = self.running.as_ref().expect("the node runs");
+        let count = process.spawn(async { tokio::runtime::Handle::current().metrics().num_alive_tasks() });
+        block_on(count).expect("the process runs")
+    }
+
     pub fn kafka(&self) -> String {
         self.config.listen_kafka.as_ref().expect("every node of a test has one").to_string()
     }

@@ -71,7 +71,7 @@ impl Fetchers {
     }
 
     /// Adds a partition to the fetcher for `leader`, and starts that fetcher if there is none.
-    pub fn attach(&self, leader: BrokerId, partition: Arc<Partition>) -> Arc<Fetcher> {
+    pub fn attach(self: &Arc<Self>, leader: BrokerId, partition: Arc<Partition>) -> Arc<Fetcher> {
         let mut fetchers = self.fetchers.lock();
         let fetcher = fetchers.entry(leader).or_insert_with(|| {
             let fetcher = Arc::new(Fetcher {
@@ -81,7 +81,7 @@ impl Fetchers {
                 round_trip_ms: AtomicU64::new(0),
                 sender: Mutex::default(),
             });
-            let running = crate::env::spawn(fetcher.clone().run(self.context.clone()));
+            let running = crate::env::spawn(fetcher.clone().run(self.clone()));
             let env = self.context.env.clone();
             crate::env::spawn(async move {
                 if running.await.is_err_and(|error| error.is_panic()) {
@@ -92,6 +92,17 @@ impl Fetchers {
         });
         fetcher.attach(partition);
         fetcher.clone()
+    }
+
+    /// Forgets a fetcher if it has no partitions, because its leader may have left for good. Returns whether it did.
+    fn remove_if_idle(&self, fetcher: &Fetcher) -> bool {
+        // Partitions are attached under this lock, so none is given to a fetcher that ends.
+        let mut fetchers = self.fetchers.lock();
+        let is_idle = fetcher.state.lock().partitions.is_empty();
+        if is_idle {
+            fetchers.remove(&fetcher.leader);
+        }
+        is_idle
     }
 
     pub fn stop(&self) {
@@ -202,21 +213,16 @@ impl Fetcher {
         self.state.lock().much_later.insert(tp);
     }
 
-    async fn run(self: Arc<Self>, context: Arc<Context>) {
+    /// Runs until the node stops, or the fetcher has neither a stream nor partitions.
+    async fn run(self: Arc<Self>, fetchers: Arc<Fetchers>) {
+        let context = &fetchers.context;
         let mut pause = RECONNECT;
-        loop {
-            while self.state.lock().partitions.is_empty() {
-                tokio::select! {
-                    biased;
-                    () = context.stopping.cancelled() => return,
-                    () = self.notify.notified() => {}
-                }
-            }
+        while !fetchers.remove_if_idle(&self) {
             let opened = tokio::time::Instant::now();
             let ended = tokio::select! {
                 biased;
                 () = context.stopping.cancelled() => return,
-                ended = self.stream(&context) => ended,
+                ended = self.stream(context) => ended,
             };
             if let Err(error) = ended {
                 tracing::debug!(leader = %self.leader, %error, "replication stream ended");
