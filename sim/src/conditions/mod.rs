@@ -27,6 +27,7 @@ mod operator;
 mod overloaded_disks;
 pub(crate) mod queues;
 mod recovering_connections;
+pub(crate) mod replaced_nodes;
 mod restart_alone;
 mod restored_application;
 pub(crate) mod shell;
@@ -120,6 +121,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, missing_listener::MISSING_LISTENER),
     (2, lost_segments::LOST_SEGMENTS),
     (2, slower_follower::SLOWER_FOLLOWER),
+    (2, replaced_nodes::REPLACED_NODES),
     // These end the first cluster in their checks.
     (2, lost_majority::LOST_MAJORITY),
     (2, restored_application::RESTORED_APPLICATION),

@@ -93,6 +93,7 @@ impl Pair<'_, '_> {
             EVENTS if self.rng.random_bool(0.5) => {
                 let plan = KafkaProducer {
                     stays_after_timeout: false,
+                    renumbers: false,
                     bootstrap: Self::addresses(side, KAFKA_PORT).join(","),
                     topic: name,
                     partitions,

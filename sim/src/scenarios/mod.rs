@@ -114,6 +114,7 @@ static SCENARIOS: &[Scenario] = &[
     groups::LATE_GENERATION,
     groups::REBALANCE_STORM,
     groups::RETRY_DUPLICATE,
+    replicas::REPLACED_NODES,
     groups::REPEATED_KEYS,
     logs::TRUNCATED_RETRY,
     logs::TRUNCATED_KEYS,

@@ -4,6 +4,7 @@ use super::Scenario;
 use super::common::{
     first_partition, get_trio, nodes_except, not_provoked, seconds, short_replica_lag, small_cluster,
 };
+use crate::conditions::replaced_nodes;
 use crate::harness::Harness;
 use crate::run_plan::RunPlan;
 use crate::world::Failure;
@@ -56,6 +57,21 @@ fn replaced_disk(harness: &mut Harness<'_>) -> Result<(), Failure> {
     // The harness waits for three replicas when the run ends.
     Ok(())
 }
+
+pub const REPLACED_NODES: Scenario = Scenario {
+    name: "replaced-nodes",
+    hazard: 32,
+    about: "all three nodes are replaced in turn, under idempotent producers and `consume --exit-at-end`",
+    setup: |plan: &mut RunPlan| {
+        let seed = plan.seed();
+        replaced_nodes::setup(plan, seed);
+        plan.nodes = 3;
+    },
+    script: |harness| {
+        let seed = harness.world.seed().fork("replacements");
+        replaced_nodes::while_consuming(harness, |harness| replaced_nodes::replace_all(harness, seed))
+    },
+};
 
 /// Waits until every partition has three replicas in sync on the other nodes, and checks that nothing was
 /// lost on the way: no partition had fewer than two in sync.

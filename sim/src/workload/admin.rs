@@ -63,6 +63,11 @@ pub enum AdminCommand {
     ReplaceLostNode {
         node: u64,
     },
+    /// The first step of `cluster replace-node --with`. `RemoveNode` is the second.
+    ReplaceNode {
+        node: u64,
+        with: u64,
+    },
     Upgrade,
     /// Changes settings of all nodes.
     AlterNodeSettings {
@@ -210,6 +215,9 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
                 }
             }
             Ok(())
+        }
+        AdminCommand::ReplaceNode { node, with } => {
+            admin.replace_node(node, Some(with), false).await.map(drop).map_err(text)
         }
         AdminCommand::ElectPreferred { tp } => {
             admin.elect_leader(&TopicPartition::new(tp.topic, tp.partition), false).await.map_err(text)

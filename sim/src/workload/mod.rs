@@ -5,6 +5,7 @@ pub mod access;
 pub mod admin;
 pub mod applications;
 pub(crate) mod auditor;
+pub(crate) mod consume;
 pub mod group;
 pub mod http;
 pub mod kafka;

@@ -52,6 +52,8 @@ pub struct KafkaClientMix {
     pub old_versions: bool,
     /// Producers leave a broker that responds only if it sends them away. Every second one uses `acks=1`.
     pub sticky_producers: bool,
+    /// Producers are busy and idempotent, and [renumber](KafkaProducer::renumbers) their batches.
+    renumbering_producers: bool,
     seed: Seed,
 }
 
@@ -73,6 +75,7 @@ pub fn draw(seed: Seed, clients: usize) -> Option<KafkaClientMix> {
         rack: None,
         old_versions: false,
         sticky_producers: false,
+        renumbering_producers: false,
         seed,
     })
 }
@@ -84,6 +87,16 @@ impl KafkaClientMix {
             producers: 0,
             members: 0,
             rack: Some(node),
+            ..KafkaClientMix::with_invalid_producers(0, seed)
+        }
+    }
+
+    /// A single producer, which [renumbers](KafkaProducer::renumbers) its batches.
+    pub fn renumbering_producer(seed: Seed) -> KafkaClientMix {
+        KafkaClientMix {
+            readers: 0,
+            members: 0,
+            renumbering_producers: true,
             ..KafkaClientMix::with_invalid_producers(0, seed)
         }
     }
@@ -100,6 +113,7 @@ impl KafkaClientMix {
             rack: None,
             old_versions: false,
             sticky_producers: false,
+            renumbering_producers: false,
             seed,
         }
     }
@@ -121,6 +135,12 @@ impl KafkaClientMix {
         for number in 0..self.producers {
             let mut plan = producer(&mut rng, number, bootstrap, &keep_all);
             plan.pause = pace.pause(plan.pause);
+            if self.renumbering_producers {
+                plan.renumbers = true;
+                plan.acks = Acks::All;
+                plan.idempotent = true;
+                plan.pause = Duration::from_millis(30);
+            }
             if self.sticky_producers {
                 plan.stays_after_timeout = true;
                 plan.acks = [Acks::All, Acks::Leader][number % 2];
@@ -202,6 +222,7 @@ fn producer(rng: &mut StdRng, number: usize, bootstrap: &str, topics: &[TopicPla
         value_bytes: rng.random_range(20..400),
         version: rng.random_range(9..=13),
         stays_after_timeout: false,
+        renumbers: false,
     }
 }
 

@@ -41,6 +41,8 @@ const DELIVERY: Duration = Duration::from_secs(20);
 const TIMEOUT: Duration = Duration::from_secs(4);
 const DEADLINE: Duration = Duration::from_secs(6);
 const RETRY: Duration = Duration::from_millis(100);
+/// Pause between the batches of a producer that renumbers, so that a broker's role can change within a window.
+const SPACING: Duration = Duration::from_millis(40);
 
 /// Behaviour of one producer.
 #[derive(Clone, Debug)]
@@ -59,6 +61,9 @@ pub struct KafkaProducer {
     pub version: i16,
     /// Whether it retries at the same broker after `REQUEST_TIMED_OUT`, without asking for metadata, as librdkafka does.
     pub stays_after_timeout: bool,
+    /// Whether it starts a new epoch when a batch behind a failed one is out of order, as librdkafka does. It then sends
+    /// its whole window again, even batches that may have been appended.
+    pub renumbers: bool,
 }
 
 struct Shared {
@@ -263,18 +268,18 @@ impl Partition {
             return vec![SendResult::NotAppended; window.len()];
         };
         let acks = if plan.acks == Acks::All { -1 } else { 1 };
-        let begun: Vec<_> = window
-            .iter()
-            .map(|batch| {
-                let mut request =
-                    requests::produce(&plan.topic, self.tp.partition, acks, batch.bytes(plan.compression));
-                request.timeout_ms = TIMEOUT.as_millis() as i32;
-                // From version 13 on, the id is sent instead of the name.
-                request.topic_data[0].topic_id =
-                    self.shared.cluster.topic_id(&plan.topic).unwrap_or_default();
-                connection.begin(plan.version, &request, DEADLINE)
-            })
-            .collect();
+        let mut begun = Vec::new();
+        for batch in window.iter() {
+            if plan.renumbers && !begun.is_empty() {
+                tokio::time::sleep(SPACING).await;
+            }
+            let mut request =
+                requests::produce(&plan.topic, self.tp.partition, acks, batch.bytes(plan.compression));
+            request.timeout_ms = TIMEOUT.as_millis() as i32;
+            // From version 13 on, the id is sent instead of the name.
+            request.topic_data[0].topic_id = self.shared.cluster.topic_id(&plan.topic).unwrap_or_default();
+            begun.push(connection.begin(plan.version, &request, DEADLINE));
+        }
         let mut results = Vec::new();
         for answer in begun {
             results.push(match answer.await {
@@ -308,6 +313,7 @@ impl Partition {
         let now = Instant::now();
         let mut left = VecDeque::new();
         let mut gap = false;
+        let mut has_skipped = false;
         for (mut batch, result) in window.drain(..).zip(results) {
             batch.may_be_appended |= result == SendResult::MaybeAppended;
             match result {
@@ -327,26 +333,37 @@ impl Partition {
                     gap = true;
                     left.push_back(batch);
                 }
-                SendResult::NotAppended | SendResult::MaybeAppended | SendResult::OutOfOrder => {
-                    left.push_back(batch)
+                SendResult::OutOfOrder => {
+                    has_skipped = true;
+                    left.push_back(batch);
                 }
+                SendResult::NotAppended | SendResult::MaybeAppended => left.push_back(batch),
             }
         }
         *window = left;
-        if gap && let Some((identity, _)) = *next {
-            self.begin_epoch(window, next, identity);
+        if let Some((identity, _)) = *next {
+            if gap {
+                self.give_up_uncertain(window);
+                self.begin_epoch(window, next, identity);
+            } else if has_skipped && self.shared.plan.renumbers {
+                self.shared.note(format_args!("renumbers its batches for {}", self.tp));
+                self.begin_epoch(window, next, identity);
+            }
         }
         window.is_empty()
     }
 
-    fn begin_epoch(&self, window: &mut VecDeque<Batch>, next: &mut Option<(Identity, i32)>, of: Identity) {
-        self.shared.next_epoch(of);
+    fn give_up_uncertain(&self, window: &mut VecDeque<Batch>) {
         window.retain(|batch| {
             if batch.may_be_appended {
                 self.give_up(batch, "it may have been appended in the previous epoch");
             }
             !batch.may_be_appended
         });
+    }
+
+    fn begin_epoch(&self, window: &mut VecDeque<Batch>, next: &mut Option<(Identity, i32)>, of: Identity) {
+        self.shared.next_epoch(of);
         let identity = *self.shared.identity.borrow();
         let Some(identity) = identity else {
             // None of these batches was appended, so their records wait for the next id.
