@@ -263,6 +263,28 @@ fn idempotent_producers_that_begin_with_id_0_and_epoch_0_get_ids_of_their_own() 
 }
 
 #[test]
+fn batches_behind_one_that_was_refused_for_the_moment_get_its_error_and_do_not_overtake_it() {
+    on_one_node(async |node| {
+        let mut wire = Wire::introduced(node).await;
+        let send = |sequence| produce("t", 0, -1, built(Compression::None, Some((7, 0, sequence)), &["v"]));
+        let first = wire.ask(9, &send(0)).await.responses[0].partition_responses[0].error_code;
+        assert_eq!(first, UnknownTopicOrPartition.code());
+
+        wire.create_topic("t", 1, &[]).await;
+        let plain = produce("t", 0, -1, built(Compression::None, None, &["v"]));
+        assert_eq!(wire.produce_until_taken(9, &plain).await.base_offset, 0);
+        for sequence in 1..3 {
+            let later = wire.ask(9, &send(sequence)).await.responses[0].partition_responses[0].error_code;
+            assert_eq!(later, first);
+        }
+        for sequence in 0..3 {
+            let again = wire.ask(9, &send(sequence)).await.responses[0].partition_responses[0].clone();
+            assert_eq!((again.error_code, again.base_offset), (0, 1 + i64::from(sequence)));
+        }
+    });
+}
+
+#[test]
 fn a_repeated_batch_of_an_idempotent_producer_gets_the_first_offset() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;

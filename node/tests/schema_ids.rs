@@ -264,6 +264,8 @@ fn without_a_majority_an_unknown_id_is_postponed_and_later_batches_do_not_overta
     block_on(async {
         let numbered = |sequence, id| batch(Compression::None, Some(sequence), &[(None, Some(id))]);
         assert_eq!(user.write("t", numbered(0, UNKNOWN_ID)).await.error_code, RequestTimedOut.code());
+        // The connection holds the next batch back once, and after that the partition does.
+        assert_eq!(user.write("t", numbered(1, id)).await.error_code, RequestTimedOut.code());
         assert_eq!(user.write("t", numbered(1, id)).await.error_code, OutOfOrderSequenceNumber.code());
         assert_eq!(user.write("t", with_value(id)).await.base_offset, 2, "known ids need no majority");
 

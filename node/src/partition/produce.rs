@@ -52,7 +52,7 @@ struct Target {
 impl Partition {
     /// Appends one batch and reports the result through `completion`, now or when the batch is durable.
     /// It waits only for a schema id that this node does not know, and for compression. Until it returns, the caller
-    /// must not begin a later batch of the same connection.
+    /// must not begin a later batch of the same connection. If the append fails, it also returns the error.
     pub async fn produce(
         &self,
         batch: Bytes,
@@ -61,7 +61,7 @@ impl Partition {
         deadline_ms: u64,
         scope: &mut ProduceScope,
         completion: Completion,
-    ) {
+    ) -> Option<ServeError> {
         let head = batch[..batch.len().min(HEADER_BYTES)].to_vec();
         let offer = Offer { head: &head, batch_bytes: batch.len(), acks, leader_epoch };
         // Checked before locking, so that a large batch delays neither followers nor consumers.
@@ -72,9 +72,15 @@ impl Partition {
         }
         let transaction = scope.transaction.as_ref();
         self.event(|state, deferred| match self.append(state, offer, verdict, transaction, deferred) {
-            Ok(appended) => state.answer_when_durable(appended, acks, deadline_ms, completion, deferred),
-            Err(error) => deferred.done.push((completion, Err(error))),
-        });
+            Ok(appended) => {
+                state.answer_when_durable(appended, acks, deadline_ms, completion, deferred);
+                None
+            }
+            Err(error) => {
+                deferred.done.push((completion, Err(error.clone())));
+                Some(error)
+            }
+        })
     }
 
     /// Decides about a batch under the lock, and appends it unless the log has it already.

@@ -8,7 +8,7 @@ use crate::access::Resource;
 use crate::error::ServeError;
 use crate::partition::broker::ProduceRoom;
 use crate::partition::{
-    Acks, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
+    Acks, Completion, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
 };
 use crate::remote::{LOAD_WAIT, Load};
 use bytes::Bytes;
@@ -96,17 +96,18 @@ impl<'a> Appends<'a> {
     }
 
     /// Appends the next batch to a partition that the client may write to, or fails it with the error.
+    /// Returns the error of a batch that has failed at once. The results of the request have it too.
     pub async fn append(
         &mut self,
         to: Result<TopicPartition, ServeError>,
         epoch: Option<LeaderEpoch>,
         batch: Bytes,
-    ) {
+    ) -> Option<ServeError> {
         let completion = self.results.completion(self.appended);
         self.appended += 1;
         if self.appended > Self::BATCHES_MAX {
             let why = format!("a request may have {} batches", Self::BATCHES_MAX);
-            return completion.complete(Err(ServeError::InvalidRequest(why)));
+            return Some(refuse(completion, ServeError::InvalidRequest(why)));
         }
         match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
             Ok(partition) => {
@@ -120,11 +121,17 @@ impl<'a> Appends<'a> {
                     &mut self.scope,
                     completion
                 ));
-                strandline_limits::aside::on_demand(append).await;
+                strandline_limits::aside::on_demand(append).await
             }
-            Err(error) => completion.complete(Err(error)),
+            Err(error) => Some(refuse(completion, error)),
         }
     }
+}
+
+/// Reports `error` as the result of a batch, and returns it.
+fn refuse(completion: Completion, error: ServeError) -> ServeError {
+    completion.complete(Err(error.clone()));
+    error
 }
 
 /// The wait of one fetch request: watch the partitions, read them, and repeat until [`FetchWait::is_over`].

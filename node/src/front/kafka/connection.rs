@@ -23,6 +23,7 @@ use super::dispatch;
 use super::frame::{FrameError, Frames};
 use super::late::Connection;
 use super::listener::Stranger;
+use super::overtaking::RefusedBatches;
 use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
@@ -187,6 +188,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
     let mut has_produced = false;
     let mut overdraft = Overdraft::default();
+    let mut refusals = RefusedBatches::default();
     let mut reset: Option<ResetAtStop<'_>> = None;
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
@@ -232,7 +234,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         }
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
-            let starting = Box::pin(produce::start(call, &mut overdraft));
+            let starting = Box::pin(produce::start(call, &mut overdraft, &mut refusals));
             responses.during(pin!(aside::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {

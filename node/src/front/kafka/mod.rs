@@ -22,6 +22,7 @@ mod fetch_set;
 pub(crate) mod frame;
 mod late;
 mod listener;
+mod overtaking;
 mod redirects;
 pub mod requests;
 mod responses;

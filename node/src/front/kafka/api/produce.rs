@@ -6,6 +6,7 @@ use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
 use crate::front::kafka::codes::{code, produce_code};
+use crate::front::kafka::overtaking::{BatchSequence, RefusedBatches};
 use crate::front::spans;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::{Appends, Overdraft};
@@ -59,7 +60,18 @@ enum Routing {
     UnknownTopic,
 }
 
-pub async fn start(call: Call, overdraft: &mut Overdraft) -> Result<(Pending, Duration), Refusal> {
+/// A batch on its way to a partition's log.
+struct RoutedBatch {
+    tp: TopicPartition,
+    records: Bytes,
+    sequence: Option<BatchSequence>,
+}
+
+pub async fn start(
+    call: Call,
+    overdraft: &mut Overdraft,
+    refusals: &mut RefusedBatches,
+) -> Result<(Pending, Duration), Refusal> {
     let began = Instant::now();
     let request: ProduceRequest = call.decode()?;
     let bytes: usize = request
@@ -101,7 +113,7 @@ pub async fn start(call: Call, overdraft: &mut Overdraft) -> Result<(Pending, Du
         let _ = answer.map(|answer| settled.send(answer));
         drop(budget);
     };
-    begin(call, request, turn.err(), finish).await;
+    begin(call, request, turn.err(), refusals, finish).await;
     Ok((Pending::Later(settling), throttled))
 }
 
@@ -128,6 +140,7 @@ async fn begin(
     mut call: Call,
     request: ProduceRequest,
     over_quota: Option<ServeError>,
+    refusals: &mut RefusedBatches,
     finish: impl FnOnce(&Call, Vec<ResponsePartition>, Vec<PartitionOutcome>) + Send + 'static,
 ) {
     let acks = match request.acks {
@@ -143,6 +156,7 @@ async fn begin(
     };
     let refused = refused.or(over_quota.as_ref().map(code));
     let image = call.context().image();
+    let version = call.version;
     let body_bytes = call.release_body();
     let mut places = Vec::new();
     let mut begun = Vec::new();
@@ -155,7 +169,9 @@ async fn begin(
         let response_name = topic_name(&topic.name);
         for data in topic.partition_data {
             let records = data.records.unwrap_or_default();
-            let routing = match (refused, known) {
+            let sequence = BatchSequence::of(&topic.name, topic.topic_id, data.index, &records);
+            let held_back = refusals.take_preceding(sequence);
+            let routing = match (refused.or(held_back), known) {
                 (Some(code), _) => Routing::Refuse(code),
                 (None, _) if !may_write => Routing::Refuse(TopicAuthorizationFailed.code()),
                 (None, None) if !topic.topic_id.is_nil() => Routing::Refuse(UnknownTopicId.code()),
@@ -175,10 +191,16 @@ async fn begin(
                 sent: Sent::of(&records),
             });
             match routing {
-                Routing::Refuse(code) => results.push(Some(Err(code))),
-                Routing::UnknownTopic => results.push(Some(Ok(Err(ServeError::UnknownPartition)))),
+                Routing::Refuse(code) => {
+                    refusals.note(sequence, code);
+                    results.push(Some(Err(code)));
+                }
+                Routing::UnknownTopic => {
+                    refusals.note(sequence, code(&ServeError::UnknownPartition));
+                    results.push(Some(Ok(Err(ServeError::UnknownPartition))));
+                }
                 Routing::Append(tp) => {
-                    begun.push((tp, records));
+                    begun.push(RoutedBatch { tp, records, sequence });
                     results.push(None);
                 }
             }
@@ -208,18 +230,20 @@ async fn begin(
         // Boxed, so that requests without a transaction need no memory for it.
         Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
     }
-    if let [(_, records)] = &begun[..]
+    if let [RoutedBatch { records, .. }] = &begun[..]
         && records.len() >= OWN_BUFFER_BYTES.max(body_bytes / 8 * 7)
     {
         appends.give_up_buffer();
     }
-    for (tp, records) in begun {
-        appends.append(Ok(tp), None, records).await;
+    for RoutedBatch { tp, records, sequence } in begun {
+        if let Some(refusal) = appends.append(Ok(tp), None, records).await {
+            refusals.note(sequence, produce_code(&refusal, version));
+        }
     }
 }
 
-fn with_borrowed_batch((tp, batch): &(TopicPartition, Bytes)) -> (TopicPartition, &Bytes) {
-    (*tp, batch)
+fn with_borrowed_batch(batch: &RoutedBatch) -> (TopicPartition, &Bytes) {
+    (batch.tp, &batch.records)
 }
 
 fn count(call: &Call, places: &[ResponsePartition], results: &[PartitionOutcome]) {
