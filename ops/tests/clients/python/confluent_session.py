@@ -68,7 +68,7 @@ class Session:
                 results[number] = unknown(error) if error else {"outcome": "ok", "offset": message.offset()}
             to = partition(record["partition"])
             try:
-                self.producer.produce(to.topic, record["value"], partition=to.partition, on_delivery=delivered)
+                self.producer.produce(to.topic, record["value"], record.get("key"), partition=to.partition, on_delivery=delivered)
             except KafkaException as error:
                 if error.args[0].fatal():
                     raise

@@ -28,7 +28,7 @@ type Request struct {
 
 	// The fields of a session's calls.
 	Assign map[string]int64
-	Sends  []struct{ Partition, Value string }
+	Sends  []struct{ Partition, Key, Value string }
 	GapMs  int `json:"gap_ms"`
 	WaitMs int `json:"wait_ms"`
 	Max    int

@@ -41,6 +41,13 @@ func parsePartition(name string) (string, int32) {
 	return name[:dash], int32(number)
 }
 
+func bytesOrNil(text string) []byte {
+	if text == "" {
+		return nil
+	}
+	return []byte(text)
+}
+
 func unknown(err error) driver.Answer { return driver.Answer{"outcome": "unknown", "why": err.Error()} }
 
 func openSession(r driver.Request) (_ driver.Answer, err error) {
@@ -152,8 +159,9 @@ func (s *session) send(ctx context.Context, r driver.Request) (driver.Answer, er
 	var pending sync.WaitGroup
 	for n, each := range r.Sends {
 		topic, partition := parsePartition(each.Partition)
+		record := &kgo.Record{Topic: topic, Partition: partition, Key: bytesOrNil(each.Key), Value: bytesOrNil(each.Value)}
 		pending.Add(1)
-		s.client.Produce(ctx, &kgo.Record{Topic: topic, Partition: partition, Value: []byte(each.Value)}, func(record *kgo.Record, err error) {
+		s.client.Produce(ctx, record, func(record *kgo.Record, err error) {
 			defer pending.Done()
 			if err != nil {
 				results[n] = unknown(err)

@@ -30,6 +30,7 @@ public final class Main {
     private static final ObjectMapper JSON = new ObjectMapper();
     private static String bootstrap;
     private static Member member;
+    private static Session session;
 
     public static void main(String[] arguments) throws Exception {
         bootstrap = arguments[arguments.length - 1];
@@ -66,6 +67,8 @@ public final class Main {
             case "delete" -> delete(topic, request.get("group").asText());
             case "init" -> Transactor.init(bootstrap, request);
             case "transact" -> Transactor.call(request);
+            case "open" -> session = new Session(bootstrap, request);
+            case "session" -> session.call(request, answer);
             case "scenarios" -> answer.put("passed", Scenarios.run(bootstrap, topic));
             case "programs" -> answer.put("na", "see the tools");
             default -> throw new IllegalArgumentException(request.toString());
