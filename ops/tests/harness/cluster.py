@@ -26,6 +26,8 @@ class Cluster:
     By default `strandline dev` runs the nodes, and restarts a killed one after 3 s. With `dev=False` each node is a
     `strandline serve`, which the script controls with `start` and `stop`.
     """
+    # Words before the command of each node that `start` starts.
+    launcher: Sequence[str] = ()
 
     def __init__(self, binary: str | Path, directory: str | Path | None = None, port: int | None = None, flags: Sequence[str] = (),
                  secure: bool = False, spacing: int = 100, size: int = 3, dev: bool = True, faults: bool = False) -> None:
@@ -93,11 +95,15 @@ class Cluster:
         """Starts a node, by default with the cluster's program. A node beyond the cluster's `size` joins it."""
         assert not self.uses_dev, "`strandline dev` starts its nodes itself"
         members = ",".join(f"{each}={self.address('peer', each)}" for each in self.nodes)
-        command = [binary or self.binary, "serve", f"--node-id={node}", f"--data-dir={self.data(node)}",
+        command = [*self.launcher, binary or self.binary, "serve", f"--node-id={node}", f"--data-dir={self.data(node)}",
                    *(f"--listen-{name}={self.address(name, node)}" for name in self.ports),
-                   f"--form-cluster={members}" if node in self.nodes else f"--join={self.address('peer', 1)}", *self.flags]
+                   f"--form-cluster={members}" if node in self.nodes else f"--join={self.join_addresses(node)}", *self.flags]
         self.data(node).parent.mkdir(exist_ok=True)
         self.servers[node] = Server(command, self.directory / f"node-{node}.txt")
+
+    def join_addresses(self, node: int) -> str:
+        """The peers through which a new node joins."""
+        return self.address("peer", 1)
 
     def stop(self, node: int, how: signal.Signals | None = signal.SIGTERM) -> int:
         """Ends a node that `start` has started, and returns its exit code. Without a signal, waits until it ends by itself."""

@@ -30,15 +30,16 @@ class Store:
     path = ""
     is_cut_off = False
 
-    def __init__(self, directory: Path, delay: float, yields: bool = False) -> None:
-        """`delay`: seconds that are added to each request. `yields`: server and relay only get processor time that others leave."""
+    def __init__(self, directory: Path, delay: float, yields: bool = False, host: str = "127.0.0.1") -> None:
+        """`delay`: seconds that are added to each request. `yields`: server and relay only get processor time that others leave.
+        `host`: the address of the relay, for nodes in network namespaces."""
         self.yields = yields
         self.directory, self.delay, self.port = directory, delay, free_ports(1)
-        self.listener = socket.create_server(("127.0.0.1", 0), backlog=1024)
+        self.listener = socket.create_server((host, 0), backlog=1024)
         # Requests by their method, and the bytes of all responses as "sent".
         self.counts: Counter[str] = Counter()
         self.lock = threading.Lock()
-        settings = {"endpoint": f"http://127.0.0.1:{self.listener.getsockname()[1]}{self.path}",
+        settings = {"endpoint": f"http://{host}:{self.listener.getsockname()[1]}{self.path}",
                     "access-key-id": USER, "secret-access-key": PASSWORD}
         self.flags = [f"--remote-log-{key}={value}" for key, value in {"location": self.location, **settings}.items()]
         self.variables = {f"STRANDLINE_REMOTE_LOG_{key.upper().replace('-', '_')}": value for key, value in settings.items()}

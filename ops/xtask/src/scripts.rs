@@ -39,6 +39,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/rotate", "certificates, users and ACLs change under load"),
     ("ops/tests/sdk-examples", "the SDK's examples"),
     ("ops/tests/sick-node", "clients beside a node that is slow, cut off or frozen"),
+    ("ops/tests/soak", "five hosts under load and failures for hours, with plots of their resources"),
     ("ops/tests/teams", "two teams on three nodes with a separate gateway"),
     ("ops/tests/test-fixtures", "the manual's fixtures for pytest, JUnit, Go and Node"),
     ("ops/tests/transactions", "exactly-once applications while nodes are killed"),

@@ -22,16 +22,22 @@ class HostCluster(Cluster):
         del self.ports["http"]
         self.certificates = directory.with_name("certificates")
         for words in [["authority"], ["client", "client"], *(["node", f"node-{node}", self.hosts[node].address] for node in self.nodes)]:
-            subprocess.run([self.binary, "cert", *words, f"--dir={self.certificates}"], env=environment(), stdout=subprocess.DEVNULL, check=True)
+            self.certify(*words)
         self.shared_flags = ["--tls-listeners=grpc,kafka,peer", f"--tls-ca-file={self.certificates}/ca.pem", "--tls-client-auth=required",
                              "--client-authentication=required", *flags]
         self.settings, login = self.certificates / "client.env", self.login()
         self.settings.write_text(f"STRANDLINE_BOOTSTRAP={self.addresses('grpc')}\nSTRANDLINE_CA_FILE={login['ca']}\n"
                                  f"STRANDLINE_CLIENT_CERTIFICATE_FILE={login['certificate']}\nSTRANDLINE_CLIENT_KEY_FILE={login['key']}\n")
 
-    def start(self, node: int, binary: str | Path | None = None) -> None:
+    def certify(self, *words: str) -> None:
+        subprocess.run([self.binary, "cert", *words, f"--dir={self.certificates}"], env=environment(), stdout=subprocess.DEVNULL, check=True)
+
+    def own_flags(self, node: int) -> list[str]:
         own = self.certificates / f"node-{node}"
-        self.flags = [*self.shared_flags, f"--tls-certificate-file={own}.pem", f"--tls-key-file={own}.key"]
+        return [f"--tls-certificate-file={own}.pem", f"--tls-key-file={own}.key"]
+
+    def start(self, node: int, binary: str | Path | None = None) -> None:
+        self.flags = [*self.shared_flags, *self.own_flags(node)]
         with self.hosts[node].entered():
             super().start(node, binary)
 

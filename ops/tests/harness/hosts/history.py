@@ -5,7 +5,7 @@ import threading
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TextIO
 
 OK, FAIL, UNKNOWN = "ok", "fail", "unknown"
 
@@ -41,7 +41,7 @@ class Recorder:
     """Writes a line of JSON before each call and one after it."""
 
     def __init__(self, path: Path) -> None:
-        self.file, self.lock = open(path, "w", buffering=1), threading.Lock()
+        self.file, self.lock = self._open(path), threading.Lock()
         self.began, self.count = time.monotonic(), 0
         # In the order of their ends.
         self.completed: list[Operation] = []
@@ -51,13 +51,14 @@ class Recorder:
             self.count += 1
             operation = Operation(self.count, session, call, request, self.now())
             self._write(number=self.count, session=session, call=call, request=request, start=operation.start)
+            self._on_invoked(operation)
         return operation
 
     def complete(self, operation: Operation, outcome: str, response: dict[str, Any]) -> Operation:
         with self.lock:
             operation.end, operation.outcome, operation.response = self.now(), outcome, response
             self._write(number=operation.number, end=operation.end, outcome=outcome, response=response)
-            self.completed.append(operation)
+            self._on_completed(operation)
         return operation
 
     def note(self, call: str, **request: Any) -> Operation:
@@ -66,6 +67,15 @@ class Recorder:
 
     def now(self) -> float:
         return round(time.monotonic() - self.began, 6)
+
+    def _open(self, path: Path) -> TextIO:
+        return open(path, "w", buffering=1)
+
+    def _on_invoked(self, operation: Operation) -> None:
+        """Lets a subclass follow the history."""
+
+    def _on_completed(self, operation: Operation) -> None:
+        self.completed.append(operation)
 
     def _write(self, **fields: Any) -> None:
         self.file.write(json.dumps(fields, separators=(",", ":")) + "\n")

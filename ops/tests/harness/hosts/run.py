@@ -12,7 +12,7 @@ from ..script import say
 from .faults import Fault, Faults
 from .history import OK
 from .progress import Progress
-from .workload import COPIES, EVENTS, PARTITIONS, FinalReader, Finisher, Member, Sender, Transactor, Worker, Workload, workers_of
+from .workload import COPIES, EVENTS, PARTITIONS, FinalReader, Finisher, Member, Sender, Transactor, Worker, Workload, kill_workers, workers_of
 
 
 class Run:
@@ -33,13 +33,7 @@ class Run:
         return self
 
     def __exit__(self, *_: object) -> None:
-        for worker in self.started:
-            worker.stopping.set()
-        for worker in self.started:
-            while worker.thread.is_alive():
-                if worker.driver:
-                    worker.driver.process.kill()
-                worker.thread.join(0.2)
+        kill_workers(self.started)
 
     def start(self, workers: Sequence[Worker]) -> None:
         for worker in workers:

@@ -86,16 +86,19 @@ class Worker:
 
     def call(self, call: str, **request: Any) -> Operation:
         """Records a call and makes it; raises ClientFailed if the session cannot continue."""
-        assert self.driver
         recorder = self.workload.recorder
         operation = recorder.invoke(self.session, call, request)
         try:
-            response = self.driver.ask("open" if call == "open" else "session", CALL_SECONDS, call=call, **request)
+            response = self.ask(call, request)
         except ClientFailed as error:
             recorder.complete(operation, UNKNOWN, {"why": str(error)})
             raise
         response.pop("ok", None)
         return recorder.complete(operation, response.pop("outcome", OK), response)
+
+    def ask(self, call: str, request: dict[str, Any]) -> dict[str, Any]:
+        assert self.driver
+        return self.driver.ask("open" if call == "open" else "session", CALL_SECONDS, call=call, **request)
 
     def send(self, partitions: list[str], gap_ms: int = 0) -> list[dict[str, Any]]:
         """Sends a new value to each of the partitions, and returns those that were acknowledged."""
@@ -217,6 +220,16 @@ class FinalReader(Worker):
         while missing and not self.stopping.is_set():
             missing -= {record["value"] for record in self.call("poll", max=5000, wait_ms=300).records()}
         self.stopping.set()
+
+
+def kill_workers(workers: list[Worker]) -> None:
+    for worker in workers:
+        worker.stopping.set()
+    for worker in workers:
+        while worker.thread.is_alive():
+            if process := worker.running_process():
+                process.kill()
+            worker.thread.join(0.2)
 
 
 def workers_of(workload: Workload, client: Client) -> list[Worker]:

@@ -1,0 +1,115 @@
+"""Compares the status and the alerts with what the clients get, and with what was done to the nodes."""
+import math
+from collections import Counter
+
+from ..hosts.history import OK, Operation
+from .findings import Findings
+from .readers import party_of
+from .topics import ARCHIVE, EVENTS, JOBS
+
+# For how long the status may contradict all producers together. Their requests time out after 8 to 15 s.
+CONTRADICTION_SECONDS = 20
+# For how long one application may get nothing from a healthy cluster. A group waits 45 s for a dead member.
+UNSERVED_SECONDS = 60
+# The same, whatever the status says. No event takes a majority away.
+STALL_SECONDS = 120
+# Stands for the partitions of a party that is judged as a whole.
+ANY = "any partition"
+
+
+class Health:
+    def __init__(self, findings: Findings) -> None:
+        self.findings = findings
+        # The time of the last success, by party and partition. It is empty while the load starts and ends.
+        self.progress: dict[tuple[str, str], float] = {}
+        # The start of the last write that was acknowledged, and the time of that, by partition.
+        self.written = dict.fromkeys(EVENTS + ARCHIVE + JOBS, (0.0, 0.0))
+        # Since when each status has said so.
+        self.healthy_since = math.inf
+        self.outage_since = math.inf
+        self.down_since = math.inf
+        # The findings and alerts that still last, and are not reported again.
+        self.lasting: set[tuple[str, str]] = set()
+        self.firing: set[str] = set()
+        self.alerts: Counter[str] = Counter()
+        self.statuses: Counter[str] = Counter()
+        self.longest_waits: dict[str, float] = {}
+
+    def on_completed(self, operation: Operation) -> None:
+        request = operation.request
+        match operation.call:
+            case "expect":
+                self.progress = {(party, partition): operation.end for party, partitions in request["parties"].items() for partition in partitions}
+            case "down":
+                self.down_since = operation.end if request["nodes"] else math.inf
+            case "status":
+                self._check_status(operation)
+            case "alerts":
+                self._check_alerts(request["firing"])
+            case "worked" if request["line"].startswith("confirmed"):
+                self._advance(request["party"], {ANY}, operation.end)
+            case "send":
+                acknowledged = {sent["partition"] for sent in operation.sends() if sent["outcome"] == OK}
+                self.written |= dict.fromkeys(acknowledged & self.written.keys(), (operation.start, operation.end))
+                if acknowledged and party_of(operation).endswith((".sender", ".produce")):
+                    self._advance(party_of(operation), acknowledged | {ANY}, operation.end)
+            case "poll":
+                self._advance(party_of(operation), {record["partition"] for record in operation.records()}, operation.end)
+            case "commit" | "end" if operation.outcome == OK and request.get("commit", True):
+                self._advance(party_of(operation), {ANY}, operation.end)
+            case "scan" if operation.outcome == OK:
+                self._advance(party_of(operation), {request["topic"]}, operation.end)
+
+    def _advance(self, party: str, partitions: set[str], now: float) -> None:
+        for partition in partitions:
+            if (party, partition) in self.progress:
+                self.longest_waits[party] = max(round(now - self.progress[party, partition], 1), self.longest_waits.get(party, 0))
+                self.progress[party, partition] = now
+
+    def _check_status(self, operation: Operation) -> None:
+        status = operation.response
+        now = operation.start
+        verdict = verdict_of(operation)
+        self.statuses[verdict] += 1
+        self.healthy_since = min(self.healthy_since, operation.end) if verdict == "healthy" else math.inf
+        self.outage_since = min(self.outage_since, operation.end) if verdict == "outage" else math.inf
+        found = self._compare_with_clients(now) if self.progress else {}
+        if verdict == "healthy" and self.down_since < now:
+            found["false-healthy", "nodes"] = f"the status is healthy, but a node has been down since {self.down_since:.1f} s"
+        if operation.outcome != OK:
+            found["no-status", ""] = f"a majority runs, but: {status['why']}"
+        for (kind, subject), evidence in found.items():
+            if (kind, subject) not in self.lasting:
+                self.findings.add(kind, evidence)
+        self.lasting = set(found)
+
+    def _compare_with_clients(self, now: float) -> dict[tuple[str, str], str]:
+        """The evidence, by kind and subject."""
+        found = {}
+        for partition, (_, acknowledged) in self.written.items():
+            if now - max(acknowledged, self.healthy_since) > CONTRADICTION_SECONDS:
+                found["false-healthy", "writes"] = f"the status is healthy, but {partition} has acknowledged nothing since {acknowledged:.0f} s"
+        for (party, partition), last in self.progress.items():
+            evidence = f"{party} has made no progress in {partition} since {last:.0f} s"
+            if now - max(last, self.healthy_since) > UNSERVED_SECONDS:
+                found["false-healthy", party] = f"the status is healthy, but {evidence}"
+            if now - last > STALL_SECONDS:
+                found["stall", party] = evidence
+        if all(sent > self.outage_since + CONTRADICTION_SECONDS for sent, _ in self.written.values()):
+            found["false-outage", ""] = f"the status has shown an outage since {self.outage_since:.0f} s, but all partitions take writes"
+        return found
+
+    def _check_alerts(self, firing: list[dict[str, str]]) -> None:
+        """Nobody helps the cluster, so a critical alert is either needless or shows that the cluster needs a person."""
+        by_name = {labels["alertname"]: labels for labels in firing}
+        for name in sorted(by_name.keys() - self.firing):
+            self.alerts[f"{name} ({by_name[name]['severity']})"] += 1
+            if by_name[name]["severity"] == "critical":
+                self.findings.add("critical-alert", str(by_name[name]))
+        self.firing = set(by_name)
+
+
+def verdict_of(status: Operation) -> str:
+    if status.outcome != OK or status.response["leaderless"] or status.response["unserved"]:
+        return "outage"
+    return "healthy" if status.response["healthy"] else "degraded"

@@ -1,0 +1,144 @@
+"""Passes a history through all checks, while it is written or afterwards. The checks know nothing but the history."""
+import contextlib
+import gzip
+import json
+import math
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, TextIO
+
+from ..hosts.history import Operation, Recorder
+from .findings import Findings
+from .health import Health
+from .jobs import Jobs
+from .ledger import HORIZON_SECONDS, Ledger
+from .readers import Readers
+from .resources import WARM_SECONDS, Resources
+from .table import Table
+from .timeline import COUNTERS, DELETED, Timeline
+from .topics import DEAD_LETTERS
+
+HISTORY = "history.jsonl.gz"
+
+
+class Judge:
+    def __init__(self, announce: Callable[[str], None]) -> None:
+        self.findings = Findings(announce)
+        self.ledger = Ledger(self.findings)
+        self.readers = Readers(self.findings, self.ledger, {})
+        self.table = Table(self.findings)
+        self.jobs = Jobs(self.findings, self.ledger)
+        self.health = Health(self.findings)
+        self.resources = Resources()
+        self.timeline = Timeline()
+        self.about: dict[str, Any] = {}
+        self.is_complete = False
+
+    def on_invoked(self, operation: Operation) -> None:
+        for check in (self.ledger, self.readers, self.table):
+            check.on_invoked(operation)
+
+    def on_completed(self, operation: Operation) -> None:
+        self.findings.now = operation.end
+        for check in (self.ledger, self.readers, self.table, self.health, self.timeline):
+            check.on_completed(operation)
+        request = operation.request
+        match operation.call:
+            case "about":
+                self.about |= request
+            case "readers":
+                self.readers.parties = request["parties"]
+            case "finding":
+                self.findings.add(request["kind"], request["evidence"])
+            case "worked":
+                self.jobs.note(request["party"], request["line"])
+            case "scan":
+                self._check_scan(operation)
+            case "sample":
+                self.resources.add(operation.end, request["processes"])
+                self._settle(operation.end - HORIZON_SECONDS)
+            case "finished":
+                self._settle(math.inf)
+                self.is_complete = True
+        why = operation.response.get("why", "")
+        if operation.session.startswith("strandline-client.") and ("no answer in" in why or "the client ended" in why) and self.health.progress:
+            self.findings.add("sdk-hang-or-crash", f"{operation}: {why}")
+
+    def has_open_work(self) -> bool:
+        return any(self.readers.lacking(entry) or self.jobs.is_open(entry) for entry in reversed(self.ledger.entries.values()))
+
+    def conclude(self) -> dict[str, Any]:
+        """Makes the checks that need the whole run, and returns the figures."""
+        seconds = self.findings.now
+        resources = self.resources.judge(seconds, self.findings)
+        work = self.timeline.work | self._jobs_and_keys()
+        if not self.is_complete:
+            self.findings.add("incomplete", "the run ended before its final reads")
+        elif seconds > WARM_SECONDS + 60:
+            for title in [*COUNTERS.values(), f"{DELETED} events", f"{DELETED} archive", "nodes scraped by Prometheus", "jobs accepted", "keys compared"]:
+                if not work[title]:
+                    self.findings.add("too-little-work", f"no {title}")
+        return self.about | {
+            "seconds": round(seconds),
+            "passed": not self.findings.counts,
+            "findings": {kind: {"count": count, "evidence": self.findings.evidence[kind]} for kind, count in self.findings.counts.items()},
+            "events": self.timeline.events,
+            "clients": dict(sorted(self.timeline.clients.items())),
+            "work": work,
+            "longest_waits_seconds": dict(sorted(self.health.longest_waits.items())),
+            "statuses": self.health.statuses,
+            "alerts": self.health.alerts,
+            "resources": resources,
+            "cores_of_nodes": round(self.timeline.total("process_cpu_seconds_total") / max(seconds, 1), 2),
+        }
+
+    def _jobs_and_keys(self) -> Counter[str]:
+        return Counter({f"jobs {end}": count for end, count in self.jobs.ends.items()} | {"keys compared": self.table.compared})
+
+    def _check_scan(self, operation: Operation) -> None:
+        self.readers.check_scan(operation)
+        if operation.request["topic"] == "state":
+            self.table.scan(operation)
+        elif operation.request["topic"] == DEAD_LETTERS:
+            self.jobs.scan(operation)
+        else:
+            self.ledger.scan(operation)
+
+    def _settle(self, before: float) -> None:
+        for entry in self.ledger.forget(before):
+            self.readers.settle(entry)
+            self.jobs.settle(entry)
+
+
+class JudgedRecorder(Recorder):
+    """Compresses the history, and passes it to a judge instead of keeping it."""
+
+    def __init__(self, path: Path, judge: Judge) -> None:
+        super().__init__(path)
+        self.judge = judge
+
+    def _open(self, path: Path) -> TextIO:
+        return gzip.open(path, "wt", compresslevel=3)
+
+    def _on_invoked(self, operation: Operation) -> None:
+        self.judge.on_invoked(operation)
+
+    def _on_completed(self, operation: Operation) -> None:
+        self.judge.on_completed(operation)
+        if operation.call == "sample":
+            self.file.flush()
+
+
+def replay(path: Path, judge: Judge) -> None:
+    """Also reads the history of a run that was killed, or is still going on."""
+    pending: dict[int, Operation] = {}
+    with gzip.open(path, "rt") as lines, contextlib.suppress(EOFError):
+        for fields in map(json.loads, lines):
+            if "call" in fields:
+                operation = pending[fields["number"]] = Operation(**fields)
+                judge.on_invoked(operation)
+            else:
+                operation = pending.pop(fields["number"])
+                vars(operation).update(fields)
+                judge.on_completed(operation)

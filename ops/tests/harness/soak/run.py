@@ -1,0 +1,175 @@
+"""The course of a soak: the load starts, events follow each other, and the readers catch up."""
+import contextlib
+import json
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Self
+
+from ..clients import SDK
+from ..driver import ClientFailed
+from ..hosts.history import FAIL, OK
+from ..hosts.workload import Worker, Workload, kill_workers
+from ..script import say
+from . import topics
+from .cluster import RACKS, SoakCluster
+from .commands import SCANNED, Producer, QueueWorker, Scanner, command_workers
+from .events import PATIENCE_SECONDS, Events
+from .health import ANY
+from .judge import Judge
+from .monitors import Sampler, StatusMonitor
+from .workload import CLIENTS, Copier, Member, Reader, Sender, Transactor, workers_of
+
+RECOVERY_SECONDS = 420
+# Without events, at the start.
+CALM_SECONDS = 30
+
+
+class Run:
+    """The workers run while the context is entered."""
+
+    def __init__(self, workload: Workload, cluster: SoakCluster, sampler: Sampler, judge: Judge) -> None:
+        self.workload = workload
+        self.recorder = workload.recorder
+        self.cluster = cluster
+        self.judge = judge
+        self.applications = [worker for client in CLIENTS.values() for worker in workers_of(workload, client)] + command_workers(workload)
+        self.workers = [sampler, StatusMonitor(workload, SDK), *self.applications]
+
+    def __enter__(self) -> Self:
+        topics.create(self.cluster)
+        self.recorder.note("readers", parties={each.party: each.partitions for each in self.applications if isinstance(each, Reader | Member | Copier)})
+        for worker in self.workers:
+            worker.thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.recorder.note("expect", parties={})
+        kill_workers(self.workers)
+
+    def disturb(self, events: Events, kinds: list[str], seconds: float, period: float) -> None:
+        """An event begins `period` seconds after the start of the last one, but not before the cluster has recovered."""
+        until = time.monotonic() + seconds
+        self._watch(CALM_SECONDS)
+        self.recorder.note("expect", parties={worker.party: expected_progress(worker) for worker in self.applications})
+        for kind in events.draw(kinds):
+            began = time.monotonic()
+            if began >= until:
+                break
+            self._inflict(events, kind)
+            self._recover(settles=period > 0)
+            self._watch(min(began + period, until) - time.monotonic())
+        self._watch(until - time.monotonic())
+
+    def finish(self) -> None:
+        """Stops the producers, lets the readers and workers catch up, and reads the topics once more."""
+        say("final reads")
+        self.recorder.note("expect", parties={})
+        producers: list[Worker] = [worker for worker in self.applications if isinstance(worker, Sender | Transactor | Producer)]
+        for worker in producers:
+            worker.stopping.set()
+        self._watch(PATIENCE_SECONDS, lambda: not any(worker.thread.is_alive() for worker in producers))
+        # The judge names the records that are left.
+        self._watch(PATIENCE_SECONDS, self._has_caught_up)
+        with self._reporting("lost-job"):
+            if not self._watch(PATIENCE_SECONDS, self._is_queue_empty):
+                raise TimeoutError(f"the queue is not empty: {self.cluster.cli('queue', 'describe', 'jobs')}")
+        for worker in self.workers:
+            worker.stopping.set()
+        self._watch(PATIENCE_SECONDS, lambda: not any(worker.thread.is_alive() for worker in self.workers if isinstance(worker, Scanner)))
+        kill_workers(self.workers)
+        for topic in SCANNED:
+            if not Scanner(self.workload, SDK).scan(topic):
+                self.recorder.note("finding", kind="incomplete", evidence=f"the final read of {topic} failed")
+        self.recorder.note("finished")
+
+    def _inflict(self, events: Events, kind: str) -> None:
+        say(f"{kind}, at {self.recorder.now():.0f} s of the history")
+        operation = self.recorder.invoke("script", "event", {"kind": kind})
+        description = None
+        with self._reporting(f"failed-{kind}"):
+            description = events.inflict(kind)
+            say(f"  {description}")
+        self.recorder.complete(operation, OK if description else FAIL, {"description": description or "failed"})
+
+    def _recover(self, settles: bool) -> None:
+        """Waits until the cluster is healthy, and has spread its work again. It gets no help."""
+        began = self.recorder.now()
+        if not self._watch(RECOVERY_SECONDS, lambda: self._status().get("healthy", False)):
+            raise RuntimeError(f"the cluster needs a person, and a further event could destroy data: {self._status().get('reasons')}")
+        healthy = round(self.recorder.now() - began, 1)
+        self.recorder.note("recovered", healthy_after=healthy)
+        if not settles:
+            return
+        if not self._watch(RECOVERY_SECONDS, lambda: not imbalances(self._status())):
+            self.recorder.note("finding", kind="not-balanced", evidence="; ".join(imbalances(self._status())))
+            return
+        balanced = round(self.recorder.now() - began, 1)
+        self.recorder.note("recovered", balanced_after=balanced)
+        say(f"  healthy after {healthy} s, balanced after {balanced} s")
+
+    def _watch(self, seconds: float, is_done: Callable[[], bool] = lambda: False) -> bool:
+        """Waits for a condition, and returns whether it holds. Meanwhile it restarts a node that ends, as systemd would."""
+        until = time.monotonic() + seconds
+        while not is_done():
+            if time.monotonic() >= until:
+                return False
+            for node, server in list(self.cluster.servers.items()):
+                if server.process.poll() is not None:
+                    with self._reporting("node-ended"):
+                        server.check()
+                    self.cluster.start(node)
+            for worker in self.workers:
+                if not worker.thread.is_alive() and not worker.stopping.is_set():
+                    raise RuntimeError(f"{worker.name} has ended with the error above")
+            time.sleep(1)
+        return True
+
+    @contextlib.contextmanager
+    def _reporting(self, kind: str) -> Iterator[None]:
+        """Turns an error into a finding, so that the run goes on."""
+        try:
+            yield
+        except (ClientFailed, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
+            self.recorder.note("finding", kind=kind, evidence=str(error))
+
+    def _status(self) -> dict[str, Any]:
+        with contextlib.suppress(RuntimeError):
+            return self.cluster.status()
+        return {}
+
+    def _has_caught_up(self) -> bool:
+        with self.recorder.lock:
+            return not self.judge.has_open_work()
+
+    def _is_queue_empty(self) -> bool:
+        total = json.loads(self.cluster.cli("queue", "describe", "jobs", "--json"))["total"]
+        return total is not None and not any(total.values())
+
+
+def expected_progress(worker: Worker) -> list[str]:
+    if isinstance(worker, Scanner):
+        return list(SCANNED)
+    if isinstance(worker, Transactor | Producer | QueueWorker):
+        return [ANY]
+    if isinstance(worker, Member | Copier):
+        return [*worker.partitions, ANY]
+    return worker.partitions
+
+
+def imbalances(status: dict[str, Any]) -> list[str]:
+    """The reasons for which an operator would still want to act."""
+    if not status.get("healthy"):
+        return ["the cluster is not healthy"]
+    found = [f"the loss of a rack would stop the cluster: {rack}" for rack in status["racks"] if rack["loss_would_stop"]]
+    if status["moves"]:
+        found.append(f"{status['moves']} replicas are moving")
+    if len(status["raft"]["voters"]) != len(RACKS):
+        found.append(f"the voters are {status['raft']['voters']}")
+    share = status["partitions"] / len(status["brokers"])
+    for broker in status["brokers"]:
+        if broker["slow"]:
+            found.append(f"node {broker['id']} is marked as slow")
+        if not share / 2 <= broker["leads"] <= share * 2:
+            found.append(f"node {broker['id']} leads {broker['leads']} of {status['partitions']} partitions")
+    return found
