@@ -220,6 +220,34 @@ fn the_first_worker_on_a_copy_fetches_its_progress_and_skips_nothing() {
 }
 
 #[test]
+fn a_start_offset_that_arrives_after_the_workers_keeps_their_locks_and_results() {
+    on_two_clusters(1, 3, async |here, there| {
+        let (new, old) = jobs(here, there).await;
+        assert_eq!(old.accept(1).await, [0]);
+        migrate(here, there).await;
+        until(Some(1), async || new.start().await).await;
+        new.links.pause(LINK).await.unwrap();
+        sleep(ROUNDS).await;
+        assert_eq!(new.accept(2).await, [1, 2]);
+
+        assert_eq!(old.work(&[later()]).await, [1]);
+        let held = old.receive(2).await;
+        assert_eq!(Vec::from_iter(held.iter().map(|job| job.record.offset)), [2, 3]);
+        assert_eq!(old.accept(1).await, [4]);
+        new.links.resume(LINK).await.unwrap();
+        until(true, async || old.start().await > Some(1)).await;
+
+        assert_eq!(old.accept(9).await, [5], "neither a locked nor an accepted job comes again");
+        assert_eq!(old.start().await, Some(2), "a locked job stays with its worker");
+        let decisions: Vec<_> = held.into_iter().map(|job| (job.receipt, Outcome::Accept)).collect();
+        for result in old.client.acknowledge("t", "g", decisions).await {
+            result.unwrap();
+        }
+        assert_eq!(old.start().await, Some(6));
+    });
+}
+
+#[test]
 fn after_a_cutover_a_reset_lasts_and_never_makes_kafka_skip_records() {
     on_two_clusters(1, 1, async |here, there| {
         let (new, old) = jobs(here, there).await;

@@ -143,6 +143,26 @@ impl Leader {
 }
 
 #[test]
+fn a_raised_start_finishes_only_the_records_below_it_and_never_goes_back() {
+    let mut leader = Leader::new(RULES, Vec::new());
+    leader.send_delayed(500);
+    leader.send_delayed(500);
+    assert!(leader.work().is_empty());
+    leader.core.raise_start(Offset(1));
+    leader.pass(1_000);
+    assert_eq!(leader.work(), [1]);
+    assert_eq!(leader.core.counters().removed, 0);
+
+    leader.log.extend(keyed(&[1, 2, 3]));
+    leader.core.set_visible(Offset(0)..Offset(5));
+    for (asked, reached) in [(3, 3), (1, 3), (9, 5)] {
+        leader.core.raise_start(Offset(asked));
+        leader.save();
+        assert_eq!(leader.agreed.start_offset(), Offset(reached));
+    }
+}
+
+#[test]
 fn a_released_record_and_the_successor_of_a_key_wait_for_the_save() {
     let mut leader = Leader::new(Rules { is_ordered: true, ..RULES }, keyed(&[1, 2, 1, 2]));
     let first = leader.fetch(9);

@@ -5,6 +5,7 @@ use crate::access::Resource;
 use crate::env::metadata::PROPOSE_DEADLINE;
 use crate::error::ServeError;
 use crate::share::status;
+use futures::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::AclOperation::{self, AlterConfigs, Delete, Describe, DescribeConfigs, Read};
@@ -261,6 +262,34 @@ impl ShareChange<'_> {
     /// Makes the group begin again at these offsets. Creates a missing group.
     pub async fn reset(&self, offsets: Vec<(TopicPartition, Offset)>) -> Result<(), ServeError> {
         self.import(offsets.into_iter().map(|(tp, offset)| (tp, SharePosition::at(offset))).collect()).await
+    }
+
+    /// Raises start offsets without ending a lock or repeating a record. Creates missing progress. Returns the
+    /// failures by partition; only a partition's leader can raise existing progress.
+    pub async fn raise(
+        &self,
+        offsets: BTreeMap<TopicPartition, Offset>,
+    ) -> Result<BTreeMap<TopicPartition, ServeError>, ServeError> {
+        let group: Arc<str> = self.group.into();
+        if self.image.is_group_in_use(&group) {
+            return Err(ServeError::Rejected(Rejection::GroupNotEmpty));
+        }
+        let (existing, missing): (Vec<_>, Vec<_>) =
+            offsets.into_iter().partition(|(tp, _)| self.image.share_progress(&group, *tp).is_some());
+        if !missing.is_empty() {
+            // The metadata refuses this if a worker has created the progress since `image`.
+            self.reset(missing).await?;
+        }
+        let mut calls = Vec::new();
+        for (tp, start) in &existing {
+            calls.push(self.caller.service.shares.raise_start(&group, *tp, *start));
+        }
+        let outcomes = join_all(calls).await;
+        if outcomes.iter().any(|outcome| matches!(outcome, Ok(()) | Err(ServeError::ProposalUnknown(_)))) {
+            self.caller.audit_group_change(&group, "raise start offsets");
+        }
+        let by_partition = existing.into_iter().zip(outcomes);
+        Ok(by_partition.filter_map(|((tp, _), outcome)| Some((tp, outcome.err()?))).collect())
     }
 
     /// Replaces the whole progress in these partitions. Creates a missing group.

@@ -26,6 +26,7 @@ mod forward;
 pub mod letters;
 mod operator;
 mod queue;
+mod raise;
 mod reader;
 mod saves;
 pub mod scan;

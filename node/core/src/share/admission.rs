@@ -19,10 +19,7 @@ impl SharePartition {
         self.end = end;
         let below: Vec<Offset> = self.entries.range(..start).map(|(offset, _)| *offset).collect();
         below.into_iter().for_each(|offset| self.found_missing(offset, true));
-        while let Some(offset) = self.early.first().copied().filter(|offset| *offset < start) {
-            self.early.remove(&offset);
-            self.save_soon(offset);
-        }
+        self.forget_early_below(start);
         if self.cursor.next < start {
             self.counters.removed += start.0.abs_diff(self.cursor.next.0);
             (self.cursor.next, self.wants_save) = (start, true);
@@ -30,6 +27,33 @@ impl SharePartition {
         if self.cursor.delayed_from.is_some_and(|from| from < start) {
             self.cursor.delayed_from = Some(start);
             self.delayed.outdate();
+        }
+    }
+
+    /// Finishes the visible records below `start`, which the group has finished in another cluster. A locked one
+    /// stays with its worker. Unlike a reset, this leaves the records from `start` on as they are.
+    pub fn raise_start(&mut self, start: Offset) {
+        let start = start.min(self.end);
+        let below: Vec<Offset> = self.entries.range(..start).map(|(offset, _)| *offset).collect();
+        for offset in below {
+            if !matches!(self.entries[&offset].stage, Stage::Locked(_) | Stage::Finished) {
+                self.save_stage(offset, Stage::Finished, None);
+            }
+        }
+        self.forget_early_below(start);
+        self.cursor.next = self.cursor.next.max(start);
+        if self.cursor.delayed_from.is_some_and(|from| from < start) {
+            self.cursor.delayed_from = (start < self.cursor.next).then_some(start);
+            // The next scan must not count the finished records as removed.
+            self.delayed = Delayed::new(&self.cursor);
+        }
+        self.request_save();
+    }
+
+    fn forget_early_below(&mut self, start: Offset) {
+        while let Some(offset) = self.early.first().copied().filter(|offset| *offset < start) {
+            self.early.remove(&offset);
+            self.save_soon(offset);
         }
     }
 

@@ -2,6 +2,7 @@
 //!
 //! | Message | In the request | In each result |
 //! |---|---|---|
+//! | AlterShareGroupOffsets | nothing; asks the leader to raise the start offsets without a reset | no field |
 //! | DescribeConfigs | the asking cluster's id | the topic's place in the link to that cluster |
 //! | DescribeAcls | nothing; asks for all rules of subjects too | nothing; marks a subject |
 //! | DescribeUserScramCredentials | nothing | the keys of the credential; needs Alter on the cluster |

@@ -214,7 +214,7 @@ impl<'a> Plan<'a> {
             }
         }
         if !starts.is_empty() {
-            in_time(there::set_start_offsets(&self.exchange, group, &starts)).await?;
+            in_time(there::raise_start_offsets(&self.exchange, group, &starts)).await?;
         }
         outcome
     }

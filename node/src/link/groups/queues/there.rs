@@ -5,8 +5,11 @@ use super::super::there::{check, exists};
 use crate::error::ServeError;
 use crate::link::catalog::describe::{GROUP, group_settings_of, resource};
 use crate::link::catalog::peer::{self, Question, QueuesPage};
+use crate::link::catalog::tags::TAG;
 use crate::link::remote::{Remote, RemoteError, Target};
+use bytes::Bytes;
 use futures::future::join_all;
+use kafka_protocol::error::ResponseError::NotLeaderOrFollower;
 use kafka_protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -170,13 +173,44 @@ async fn start_offsets(exchange: &Exchange<'_>, group: &str) -> Result<Positions
     Ok(positions)
 }
 
-/// Sets the start offsets of a group without members. That creates a missing group.
-pub async fn set_start_offsets(
+/// Raises the start offsets of a group without members. That creates a missing group.
+///
+/// Kafka's coordinator resets the group. A Strandline cluster may have workers that are not members, so it keeps their
+/// locks and results, and only the leader of a partition can do that.
+pub async fn raise_start_offsets(
     exchange: &Exchange<'_>,
     group: &str,
     starts: &[(TopicPartition, Offset)],
 ) -> Result<(), RemoteError> {
+    let remote = &exchange.remote;
+    let led_elsewhere = send_start_offsets(exchange, Target::Group(group), group, starts).await?;
+    let mut by_leader = BTreeMap::<i32, Vec<_>>::new();
+    for (tp, start) in led_elsewhere {
+        let (topic, number) = exchange.name_of(tp);
+        let leader = remote.leader(topic, number).await?;
+        by_leader.entry(leader).or_default().push((tp, start));
+    }
+    let mut outcome = Ok(());
+    for (leader, starts) in by_leader {
+        let moved = send_start_offsets(exchange, Target::Broker(leader), group, &starts).await?;
+        for (tp, _) in moved {
+            let (topic, number) = exchange.name_of(tp);
+            remote.forget(Target::Leader(topic, number));
+            outcome = Err(RemoteError::Code(NotLeaderOrFollower));
+        }
+    }
+    outcome
+}
+
+/// Returns the start offsets that `target` has left to the leaders of their partitions.
+async fn send_start_offsets(
+    exchange: &Exchange<'_>,
+    target: Target<'_>,
+    group: &str,
+    starts: &[(TopicPartition, Offset)],
+) -> Result<Vec<(TopicPartition, Offset)>, RemoteError> {
     let mut request = AlterShareGroupOffsetsRequest::default().with_group_id(GroupId(text(group)));
+    request.unknown_tagged_fields.insert(TAG, Bytes::new());
     for of_topic in starts.chunk_by(|one, other| one.0.topic == other.0.topic) {
         let partitions = of_topic.iter().map(|(tp, start)| {
             let partition = AlterShareGroupOffsetsRequestPartition::default();
@@ -185,9 +219,19 @@ pub async fn set_start_offsets(
         let topic = AlterShareGroupOffsetsRequestTopic::default().with_partitions(partitions.collect());
         request.topics.push(topic.with_topic_name(topic_name(exchange.name_of(of_topic[0].0).0)));
     }
-    let answer = exchange.remote.call(Target::Group(group), 0..=0, &request).await?;
-    let codes = answer.responses.iter().flat_map(|topic| &topic.partitions).map(|one| one.error_code);
-    [answer.error_code].into_iter().chain(codes).try_for_each(|code| check(&exchange.remote, group, code))
+    let response = exchange.remote.call(target, 0..=0, &request).await?;
+    check(&exchange.remote, group, response.error_code)?;
+    let mut not_led = BTreeSet::new();
+    for topic in &response.responses {
+        for result in &topic.partitions {
+            if result.error_code == NotLeaderOrFollower.code() {
+                not_led.insert((topic.topic_name.as_str(), result.partition_index));
+            } else {
+                check(&exchange.remote, group, result.error_code)?;
+            }
+        }
+    }
+    Ok(starts.iter().copied().filter(|(tp, _)| not_led.contains(&exchange.name_of(*tp))).collect())
 }
 
 /// Sets one key of a group. Kafka has narrower limits, and a value beyond them must not keep the others out.

@@ -10,6 +10,7 @@ use crate::front::kafka::api::fetch_answer::Pieces;
 use crate::front::kafka::api::repeats::{once, partitions_once};
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::group_code;
+use crate::link::catalog::tags;
 use crate::service::TopicRef;
 use crate::service::share_admin::SharePartition;
 use bytes::BufMut;
@@ -26,7 +27,7 @@ use kafka_protocol::messages::{
 use std::collections::BTreeMap;
 use strandline_metadata::AclOperation::Describe;
 use strandline_metadata::Rejection;
-use strandline_record::Offset;
+use strandline_record::{Offset, PartitionId, TopicId, TopicPartition};
 use uuid::Uuid;
 
 /// From this version on, a description has the lag (KIP-1226).
@@ -93,7 +94,7 @@ fn encode_topics(
     });
 }
 
-/// Sets start offsets, and creates a missing group.
+/// Sets start offsets, and creates a missing group. A link's request only raises them.
 pub async fn alter(call: &Call, request: &AlterShareGroupOffsetsRequest) -> AlterShareGroupOffsetsResponse {
     let altered = async {
         let change = call.begin_share_reset(&request.group_id).await?;
@@ -112,11 +113,31 @@ pub async fn alter(call: &Call, request: &AlterShareGroupOffsetsRequest) -> Alte
             }
             topics.push(altered.with_topic_id(id.map_or(Uuid::nil(), |id| id.0)));
         }
-        change.reset(offsets.into_iter().collect()).await.map(|()| topics)
+        if request.unknown_tagged_fields.contains_key(&tags::TAG) {
+            let failures = change.raise(offsets).await?;
+            add_failures(&mut topics, &failures);
+        } else {
+            change.reset(offsets.into_iter().collect()).await?;
+        }
+        Ok::<_, ServeError>(topics)
     };
     let ((code, message), topics) = split(altered.await);
     let response = AlterShareGroupOffsetsResponse::default();
     response.with_error_code(code).with_error_message(message).with_responses(topics)
+}
+
+fn add_failures(topics: &mut [AlteredTopic], failures: &BTreeMap<TopicPartition, ServeError>) {
+    for topic in topics {
+        for result in &mut topic.partitions {
+            let tp = TopicPartition {
+                topic: TopicId(topic.topic_id),
+                partition: PartitionId(result.partition_index),
+            };
+            if let Some(error) = failures.get(&tp) {
+                result.error_code = group_code(error);
+            }
+        }
+    }
 }
 
 /// Removes the progress in whole topics.
