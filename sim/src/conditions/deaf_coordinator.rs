@@ -35,6 +35,8 @@ enum Deafness {
     CutOffFromAll,
     Frozen,
     AllNodesPaused,
+    /// No heartbeat waits in the nodes' sockets, where it would renew a session before the first timer fires.
+    AllNodesPausedWithoutClients,
     /// No node reaches another one.
     AllNodesCutOff,
 }
@@ -51,7 +53,9 @@ impl Deafness {
                 vec![harness.cut(&[host(coordinator)], &others)]
             }
             Deafness::Frozen => vec![harness.pause(&host(coordinator))],
-            Deafness::AllNodesPaused => nodes.into_iter().map(|id| harness.pause(&host(id))).collect(),
+            Deafness::AllNodesPaused | Deafness::AllNodesPausedWithoutClients => {
+                nodes.into_iter().map(|id| harness.pause(&host(id))).collect()
+            }
             Deafness::AllNodesCutOff => {
                 let all = hosts(nodes);
                 (1..all.len()).map(|at| harness.cut(&all[at..=at], &all[..at])).collect()
@@ -78,12 +82,19 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     ];
     kinds.shuffle(&mut rng);
     before_faults(harness, |harness| {
-        kinds[..2].iter().try_for_each(|kind| deafen(harness, *kind, &mut rng))
+        kinds[..2].iter().try_for_each(|kind| deafen(harness, *kind, &mut rng).map(drop))
     })?;
     harness.run_for(FAULTY)
 }
 
-fn deafen(harness: &mut Harness<'_>, deafness: Deafness, rng: &mut StdRng) -> Result<(), Failure> {
+/// Pauses all nodes, which hear their clients only some time after that. Returns whether a member was live.
+pub(crate) fn pause_without_clients(harness: &mut Harness<'_>) -> Result<bool, Failure> {
+    let mut rng = harness.world.seed().fork("pause").rng();
+    deafen(harness, Deafness::AllNodesPausedWithoutClients, &mut rng)
+}
+
+/// Returns whether the check had a live member.
+fn deafen(harness: &mut Harness<'_>, deafness: Deafness, rng: &mut StdRng) -> Result<bool, Failure> {
     harness.wait(SETTLED_WITHIN, |harness| {
         let agreed = harness.agreed();
         let is_rebalancing = agreed.groups.values().any(|group| !group.assigned);
@@ -94,9 +105,15 @@ fn deafen(harness: &mut Harness<'_>, deafness: Deafness, rng: &mut StdRng) -> Re
     harness.run_for(draw_ms(rng, 4_000..6_000))?;
     let agreed = harness.agreed();
     let before = members(&agreed);
-    let Some(member) = before.iter().choose(rng) else { return Ok(()) };
-    let Some(coordinator) = harness.coordinator(&agreed, &member.group) else { return Ok(()) };
+    let Some(member) = before.iter().choose(rng) else { return Ok(false) };
+    let Some(coordinator) = harness.coordinator(&agreed, &member.group) else { return Ok(false) };
 
+    let mut client_cut = None;
+    if deafness == Deafness::AllNodesPausedWithoutClients {
+        let nodes = hosts(harness.world.node_ids());
+        let clients: Vec<_> = harness.world.client_names().iter().map(|name| name.to_string()).collect();
+        client_cut = Some(harness.cut(&nodes, &clients));
+    }
     let faults = deafness.begin(harness, coordinator);
     harness.run_for(draw_ms(rng, 10_000..14_000))?;
     let agreed = harness.agreed();
@@ -112,5 +129,8 @@ fn deafen(harness: &mut Harness<'_>, deafness: Deafness, rng: &mut StdRng) -> Re
         harness.step()?;
         i60_live_members::check(&live, &nodes, &harness.agreed(), &fault).map_err(Failure::Safety)?;
     }
-    Ok(())
+    if let Some(cut) = client_cut {
+        harness.repair(cut);
+    }
+    Ok(!live.is_empty())
 }

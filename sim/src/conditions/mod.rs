@@ -13,7 +13,7 @@ pub(crate) mod bounded;
 pub(crate) mod command_effects;
 pub(crate) mod commanding;
 pub(crate) mod common;
-mod deaf_coordinator;
+pub(crate) mod deaf_coordinator;
 pub(crate) mod deaf_node;
 mod linked;
 mod lost_majority;

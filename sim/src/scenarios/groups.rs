@@ -5,6 +5,7 @@ use super::common::{
     controller_except, first_partition, get_trio, ms, no_auto_rebalance, nodes_except, not_provoked, seconds,
     small_cluster,
 };
+use crate::conditions::deaf_coordinator::{DEAF_COORDINATOR, pause_without_clients};
 use crate::faults::FaultKind;
 use crate::faults::plan::{PlannedFault, Target};
 use crate::harness::Harness;
@@ -248,6 +249,20 @@ fn offset_rewind(harness: &mut Harness<'_>) -> Result<(), Failure> {
         false => Err(not_provoked(&format!("offsets were read from {hits} successors only"))),
     }
 }
+
+pub const PAUSED_COORDINATOR: Scenario = Scenario {
+    name: "paused-coordinator",
+    hazard: 29,
+    about: "all nodes pause for longer than a session, and their timers fire before a heartbeat arrives",
+    setup: |plan| {
+        let seed = plan.seed();
+        (DEAF_COORDINATOR.setup)(plan, seed);
+        plan.nodes = 3;
+    },
+    script: |harness| {
+        harness.provoke(3, "a member kept its partitions during the pause", pause_without_clients)
+    },
+};
 
 pub const LATE_GENERATION: Scenario = Scenario {
     name: "late-generation",

@@ -112,6 +112,7 @@ static SCENARIOS: &[Scenario] = &[
     groups::OFFSET_REWIND,
     groups::TWO_COORDINATORS,
     groups::LATE_GENERATION,
+    groups::PAUSED_COORDINATOR,
     groups::REBALANCE_STORM,
     groups::RETRY_DUPLICATE,
     replicas::REPLACED_NODES,
