@@ -74,10 +74,6 @@ class CrowdRun:
     p50_ms: float
     p99_ms: float
 
-    @property
-    def is_cold(self) -> bool:
-        return is_compiling(self.cores, self.compiling_cores, jvm.COLD_SHARE)
-
     def remarks(self) -> Iterator[str]:
         """The reasons to distrust the figures."""
         if self.received < RECEIVED_SHARE_MIN * self.sent:
@@ -88,8 +84,8 @@ class CrowdRun:
             yield f"the JVMs still compiled with {self.compiling_cores:.3f} cores"
 
 
-def is_compiling(cores: float, compiling_cores: float, share: float = jvm.WARM_SHARE) -> bool:
-    return compiling_cores > max(share * cores, COMPILING_CORES_MIN)
+def is_compiling(cores: float, compiling_cores: float) -> bool:
+    return compiling_cores > max(jvm.WARM_SHARE * cores, COMPILING_CORES_MIN)
 
 
 class Services:

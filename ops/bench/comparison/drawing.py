@@ -8,7 +8,7 @@ WIDTH, ROW, TOP = 900, 28, 52
 # Where the names of the other systems, the bars and the numbers begin.
 OTHER, LEFT, RIGHT = 260, 470, 730
 # A bar would suggest a result where the rounds disagree too much, so such a row shows only their range.
-BAR_STYLES = {Verdict.BETTER: "bar", Verdict.WORSE: "worse", Verdict.EQUAL: "equal", Verdict.UNCLEAR: "hidden"}
+BAR_STYLES = {Verdict.BETTER: "bar", Verdict.WORSE: "worse", Verdict.EQUAL: "equal", Verdict.AHEAD_OF_COLD: "equal", Verdict.UNCLEAR: "hidden"}
 STYLE = """
   :root { --page: #ffffff; --text: #1f2328; --faint: #59636e; --line: #d1d9e0; --bar: #54aeff; --worse: #fb8f44; --equal: #afb8c1 }
   @media (prefers-color-scheme: dark) {

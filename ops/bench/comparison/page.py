@@ -1,5 +1,4 @@
 """The figures of a run as Markdown, and their places in the manual and the README."""
-import statistics
 import textwrap
 from collections.abc import Sequence
 from pathlib import Path
@@ -8,9 +7,9 @@ from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
 from comparison.drawing import picture
 from comparison.load import FROM_DISK_MAX
-from comparison.measures import compiling_share
+from comparison.measures import compiling_share, turns_of
 from comparison.plot import plot
-from comparison.results import COSTS, FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
+from comparison.results import COSTS_WITH_KAFKA, FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 from harness import pauses
 from harness.pages import replace_part
@@ -28,6 +27,10 @@ HEADLINE_ROWS = {
     ("latency", "p50_ms", "kafka"): "Latency at 500 records/s, p50",
     ("latency", "p99_ms", "kafka"): "Latency at 500 records/s, p99",
     ("produce-1k", "cpu_s_per_gb", "kafka"): "CPU time of client and nodes",
+    ("bulk-produce", "nodes_s_per_gb", "kafka"): "CPU time of the nodes alone, writing",
+    ("bulk-consume", "nodes_s_per_gb", "kafka"): "CPU time of the nodes alone, reading",
+    ("beside-bulk", "p50_ms", "kafka"): "Small writes beside bulk, p50",
+    ("beside-bulk", "p99_ms", "kafka"): "Small writes beside bulk, p99",
 }
 
 
@@ -90,10 +93,11 @@ def others_table(found: Results) -> str:
 def shares_table(found: Results) -> str:
     rows = []
     for each in SHARES:
-        ours, theirs, share = found.ours(each), found.theirs(each), found.ratio(each)
-        if ours and theirs and share:
+        ours, theirs = found.ours(each), found.theirs(each)
+        shares = found.ratios(each)
+        if ours and theirs and shares:
             unit = UNITS[each.figure]
-            rows.append([each.title, f"{number(ours.median)}{unit}", f"{each.other}: {number(theirs.median)}{unit}", percent(share)])
+            rows.append([each.title, with_range(ours, unit), f"{each.other}: {with_range(theirs, unit)}", percent(Spread.of(shares))])
     return table(["Strandline, 1 KiB records", "Throughput", "Compared with", "Share"], rows)
 
 
@@ -104,22 +108,69 @@ def readers_table(found: Results) -> str:
         for system, name in NAMES.items():
             growth, seconds = (found.spread(f"readers-{count}", system, figure) for figure in ("growth_mib", "seconds"))
             if growth and seconds:
-                lines.append(f"| {count} | {name} | {number(growth.median)} MiB | {number(seconds.median)} s |\n")
+                lines.append(f"| {count} | {name} | {with_range(growth, ' MiB')} | {with_range(seconds, ' s')} |\n")
     head = "| Consumers that catch up | System | Growth of a node's memory | Time until all have caught up |\n|---|---|---|---|\n"
     return f"{head}{''.join(lines)}\n" if lines else ""
+
+
+def outcome(found: Results, each: Comparison) -> str:
+    """The verdict, with the median ratio of a win or a loss. Empty if no round measured both systems."""
+    verdict = found.verdict(each)
+    ratio = found.ratio(each)
+    if ratio and verdict in (Verdict.BETTER, Verdict.WORSE):
+        return f"{verdict} ({number(ratio.median)} ×)"
+    return verdict or ""
 
 
 def costs_table(found: Results) -> str:
     """A column for each system. Empty without those measures."""
     rows = []
-    for (measure, figure), title in COSTS.items():
-        with_kafka = Comparison(title, measure, figure, NAMES["kafka"], "kafka", less_is_better=figure != "mb_per_s")
-        rounds = found.counted_rounds(with_kafka)
-        spreads = [found.spread(measure, system, figure, rounds) for system in NAMES]
+    for each in COSTS_WITH_KAFKA:
+        rounds = found.counted_rounds(each)
+        spreads = [found.spread(each.measure, system, each.figure, rounds) for system in NAMES]
         if any(spreads):
-            cells = [with_range(spread, UNITS[figure]) if spread else "" for spread in spreads]
-            rows.append([title, *cells])
-    return table(["Measure", *NAMES.values()], rows)
+            cells = [with_range(spread, UNITS[each.figure]) if spread else "" for spread in spreads]
+            rows.append([each.title, *cells, outcome(found, each)])
+    return table(["Measure", *NAMES.values(), "Beside Kafka, Strandline is"], rows)
+
+
+def turn_cells(found: Results, measure: str, system: str, figure: str, scale: float = 1) -> list[str]:
+    """A cell for each round, with the figure of each of the system's turns in it."""
+    cells = []
+    for each in found.all_rounds:
+        values = [scale * turn[figure] for turn in turns_of(each, measure, system) if figure in turn]
+        cells.append(", ".join(map(number, values)))
+    return cells
+
+
+def rounds_table(found: Results) -> str:
+    """Every turn behind the tables of ratios and costs, whether it counts there or not."""
+    # The first title of each figure, and the names of its systems.
+    titles: dict[tuple[str, str], str] = {}
+    systems: dict[tuple[str, str], dict[str, str]] = {}
+    for each in OTHERS + SHARES + COSTS_WITH_KAFKA:
+        titles.setdefault((each.measure, each.figure), each.title)
+        names = systems.setdefault((each.their_measure or each.measure, each.figure), dict(NAMES))
+        names.setdefault(each.theirs, each.other)
+        systems.setdefault((each.measure, each.figure), dict(NAMES))
+    rows = []
+    for (measure, figure), names in systems.items():
+        title = titles.get((measure, figure), measure.capitalize())
+        for system, name in names.items():
+            cells = turn_cells(found, measure, system, figure)
+            if any(cells):
+                rows.append([title, name, UNITS[figure].strip(), *cells])
+    compilers = turn_cells(found, "jvm", "kafka", "compiling_share", scale=100)
+    if any(compilers):
+        rows.append(["Share of the JIT compilers in the CPU time", NAMES["kafka"], "%", *compilers])
+    return table(["Measure", "System", "Unit", *map(str.capitalize, round_names(found))], rows)
+
+
+def round_names(found: Results) -> list[str]:
+    """In the order of `all_rounds`."""
+    warm = [f"round {index + 1}" for index in range(len(found.rounds))]
+    cold = [f"cold round {index + 1}" for index in range(len(found.cold_rounds))]
+    return warm + cold
 
 
 def costs_section(found: Results) -> str:
@@ -157,7 +208,8 @@ def steady_table(runs: list[SteadyRun]) -> str:
     """Empty without runs."""
     rows = []
     for run in runs:
-        rows.append([f"{run.asked_mb_per_s} MB/s", ROWS[run.system], *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
+        system = ROWS[run.system] + (", still warming up" if run.is_cold else "")
+        rows.append([f"{run.asked_mb_per_s} MB/s", system, *map(latency, (run.p50_ms, run.p99_ms, run.p999_ms)),
                      "yes" if run.kept_rate else f"no: {shortfall(run)}",
                      "" if run.withheld is None else f"{100 * run.withheld:.1f} %",
                      duration(run) + (f", stopped at {run.disk_bytes_max / 1e9:.1f} GB on disk" if run.filled_disk else "")])
@@ -180,16 +232,13 @@ def steady_section(found: Results) -> str:
 
 
 def crowd_table(runs: list[CrowdRun]) -> str:
-    """Medians of the rounds. Empty without runs."""
+    """A row for each run. Empty without runs."""
     rows = []
-    for name, row in crowd.ROWS.items():
-        for system, title in NAMES.items():
-            if rounds := [run for run in runs if (run.row, run.system) == (name, system)]:
-                p50, p99, cores, memory = (statistics.median(getattr(run, figure) for run in rounds)
-                                           for figure in ("p50_ms", "p99_ms", "cores", "resident_mib"))
-                rows.append([str(row.services or "none"), str(row.rate or "none"), title,
-                             *(latency(ms) if ms else "" for ms in (p50, p99)), f"{cores:.3f}", f"{memory:.0f} MiB",
-                             "; ".join(remark for run in rounds for remark in run.remarks())])
+    for run in sorted(runs, key=lambda run: (list(crowd.ROWS).index(run.row), list(NAMES).index(run.system))):
+        load = crowd.ROWS[run.row]
+        latencies = [latency(ms) if ms else "" for ms in (run.p50_ms, run.p99_ms)]
+        rows.append([str(load.services or "none"), str(load.rate or "none"), NAMES[run.system], *latencies,
+                     f"{run.cores:.3f}", f"{run.resident_mib:.0f} MiB", "; ".join(run.remarks())])
     return table(["Services", "Records a second, in total", "System", "p50", "p99", "Cores", "Memory", "Remarks"], rows)
 
 
@@ -200,7 +249,7 @@ def crowd_section(found: Results) -> str:
         return ""
     setting = ("Each service has its own topic, with 6 partitions and 3 replicas. Its franz-go client writes and reads records of 300 bytes, "
                "and its consumer group commits at most once a second. Latency is the time from sending a record to receiving it. "
-               f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s.")
+               f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s. Each row is one run.")
     return f"## With many small services\n\n{paragraph(setting + origin(found, runs))}{crowd_table(runs)}"
 
 
@@ -231,7 +280,7 @@ def sick_section(found: Results) -> str:
 
 
 def measured_systems(found: Results) -> set[str]:
-    return {system for each in found.rounds for systems in each.values() for system in systems}
+    return {system for each in found.all_rounds for systems in each.values() for system in systems}
 
 
 def machine_section(found: Results) -> str:
@@ -244,24 +293,27 @@ def machine_section(found: Results) -> str:
 def cache_misses(found: Results) -> str:
     """A paragraph on fresh records that came from the disk after all; empty if there were few."""
     sentences = []
-    for place, each in enumerate(found.rounds, 1):
+    for round_name, each in zip(round_names(found), found.all_rounds, strict=True):
         for system, name in NAMES.items():
             share = each.get("consume-memory", {}).get(system, {}).get("from_disk", 0)
             if share > FROM_DISK_MAX:
-                sentences.append(f"In round {place}, {name} read {100 * share:.0f} % of the fresh records from disk instead of the page cache.")
+                sentences.append(f"In {round_name}, {name} read {100 * share:.0f} % of the fresh records from disk instead of the page cache.")
     return paragraph(" ".join(sentences)) if sentences else ""
 
 
 def cold_rounds_remark(found: Results) -> str:
-    """A sentence that follows the number of rounds; empty if only warm rounds count."""
-    if any(len(found.counted_rounds(each)) > len(found.rounds) for each in OTHERS):
-        return " Some rows also include further rounds, in which Kafka did well although its JVMs were still warming up."
+    """Sentences that follow the number of rounds; empty if all rounds were warm."""
+    if not found.rounds:
+        return " **Kafka's JVMs were still warming up in every round, so these results may understate it.**"
+    if found.cold_rounds:
+        return (f" Kafka's JVMs were still warming up in {len(found.cold_rounds)} of the rounds. "
+                "Such a round counts in a comparison with Kafka only where Kafka did well in it.")
     return ""
 
 
 def comparison_section(found: Results) -> str:
-    rounds = "The results are those of one round." if len(found.rounds) == 1 else (
-        f"Each result is the median of {len(found.rounds)} rounds, with the lowest and the highest in parentheses.")
+    rounds = "The results are those of one round." if len(found.all_rounds) == 1 else (
+        f"Each result is the median of {len(found.all_rounds)} rounds, with the lowest and the highest in parentheses.")
     setting = (f"In a round, each system gets a turn under the same load. {rounds} Strandline syncs each write to disk before it acknowledges it; "
                "[by default, Kafka and NATS do not](#what-an-acknowledgement-meant).")
     setting += cold_rounds_remark(found)
@@ -277,9 +329,11 @@ def variation_section(found: Results) -> str:
     if found.missing_turns:
         text = paragraph(f"{file} contains the rounds of the table, but not all turns that ran. {found.missing_turns}")
     else:
-        text = paragraph(f"{file} contains every turn that ran. Where Kafka had several turns in a round, its best result counts.")
-    if compiling := max(map(compiling_share, found.rounds)):
-        text += paragraph(f"Kafka was warm in the rounds of the table: in its last turn of each, the JIT compilers used at most {100 * compiling:.0f} % "
+        text = paragraph(f"This table and {file} contain every turn that ran. Where Kafka had several turns in a round, the cell lists them all, "
+                         "and its best result counts. An empty cell is a measurement that failed.")
+    text += rounds_table(found)
+    if compiling := max(map(compiling_share, found.rounds), default=0):
+        text += paragraph(f"In Kafka's last turn of each warm round, the JIT compilers used at most {100 * compiling:.0f} % "
                           "of its processor time ([the rule](../internals/benchmarks.md#which-results-are-published)).")
     return f"### How much the rounds vary\n\n{text}"
 
@@ -295,17 +349,15 @@ def headline(found: Results) -> str:
     if not all(found.spread("produce-1k", system, "mb_per_s") for system in ("strandline", "kafka")):
         raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
     lines = [f"| | Strandline | Apache Kafka {found.versions['kafka']} | Strandline is |", "|---|---:|---:|---|"]
-    for each in OTHERS:
+    for each in OTHERS + COSTS_WITH_KAFKA:
         title = HEADLINE_ROWS.get((each.measure, each.figure, each.theirs))
         ours, theirs = found.ours(each), found.theirs(each)
-        verdict = found.verdict(each)
+        verdict = outcome(found, each)
         if not (title and ours and theirs and verdict):
             continue
-        ratio = found.ratio(each)
-        factor = f" ({number(ratio.median)} ×)" if ratio and verdict != Verdict.EQUAL else ""
         unit = UNITS[each.figure]
-        lines.append(f"| {title} | {extremes(ours)}{unit} | {extremes(theirs)}{unit} | {verdict}{factor} |")
-    rounds = f"The lowest and the highest result of {len(found.rounds)} rounds" if len(found.rounds) > 1 else "One round"
+        lines.append(f"| {title} | {extremes(ours)}{unit} | {extremes(theirs)}{unit} | {verdict} |")
+    rounds = f"The lowest and the highest result of {len(found.all_rounds)} rounds" if len(found.all_rounds) > 1 else "One round"
     setting = f"{rounds} on {found.machine}. Strandline syncs each write to disk before it acknowledges it; by default, Kafka does not."
     setting += cold_rounds_remark(found)
     return "\n".join(lines) + f"\n\n{textwrap.fill(setting, 110)}\n\n"

@@ -7,7 +7,7 @@ import re
 import statistics
 import time
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
@@ -38,6 +38,7 @@ class Verdict(StrEnum):
     WORSE = "worse"
     EQUAL = "about equal"
     UNCLEAR = "too variable to tell"
+    AHEAD_OF_COLD = "ahead of a cold Kafka"
 
 
 class Spread(NamedTuple):
@@ -125,6 +126,8 @@ COSTS = {
     ("produce-100", "client_s_per_gb"): "Produce 100 B with librdkafka: client's CPU time",
     ("latency", "nodes_ms_per_write"): "A small write alone with librdkafka: nodes' CPU time",
 }
+COSTS_WITH_KAFKA = [Comparison(title, measure, figure, NAMES["kafka"], "kafka", less_is_better=figure != "mb_per_s")
+                    for (measure, figure), title in COSTS.items()]
 
 
 def best(found: Round, measure: str, system: str, figure: str) -> float | None:
@@ -142,6 +145,11 @@ def round_ratio(found: Round, each: Comparison) -> float | None:
     if not (ours and theirs):
         return None
     return theirs / ours if each.less_is_better else ours / theirs
+
+
+def build_of(binary: Path) -> str:
+    """A hash of a program, since a version does not tell how it was compiled."""
+    return hashlib.sha256(binary.read_bytes()).hexdigest()[:16]
 
 
 def comparable(runs: list[Run], new: Run) -> list[Run]:
@@ -164,7 +172,7 @@ class Results:
     cold_rounds: list[Round] = field(default_factory=list)
     # Tells machines of one kind apart, and changes when one restarts; None if it was not recorded.
     boot_id: str | None = None
-    # A hash of Strandline's program, since a version does not tell how it was compiled; None if it was not recorded.
+    # `build_of` Strandline's program; None if it was not recorded.
     build: str | None = None
     # Says, for the manual, which turns of the run the file lacks; empty if it has them all.
     missing_turns: str = ""
@@ -177,7 +185,7 @@ class Results:
         if krabka_programs:
             versions["krabka"] = program_version(krabka_programs / Krabka.PROGRAMS[0])
         return cls(time.strftime("%Y-%m-%d", time.gmtime()), machine(), versions,
-                   boot_id=BOOT_ID.read_text().strip(), build=hashlib.sha256(binary.read_bytes()).hexdigest()[:16])
+                   boot_id=BOOT_ID.read_text().strip(), build=build_of(binary))
 
     @classmethod
     def load(cls, file: Path) -> Self:
@@ -186,6 +194,23 @@ class Results:
         stored["crowd"] = [CrowdRun(**run) for run in stored.get("crowd", [])]
         stored["sick"] = [SickRun(**run) for run in stored.get("sick", [])]
         return cls(**{name: stored[name] for name in cls.__dataclass_fields__ if name in stored})
+
+    @property
+    def all_rounds(self) -> list[Round]:
+        """The warm rounds, and then the cold ones."""
+        return self.rounds + self.cold_rounds
+
+    def with_tables_of(self, stored: "Results") -> Self:
+        """Adds the stored tables that are measured after the rounds, unless they come from another build."""
+        if stored.build != self.build:
+            return self
+        return replace(self, steady=stored.steady, crowd=stored.crowd, sick=stored.sick)
+
+    def require_build(self, binary: Path) -> None:
+        """Ends the program unless these rounds were measured with `binary`."""
+        if build_of(binary) != self.build:
+            raise SystemExit(f"nothing is written: the rounds are of {self.versions['strandline']} with the hash {self.build}, "
+                             f"and {binary} is another build; write its rounds first, or leave out --write")
 
     def merge(self, run: SteadyRun) -> None:
         """Adds a run of the steady load, in place of an earlier one of the same system and rate, and of all that are not comparable."""
@@ -199,14 +224,15 @@ class Results:
     def save(self, file: Path) -> None:
         """In addition to the figures of every round, the file has the ratios, which `load` does not need."""
         ratios = [{"measure": each.title.replace("`", ""), "with": each.other.replace("`", ""), **ratio._asdict()}
-                  for each in OTHERS + SHARES if (ratio := self.ratio(each))]
+                  for each in OTHERS + SHARES + COSTS_WITH_KAFKA if (ratio := self.ratio(each))]
         text = json.dumps({**asdict(self), "ratios": ratios}, indent=1, ensure_ascii=False)
         # A series takes one line instead of one for each second.
         file.write_text(re.sub(r'(?<=_by_second": )\[[^]]*]', lambda series: "".join(series[0].split()), text) + "\n")
 
     def spread(self, measure: str, system: str, figure: str, rounds: list[Round] | None = None) -> Spread | None:
-        """Of the warm rounds, unless others are given."""
-        values = [best(found, measure, system, figure) for found in rounds or self.rounds]
+        """Of all rounds, unless others are given."""
+        chosen = self.all_rounds if rounds is None else rounds
+        values = [best(found, measure, system, figure) for found in chosen]
         taken = [value for value in values if value is not None]
         return Spread.of(taken) if taken else None
 
@@ -214,10 +240,11 @@ class Results:
         """The warm rounds, and the cold ones in which Kafka reached its warm median, in its own figure or in the ratio.
 
         The rule on warm-up must neither cost Kafka a good result nor spare Strandline a bad one.
+        All rounds count in a comparison without Kafka, and in one without a warm round.
         """
-        warm = self.spread(each.measure, each.theirs, each.figure)
+        warm = self.spread(each.measure, each.theirs, each.figure, self.rounds)
         if not warm or not each.theirs.startswith("kafka"):
-            return self.rounds
+            return self.all_rounds
         warm_ratios = [ratio for found in self.rounds if (ratio := round_ratio(found, each))]
         counted = list(self.rounds)
         for found in self.cold_rounds:
@@ -259,6 +286,8 @@ class Results:
             return Verdict.UNCLEAR
         if ratio.low <= 1 or ours.as_printed().overlaps(theirs.as_printed()):
             return Verdict.EQUAL
+        if each.theirs.startswith("kafka") and not self.spread(each.measure, each.theirs, each.figure, self.rounds):
+            return Verdict.AHEAD_OF_COLD
         return Verdict.BETTER
 
 

@@ -78,6 +78,10 @@ class SteadyRun:
     compiling_share: float | None = None
 
     @property
+    def is_cold(self) -> bool:
+        return (self.compiling_share or 0) > jvm.COLD_SHARE
+
+    @property
     def reached_rate(self) -> bool:
         """On average, perhaps by catching up."""
         return self.mb_per_s >= KEPT_SHARE * self.asked_mb_per_s

@@ -7,7 +7,7 @@ from unittest import mock
 
 from comparison import page
 from comparison.measures import Plan, Round, Turns, compiling_share
-from comparison.results import OTHERS, Results, Spread, Verdict
+from comparison.results import OTHERS, Results, Spread, Verdict, build_of
 from comparison.sick import SickRun
 from comparison.thin.consumer import offset_after
 from comparison.thin.producers import random_batch
@@ -97,7 +97,7 @@ class TurnsOfKafka(unittest.TestCase):
         found = results(produced(185, 180), cold=(produced(195, 230),))
         self.assertEqual(found.theirs(PRODUCE), Spread(205, 180, 230))
         self.assertEqual(found.ours(PRODUCE), Spread(190, 185, 195))
-        self.assertIn("further rounds", " ".join(page.headline(found).split()))
+        self.assertIn("warming up in 1 of the rounds", " ".join(page.headline(found).split()))
 
     def test_a_cold_round_counts_if_strandline_was_slower_still(self) -> None:
         found = results(produced(200, 180), cold=(produced(100, 170),))
@@ -109,8 +109,25 @@ class TurnsOfKafka(unittest.TestCase):
         self.assertEqual(found.theirs(PRODUCE), Spread(180, 180, 180))
         self.assertEqual(found.ours(PRODUCE), Spread(185, 185, 185))
 
-    def test_cold_rounds_alone_give_no_result(self) -> None:
-        self.assertIsNone(results(cold=(produced(185, 230),)).verdict(PRODUCE))
+    def test_cold_rounds_alone_can_give_a_loss_but_no_win(self) -> None:
+        self.assertEqual(results(cold=(produced(185, 230),)).verdict(PRODUCE), Verdict.WORSE)
+        found = results(cold=(produced(185, 90),))
+        self.assertEqual(found.verdict(PRODUCE), Verdict.AHEAD_OF_COLD)
+        for text in (page.headline(found), page.sections(found)):
+            self.assertIn("warming up in every round", " ".join(text.split()))
+
+    def test_a_cold_kafka_removes_no_round_of_another_system(self) -> None:
+        with_nats = next(each for each in OTHERS if each.theirs == "nats")
+        won: Round = {"in-flight": {"strandline": {"mb_per_s": 130}, "nats": {"mb_per_s": 60}}}
+        lost: Round = {"in-flight": {"strandline": {"mb_per_s": 50}, "nats": {"mb_per_s": 60}}}
+        self.assertEqual(results(won, cold=(lost,)).ours(with_nats), Spread(90, 50, 130))
+
+    def test_the_page_lists_turns_and_rounds_that_do_not_count(self) -> None:
+        text = page.sections(results(round_with_turns((227, 20, 0.11), (120, 20, 0.12), (170, 20, 0.08)), cold=(produced(225, 101),)))
+        self.assertIn("| Round 1 | Cold round 1 |", text)
+        self.assertIn("| Produce, 1 KiB records | Strandline | MB/s | 185 | 225 |", text)
+        self.assertIn("| Produce, 1 KiB records | Kafka | MB/s | 227, 120, 170 | 101 |", text)
+        self.assertIn("| Kafka | % | 11.0, 12.0, 8.00 |", text)
 
 
 class Costs(unittest.TestCase):
@@ -128,6 +145,13 @@ class Costs(unittest.TestCase):
     def test_a_cold_round_counts_only_if_kafka_did_well(self) -> None:
         found = results(self.costing(4, 12), cold=(self.costing(4, 10), self.costing(4, 30)))
         self.assertIn("| 11.0 s/GB (10.0 to 12.0) |", page.costs_table(found))
+
+    def test_both_pages_judge_the_nodes_time_and_small_writes_beside_bulk(self) -> None:
+        beside: Round = {"beside-bulk": {"strandline": {"p99_ms": 200}, "kafka": {"p99_ms": 100}}}
+        found = results(produced(200, 100) | self.costing(4, 12) | beside)
+        for text in (page.headline(found), page.sections(found)):
+            self.assertIn("| 4.00 s/GB | 12.0 s/GB | better (3.00 ×) |", text)
+            self.assertIn("p99 | 200 ms | 100 ms | worse (0.50 ×) |", text)
 
     def test_a_batch_that_is_cut_off_does_not_count_as_read(self) -> None:
         batch = memoryview(random_batch(3, 100))
@@ -149,8 +173,23 @@ class Page(unittest.TestCase):
         self.assertEqual(self.text(self.RUN).count("abc123"), 1)
         self.assertEqual(self.text(self.RUN).count("a small machine"), 1)
 
-    def test_a_table_of_another_build_or_machine_says_so(self) -> None:
-        self.assertIn("def456", self.text(replace(self.RUN, version="1.1 (def456)")))
+    def test_new_rounds_keep_only_the_tables_of_their_build(self) -> None:
+        stored = replace(results(), build="first", sick=[self.RUN])
+        self.assertEqual(replace(results(), build="first").with_tables_of(stored).sick, [self.RUN])
+        self.assertEqual(replace(results(), build="second").with_tables_of(stored).sick, [])
+
+    def test_another_build_is_refused_beside_the_rounds(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            binary = Path(directory) / "strandline"
+            binary.write_bytes(b"first")
+            stored = replace(results(), build=build_of(binary))
+            stored.require_build(binary)
+            binary.write_bytes(b"second")
+            with self.assertRaisesRegex(SystemExit, "is another build"):
+                stored.require_build(binary)
+
+    def test_a_table_of_another_kafka_or_machine_says_so(self) -> None:
+        self.assertIn("with Kafka 4.5.0", self.text(replace(self.RUN, system="kafka", version="4.5.0")))
         self.assertIn("a large machine", self.text(replace(self.RUN, machine="a large machine")))
 
     def test_kafka_is_discussed_only_above_a_table_with_kafka(self) -> None:
