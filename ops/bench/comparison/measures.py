@@ -52,6 +52,8 @@ class Plan:
     """Durations in seconds, and sizes."""
     compile: float = jvm.WARM_UP_SECONDS_MAX
     warm: float = 3
+    # The longest of each of the two waits for the disk before a measurement. A busy machine uses them up.
+    settle: float = 20
     produce: float = 5
     latency: float = 5
     consume: float = 3
@@ -62,8 +64,8 @@ class Plan:
     checkpoint_count: int = checkpoints.COUNT
 
 
-QUICK = Plan(compile=0, warm=0.5, produce=1, latency=1, consume=0.5, records_read=100_000, partitions=(100, 1000), reader_counts=readers.COUNTS[:1],
-             checkpoint_logs=100, checkpoint_count=1)
+QUICK = Plan(compile=0, warm=0.5, settle=0, produce=1, latency=1, consume=0.5, records_read=100_000, partitions=(100, 1000),
+             reader_counts=readers.COUNTS[:1], checkpoint_logs=100, checkpoint_count=1)
 
 
 def compiling_share(found: Round) -> float:
@@ -121,8 +123,8 @@ class Turns:
 
     def take(self, measure: str, system: str, work: Callable[[], Figures]) -> None:
         with self.surviving(f"{system}: {measure}"):
-            await_quiet_disk(self.directory)
-            await_steady_syncs(self.directory)
+            await_quiet_disk(self.directory, self.plan.settle)
+            await_steady_syncs(self.directory, self.plan.settle)
             figures = self.found.setdefault(measure, {})[system] = work()
             self.say(f"{system}: {measure}: " + ", ".join(f"{name} {value:.4g}" for name, value in figures.items()))
 

@@ -346,7 +346,7 @@ def sections(found: Results) -> str:
 
 def headline(found: Results) -> str:
     """The README's table, with those of HEADLINE_ROWS that this run measured."""
-    if not all(found.spread("produce-1k", system, "mb_per_s") for system in ("strandline", "kafka")):
+    if not found.has_headline:
         raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
     lines = [f"| | Strandline | Apache Kafka {found.versions['kafka']} | Strandline is |", "|---|---:|---:|---|"]
     for each in OTHERS + COSTS_WITH_KAFKA:

@@ -200,6 +200,11 @@ class Results:
         """The warm rounds, and then the cold ones."""
         return self.rounds + self.cold_rounds
 
+    @property
+    def has_headline(self) -> bool:
+        """Whether the first row of the README was measured."""
+        return all(self.spread("produce-1k", system, "mb_per_s") for system in ("strandline", "kafka"))
+
     def with_tables_of(self, stored: "Results") -> Self:
         """Adds the stored tables that are measured after the rounds, unless they come from another build."""
         if stored.build != self.build:
