@@ -33,6 +33,22 @@ fn answers(dev: &Dev) -> String {
     text
 }
 
+/// Checks the schema, the compressed topic and the queue that `released/make` stores from metadata version 13 on.
+fn check_schema_and_queue(dev: &Dev) {
+    let schema = get(&dev.http(1), "/subjects/compressed-value/versions/1").expect(200);
+    assert_eq!(schema["schema"], "\"int\"");
+    let decoded = dev.ok(&["consume", "compressed", "--from", "earliest", "--exit-at-end", "--decode"]);
+    assert_eq!(decoded, "1\n2\n3\n");
+
+    let dead_letters = dev.ok(&["consume", "dlq.workers", "--from", "earliest", "--exit-at-end"]);
+    assert_eq!(dead_letters, "rejected\n");
+    // The stored lock has expired, and the cancelled job would be due.
+    let received = dev.ok(&["queue", "receive", "jobs", "workers", "--max-messages", "2", "--wait", "90s"]);
+    let mut jobs: Vec<&str> = received.lines().collect();
+    jobs.sort_unstable();
+    assert_eq!(jobs, ["locked", "waiting"]);
+}
+
 /// Raises the metadata version, after which the schema registry and transactions work. Before, they refuse in the
 /// cluster of a release that lacked them. Returns the warnings of the command.
 fn upgrade(dev: &Dev, lacked_them: bool) -> String {
@@ -96,6 +112,10 @@ fn data_of_earlier_releases_opens_completely() {
         assert!(!warnings.contains("as-sent"), "{warnings}");
         dev.wait_in_sync();
         assert_eq!(answers(&dev), expected, "{release}");
+        if release.ends_with("bbe54b1") {
+            assert!(!warnings.contains("compression.type"), "this release applies it already: {warnings}");
+            check_schema_and_queue(&dev);
+        }
         let found = get(&dev.http(1), "/api/aggregations").expect(200);
         let totals: serde_json::Value = serde_json::from_str(totals).expect("JSON");
         assert_eq!(found["aggregations"], totals["aggregations"], "{release}");

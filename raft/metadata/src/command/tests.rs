@@ -530,6 +530,18 @@ fn the_listeners_of_version_9_keep_their_bytes() {
 }
 
 #[test]
+fn the_election_of_version_12_keeps_its_bytes() {
+    let command = Command::ElectCompared {
+        tp: tp(topic(), 0),
+        partition_epoch: PartitionEpoch(2),
+        leader: BrokerId(1),
+        broker_epoch: BrokerEpoch(3),
+    };
+    assert_eq!(command.required_version(), MetadataVersion::V12);
+    assert_eq!(command.encode(), bytes("44100000000000000000000000000000007000040103"));
+}
+
+#[test]
 fn the_slow_marks_of_version_13_keep_their_bytes() {
     use crate::slow::{SlowCause, SlowChange, Slowness};
     let change = SlowChange::Mark(Slowness { cause: SlowCause::Disk, delay_ms: 100 });
