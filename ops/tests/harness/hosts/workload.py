@@ -98,7 +98,10 @@ class Worker:
 
     def ask(self, call: str, request: dict[str, Any]) -> dict[str, Any]:
         assert self.driver
-        return self.driver.ask("open" if call == "open" else "session", CALL_SECONDS, call=call, **request)
+        return self.driver.ask("open" if call == "open" else "session", self.time_limit(call), call=call, **request)
+
+    def time_limit(self, call: str) -> float:
+        return CALL_SECONDS
 
     def send(self, partitions: list[str], gap_ms: int = 0) -> list[dict[str, Any]]:
         """Sends a new value to each of the partitions, and returns those that were acknowledged."""

@@ -110,6 +110,9 @@ class Health:
 
 
 def verdict_of(status: Operation) -> str:
-    if status.outcome != OK or status.response["leaderless"] or status.response["unserved"]:
+    if status.outcome != OK or status.response["leaderless"]:
+        return "outage"
+    # The list also has the faulty nodes whose work others have taken over.
+    if any(node["partitions"] or node["groups"] for node in status.response["unserved"]):
         return "outage"
     return "healthy" if status.response["healthy"] else "degraded"

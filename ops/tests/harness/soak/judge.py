@@ -3,6 +3,7 @@ import contextlib
 import gzip
 import json
 import math
+import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
@@ -85,6 +86,7 @@ class Judge:
             "findings": {kind: {"count": count, "evidence": self.findings.evidence[kind]} for kind, count in self.findings.counts.items()},
             "events": self.timeline.events,
             "clients": dict(sorted(self.timeline.clients.items())),
+            "failed_calls": dict(self.timeline.failures.most_common()),
             "work": work,
             "longest_waits_seconds": dict(sorted(self.health.longest_waits.items())),
             "statuses": self.health.statuses,
@@ -117,6 +119,20 @@ class JudgedRecorder(Recorder):
     def __init__(self, path: Path, judge: Judge) -> None:
         super().__init__(path)
         self.judge = judge
+
+    def invoke(self, session: str, call: str, request: dict[str, Any]) -> Operation:
+        if call == "send":
+            request = request | {"clock": self.clock()}
+        return super().invoke(session, call, request)
+
+    def complete(self, operation: Operation, outcome: str, response: dict[str, Any]) -> Operation:
+        if operation.call == "scan":
+            response = response | {"clock": self.clock()}
+        return super().complete(operation, outcome, response)
+
+    def clock(self) -> float:
+        """The time of day, which retention follows. Unlike the history's time, it jumps after a virtual machine was paused."""
+        return time.time()
 
     def _open(self, path: Path) -> TextIO:
         return gzip.open(path, "wt", compresslevel=3)

@@ -100,7 +100,7 @@ class Ledger:
             return
         values = {record["value"] for record in operation.records()}
         for entry in reversed(self.entries.values()):
-            if entry.operation.start < operation.end - RETENTION_SECONDS:
+            if entry.operation.request["clock"] < operation.response["clock"] - RETENTION_SECONDS:
                 break
             is_missing = entry.value not in values and topic_of(entry.partition) == operation.request["topic"]
             if is_missing and entry.first_read < operation.start and entry.is_visible:

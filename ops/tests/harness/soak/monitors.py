@@ -59,14 +59,15 @@ class Sampler(CommandWorker):
         if "VmRSS" not in status:
             raise ProcessLookupError(pid)
         disk = sizes(self.cluster.data(node))
+        snapshot = max(self.cluster.data(node).glob("raft/snapshots/*.snapshot"), default=None)
         return {
             "memory": status["VmRSS"] * 1024,
             "heap": status["RssAnon"] * 1024 - metrics["storage_tail_cache_bytes"] - metrics["tier_cache_bytes"],
             "files": files,
             "threads": status["Threads"],
             "journal": disk.pop("journal", 0),
-            "metadata": disk.pop("raft/state", 0),
-            "metadata_log": disk.pop("raft/log", 0),
+            **({"metadata": snapshot.stat().st_size} if snapshot else {}),
+            "metadata_files": sum(disk.pop(f"raft/{part}", 0) for part in ("log", "state", "snapshots")),
             "disk": disk.total(),
             **{name: metrics[name] for name in [*COUNTERS, "process_cpu_seconds_total", "storage_tail_cache_bytes", "tier_cache_bytes"]},
         }

@@ -41,6 +41,7 @@ def write(directory: Path, judge: Judge, figures: dict[str, Any]) -> None:
                  for event in figures["events"])),
         section("Alerts", ["Alert", "Times"], figures["alerts"].items()),
         section("Clients", ["", *figures["clients"]], ([what, *(counts[what] for counts in figures["clients"].values())] for what in counted)),
+        section("Calls that failed", ["Call", "Times"], figures["failed_calls"].items()),
         section("Work", ["", "Count"], sorted(figures["work"].items())),
         section("Longest time between two successes", ["Application", "Seconds"], figures["longest_waits_seconds"].items()),
     ]

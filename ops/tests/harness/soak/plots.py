@@ -71,7 +71,7 @@ class Drawing:
 
     def panel(self, title: str, remark: str, mean: Series, nodes: Iterable[Series] = ()) -> None:
         lines = [*((series, "node") for series in nodes), (mean, "mean")]
-        high = round_up(max(max(series.values, default=0) for series, _ in lines))
+        high = round_up(1.05 * max(max(series.values, default=0) for series, _ in lines))
         top = self.bottom + 28
         self.parts += [text(LEFT, top - 8, title, "head"), text(RIGHT, top - 8, remark, "faint end")]
         for event in self.events:

@@ -33,9 +33,10 @@ RESOURCES = {
     "files": Resource("Open files and sockets", 1, 30, True),
     "threads": Resource("Threads", 1, 3, True),
     "disk": Resource("Disk without the journal and the metadata, MiB", MIB, 2),
-    "journal": Resource("Journal, MiB", MIB, 64),
-    "metadata": Resource("Snapshot of the metadata, KiB", 1024, 8),
-    "metadata_log": Resource("Log of the metadata, MiB", MIB, 4),
+    "journal": Resource("Journal, MiB", MIB, 16),
+    "metadata": Resource("Snapshot of the metadata, KiB", 1024, 4),
+    # The log is freed in files of 4 MiB.
+    "metadata_files": Resource("All files of the metadata, MiB", MIB, 4),
     "bucket": Resource("Bucket, MiB", MIB, 1),
 }
 
@@ -53,7 +54,7 @@ class Series:
 
     def thirds(self, since: float) -> list[float]:
         """The medians of the three thirds from this time on. It is empty if they are too short."""
-        if not self.times or self.times[-1] - since < JUDGED_SECONDS_MIN:
+        if not self.times or self.times[-1] - max(since, self.times[0]) < JUDGED_SECONDS_MIN:
             return []
         values = self.values[bisect_left(self.times, since):]
         return [round(statistics.median(values[len(values) * part // 3:len(values) * (part + 1) // 3]), 1) for part in range(3)]

@@ -20,10 +20,14 @@ SENDER, READER, MEMBER, COPIER = (f"client.{role}.1#1" for role in ("sender", "r
 
 class ClockedRecorder(JudgedRecorder):
     time = 0.0
+    jump = 0.0
 
     def now(self) -> float:
         self.time += 0.001
         return self.time
+
+    def clock(self) -> float:
+        return self.time + self.jump
 
 
 class HistoryCase(unittest.TestCase):
@@ -110,7 +114,7 @@ class Records(HistoryCase):
     def test_consume_may_lack_only_expired_records(self) -> None:
         self.send("a", 0)
         self.poll("a", 0)
-        self.recorder.time += RETENTION_SECONDS
+        self.recorder.jump += RETENTION_SECONDS
         self.send("b", 1)
         self.poll("b", 1)
         self.scan("events", ("b", 1))

@@ -1,4 +1,5 @@
 """The course of a run, reduced to what the page and the figures need."""
+import re
 from collections import Counter, defaultdict
 from typing import Any
 
@@ -22,12 +23,20 @@ class Timeline:
         self.slowest: dict[int, float] = defaultdict(float)
         self.clients: dict[str, Counter[str]] = defaultdict(Counter)
         self.work: Counter[str] = Counter()
+        # By application, call and reason.
+        self.failures: Counter[str] = Counter()
         # The last sample of each process.
         self.samples: dict[str, dict[str, float]] = {}
+        self.is_ending = False
 
     def on_completed(self, operation: Operation) -> None:
         request = operation.request
+        if operation.outcome != OK and not self.is_ending:
+            reason = re.sub(r"\d+", "N", operation.response.get("why", "see its log"))
+            self.failures[f"{party_of(operation)}, {operation.call}: {reason[:120]}"] += 1
         match operation.call:
+            case "expect":
+                self.is_ending = not request["parties"]
             case "event":
                 self.events.append(request | operation.response | {"start": round(operation.start, 1), "end": round(operation.end, 1)})
             case "recovered" if self.events:

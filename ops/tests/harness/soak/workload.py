@@ -4,14 +4,17 @@ import hashlib
 from typing import Any
 
 from .. import clients, kafka
+from ..driver import ClientFailed
 from ..hosts import workload as hosts
+from ..hosts.history import Operation
 from ..hosts.workload import EVENTS
 from .topics import ARCHIVE, JOBS, STATE, STREAMS
 
 BY_NAME = {client.name: client for client in clients.CLIENTS}
+LIBRDKAFKA = BY_NAME["confluent-kafka-python"]
 JAVA = dataclasses.replace(BY_NAME["kafka-clients"], command=[*kafka.JVM, *kafka.LIGHT, *BY_NAME["kafka-clients"].command[1:]])
 # By the names of their workers of queues.
-CLIENTS = {"sdk": clients.SDK, "confluent-kafka": BY_NAME["confluent-kafka-python"], "java": JAVA, "franz-go": BY_NAME["franz-go"]}
+CLIENTS = {"sdk": clients.SDK, "confluent-kafka": LIBRDKAFKA, "java": JAVA, "franz-go": BY_NAME["franz-go"]}
 PADDING_BYTES = 500
 # Of each writer of the compacted topic.
 KEYS = 200
@@ -52,6 +55,9 @@ class PaddedWorker(hosts.Worker):
                 event["value"] = unpad(event["partition"], event["value"])
         return response
 
+    def poll(self) -> Operation:
+        return self.call("poll", max=2000, wait_ms=1000)
+
 
 class Sender(PaddedWorker, hosts.Sender):
     """Writes to each of its partitions in each step, so that the status can be compared with its acknowledgements."""
@@ -77,9 +83,6 @@ class Transactor(PaddedWorker, hosts.Transactor):
 class Reader(PaddedWorker, hosts.Reader):
     partitions = STREAMS
 
-    def poll(self) -> hosts.Operation:
-        return self.call("poll", max=2000, wait_ms=1000)
-
 
 class Member(PaddedWorker, hosts.Member):
     """Leaves now and then, so that its group rebalances."""
@@ -87,7 +90,29 @@ class Member(PaddedWorker, hosts.Member):
 
 
 class Copier(PaddedWorker, hosts.Copier):
-    pass
+    """librdkafka can hang in `end` ("Known faults of clients" in ops/tests/README.md), so its process is replaced early."""
+
+    def settings(self) -> dict[str, Any]:
+        settings = super().settings()
+        if self.client is LIBRDKAFKA:
+            # With KIP-848, the successor would wait 45 s for the partitions.
+            settings["protocol"] = "cooperative"
+        return settings
+
+    def time_limit(self, call: str) -> float:
+        if self.client is LIBRDKAFKA and call == "end":
+            # The cluster has aborted the transaction by then.
+            return hosts.TIMEOUT_MS / 1000
+        return super().time_limit(call)
+
+    def step(self) -> None:
+        try:
+            super().step()
+        except ClientFailed as error:
+            # An application closes its consumer when its producer has failed.
+            if "no answer in" not in str(error):
+                self.call("leave")
+            raise
 
 
 def workers_of(workload: hosts.Workload, client: clients.Client) -> list[hosts.Worker]:
