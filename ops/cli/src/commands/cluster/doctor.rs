@@ -45,9 +45,14 @@ fn kind(name: &str) -> Result<String, String> {
     Err(format!("there is no such kind of finding; the kinds are {}", names.join(", ")))
 }
 
+/// Whether `--ignore` covers a kind of finding. `rack-down` only sums up findings of the kind `node-down`.
+fn is_ignored(kind: &str, ignored: &[String]) -> bool {
+    ignored.iter().any(|name| name == kind || (name == "node-down" && kind == "rack-down"))
+}
+
 pub async fn run(args: &DoctorArgs, admin: &Admin, out: Output) -> Result<(), Failure> {
     let mut diagnosis = admin.diagnose().await?;
-    diagnosis.findings.retain(|finding| !args.ignore.iter().any(|name| name == finding.kind.name));
+    diagnosis.findings.retain(|finding| !is_ignored(finding.kind.name, &args.ignore));
     out.show(&document(&diagnosis), || page(&diagnosis))?;
     let exit = match diagnosis.urgency() {
         Some(Urgency::Critical) => Exit::Critical,
@@ -164,6 +169,16 @@ mod tests {
         assert_eq!(sentence("wait."), "Wait.");
         let command = "`strandline group delete 'old team'`";
         assert!((0..30).all(|words| wrapped(&("word ".repeat(words) + command), INDENT).contains(command)));
+    }
+
+    #[test]
+    fn ignoring_stopped_nodes_also_ignores_their_rack_but_not_their_effects() {
+        let nodes = [kind("node-down").unwrap()];
+        let racks = [kind("rack-down").unwrap()];
+        assert!(is_ignored("node-down", &nodes));
+        assert!(is_ignored("rack-down", &nodes));
+        assert!(!is_ignored("partitions-without-leader", &nodes));
+        assert!(!is_ignored("node-down", &racks));
     }
 
     #[test]
