@@ -93,7 +93,9 @@ def file_source(bed: Bed) -> str:
         with open(file, "a") as out:
             out.writelines(f"line-{number}-{each}\n" for each in range(20))
     writer = Repeater(bed, append)
-    worker = Worker(bed, "connect", {"connector.class": "FileStreamSource", "file": str(file), "topic": topic})
+    # After a full batch, the connector leaves the rest of its buffer unsent until the file grows. So no batch may fill.
+    connector = {"connector.class": "FileStreamSource", "file": str(file), "topic": topic, "batch.size": "1000000"}
+    worker = Worker(bed, "connect", connector)
     output = History(bed.cluster, topic)
     over_restarts(bed, output, worker.check, bed.cluster)
     bed.restart_program(worker.program)
