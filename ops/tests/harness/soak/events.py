@@ -105,10 +105,13 @@ class Events:
         if is_dead:
             cluster.set_link(old, "down")
             cluster.stop(old, signal.SIGKILL)
+            self.recorder.note("down", nodes=[old])
         new = cluster.add_machine(cluster.racks[old])
         cluster.start(new)
         self._set_members({*cluster.members, new})
         self._await_status(new, "up", lambda broker: broker["state"] == "up")
+        # The cluster may be healthy before the command returns.
+        self.recorder.note("down", nodes=[])
         cluster.cli("cluster", "replace-node", str(old), "--with", str(new))
         self._set_members(set(cluster.members) - {old})
         if not is_dead:

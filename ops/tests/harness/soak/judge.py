@@ -15,7 +15,7 @@ from .health import Health
 from .jobs import Jobs
 from .ledger import HORIZON_SECONDS, Ledger
 from .readers import Readers
-from .resources import WARM_SECONDS, Resources
+from .resources import RESOURCES, WARM_SECONDS, Resources
 from .table import Table
 from .timeline import COUNTERS, DELETED, Timeline
 from .topics import DEAD_LETTERS
@@ -77,9 +77,7 @@ class Judge:
         if not self.is_complete:
             self.findings.add("incomplete", "the run ended before its final reads")
         elif seconds > WARM_SECONDS + 60:
-            for title in [*COUNTERS.values(), f"{DELETED} events", f"{DELETED} archive", "nodes scraped by Prometheus", "jobs accepted", "keys compared"]:
-                if not work[title]:
-                    self.findings.add("too-little-work", f"no {title}")
+            self._check_coverage(work, set(resources))
         return self.about | {
             "seconds": round(seconds),
             "passed": not self.findings.counts,
@@ -94,6 +92,16 @@ class Judge:
             "resources": resources,
             "cores_of_nodes": round(self.timeline.total("process_cpu_seconds_total") / max(seconds, 1), 2),
         }
+
+    def _check_coverage(self, work: Counter[str], measured: set[str]) -> None:
+        """A check that has seen nothing must not pass."""
+        for title in [*COUNTERS.values(), f"{DELETED} events", f"{DELETED} archive", "nodes scraped by Prometheus", "jobs accepted", "keys compared"]:
+            if not work[title]:
+                self.findings.add("too-little-work", f"no {title}")
+        for name in sorted(RESOURCES.keys() - measured):
+            self.findings.add("too-little-work", f"no sample of {name}")
+        if not self.health.statuses:
+            self.findings.add("too-little-work", "no status")
 
     def _jobs_and_keys(self) -> Counter[str]:
         return Counter({f"jobs {end}": count for end, count in self.jobs.ends.items()} | {"keys compared": self.table.compared})

@@ -307,6 +307,7 @@ class Results(HistoryCase):
         self.recorder.time = 3600
         self.recorder.note("finished")
         self.assertEqual(list(self.judge.conclude()["findings"]), ["too-little-work"])
+        self.assertIn("no sample of metadata", str(self.judge.findings.evidence))
 
     def test_the_history_of_a_killed_run_gives_the_same_figures_and_a_page(self) -> None:
         self.recorder.note("about", build="strandline <test>", seed=1)
