@@ -25,19 +25,21 @@ class Resource(NamedTuple):
     noise: float
     # Whether a restart frees it, and would hide a leak.
     ends_with_process: bool = False
+    process_warm_seconds: float = PROCESS_WARM_SECONDS
 
 
 RESOURCES = {
     "memory": Resource("Resident memory, MiB", MIB, 16),
     "heap": Resource("Anonymous memory without the caches of records, MiB", MIB, 6, True),
-    "files": Resource("Open files and sockets", 1, 30, True),
+    # A process keeps the segments that it has written open, until retention deletes them.
+    "files": Resource("Open files and sockets", 1, 30, True, WARM_SECONDS),
     "threads": Resource("Threads", 1, 3, True),
     "disk": Resource("Disk without the journal and the metadata, MiB", MIB, 2),
     "journal": Resource("Journal, MiB", MIB, 16),
-    "metadata": Resource("Snapshot of the metadata, KiB", 1024, 4),
+    "metadata": Resource("Snapshot of the metadata, KiB", 1024, 1),
     # The log is freed in files of 4 MiB.
     "metadata_files": Resource("All files of the metadata, MiB", MIB, 4),
-    "bucket": Resource("Bucket, MiB", MIB, 1),
+    "bucket": Resource("Bucket, MiB", MIB, 0.5),
 }
 
 
@@ -91,7 +93,8 @@ class Resources:
         return figures
 
     def _lives(self, name: str, since: float) -> dict[str, list[float]]:
-        lives = {process: series.thirds(max(since, series.times[0] + PROCESS_WARM_SECONDS)) for process, series in self.processes[name].items()}
+        warm_seconds = RESOURCES[name].process_warm_seconds
+        lives = {process: series.thirds(max(since, series.times[0] + warm_seconds)) for process, series in self.processes[name].items()}
         return {process: thirds for process, thirds in lives.items() if thirds}
 
 

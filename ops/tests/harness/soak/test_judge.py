@@ -298,6 +298,12 @@ class Growth(HistoryCase):
         self.assertFalse(self.is_flat("heap", lambda age: (30 + age) * MIB, life=15))
         self.expect("growth")
 
+    def test_open_files_may_grow_until_retention_deletes(self) -> None:
+        self.assertTrue(self.is_flat("files", lambda age: 100 + 40 * min(age, 6), life=15))
+
+    def test_open_files_that_grow_for_longer_are_a_leak(self) -> None:
+        self.assertFalse(self.is_flat("files", lambda age: 100 + 10 * age, life=15))
+
     def test_a_short_run_is_not_called_flat(self) -> None:
         self.assertIsNone(self.is_flat("threads", lambda _: 10, minutes=8))
 
