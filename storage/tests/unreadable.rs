@@ -125,6 +125,20 @@ fn what_comes_back_within_seconds_is_no_damage() {
     assert_eq!(Node::open(&node.kill()).report.damaged, []);
 }
 
+#[test]
+fn time_without_reads_does_not_make_a_failure_last() {
+    let disk = checkpointed();
+    let node = Node::open(&disk);
+    disk.inject(SimFault::eio(SimOp::Read).on(".log").always());
+    assert!(read_all(&node, 0).is_err());
+    // The start has waited a minute for the other nodes, and then the process is paused.
+    pass(&node, 60..62);
+    pass(&node, 120..122);
+    assert_eq!(ranges(&node.log(0)), []);
+    pass(&node, 122..130);
+    assert_ne!(ranges(&node.log(0)), []);
+}
+
 /// Something that happens to a disk.
 type Change<'a> = dyn Fn(&SimDisk) + 'a;
 

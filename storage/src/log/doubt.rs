@@ -23,6 +23,9 @@ use strandline_record::{Offset, TopicPartition};
 /// Time for which reads of a place must fail until it counts as damaged, in ms. A connection to a disk that was
 /// interrupted comes back within seconds.
 const LASTING_MS: i64 = 10_000;
+/// Longest time between two failed reads that counts towards [`LASTING_MS`], in ms. The device may have worked while the
+/// process was paused, or while its start waited for other nodes.
+const GAP_MAX_MS: i64 = 2_000;
 /// Interval between two reads of a hole, in ms.
 const HOLES_EVERY_MS: i64 = 60_000;
 
@@ -30,8 +33,10 @@ const HOLES_EVERY_MS: i64 = 60_000;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Doubt {
     from: Offset,
-    /// Uptime of the process since which only the device has failed, in ms.
-    since_ms: i64,
+    /// Uptime of the process at the last failed read, in ms.
+    read_at_ms: i64,
+    /// Time for which only the device has failed, in ms.
+    failed_ms: i64,
 }
 
 impl Inner {
@@ -85,7 +90,7 @@ impl PartitionLog {
     pub(crate) fn note_unreadable(&self, inner: &mut Inner, from: Offset, error: &io::Error) {
         if inner.doubt.is_none() {
             tracing::warn!(log = %self.topic_partition(), %from, %error, "a part of the log cannot be read now");
-            inner.doubt = Some(Doubt { from, since_ms: self.shared.uptime_ms() });
+            inner.doubt = Some(Doubt { from, read_at_ms: self.shared.uptime_ms(), failed_ms: 0 });
             self.update_suspects(inner);
         }
     }
@@ -111,18 +116,19 @@ impl PartitionLog {
     }
 
     fn examine_doubt(&self) {
-        let Some(Doubt { from, since_ms }) = self.lock().doubt else { return };
+        let Some(Doubt { from, read_at_ms, failed_ms }) = self.lock().doubt else { return };
         let now_ms = self.shared.uptime_ms();
-        let doubt = match self.locate(from, now_ms - since_ms >= LASTING_MS) {
+        let failed_ms = failed_ms + (now_ms - read_at_ms).min(GAP_MAX_MS);
+        let doubt = match self.locate(from, failed_ms >= LASTING_MS) {
             Ok(true) => None,
             Ok(false) => {
                 tracing::info!(log = %self.tp, %from, "the log can be read again");
                 None
             }
             Err(StorageFault::Unreadable(from, error)) if is_device_error(&error) => {
-                Some(Doubt { from, since_ms })
+                Some(Doubt { from, read_at_ms: now_ms, failed_ms })
             }
-            Err(_) => Some(Doubt { from, since_ms: now_ms }),
+            Err(_) => Some(Doubt { from, read_at_ms: now_ms, failed_ms: 0 }),
         };
         self.lock().doubt = doubt;
     }
