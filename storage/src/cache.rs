@@ -190,6 +190,19 @@ mod tests {
     use strandline_record::{LeaderEpoch, LogConfig};
 
     #[test]
+    fn batches_below_the_log_start_leave_the_cache() {
+        let (store, ..) = open_store(&SimDisk::new(1));
+        let log = store.open_log(partition(0), &LogConfig::default()).unwrap();
+        for _ in 0..3 {
+            log.check_and_append(&batch_at(0, 2, 1), LeaderEpoch(1), 0).unwrap();
+        }
+        log.advance_log_start(Offset(3)).unwrap();
+        assert_eq!(log.lock().cache.start(), Some(Offset(2)));
+        log.advance_log_start(log.log_end()).unwrap();
+        assert_eq!(store.shared().cache.used(), 0);
+    }
+
+    #[test]
     fn the_eviction_order_stays_bounded_when_batches_leave_the_cache_early() {
         let (store, ..) = open_store(&SimDisk::new(1));
         let log = |n| store.open_log(partition(n), &LogConfig::default()).unwrap();

@@ -273,6 +273,7 @@ impl Inner {
 
     pub(crate) fn advance_start(&mut self, shared: &Shared, tp: TopicPartition, to: Offset) {
         assert!(self.start < to && to <= self.end, "the log start stays in the log");
+        self.cache.drop_below(&shared.cache, to);
         let loses_hole = self.damage.after(self.start).len() > self.damage.after(to).len();
         self.start = to;
         if self.segments.back().is_some_and(|last| last.end <= to) {
