@@ -62,7 +62,7 @@ class Sampler(CommandWorker):
         snapshot = max(self.cluster.data(node).glob("raft/snapshots/*.snapshot"), default=None)
         return {
             "memory": status["VmRSS"] * 1024,
-            "heap": status["RssAnon"] * 1024 - metrics["storage_tail_cache_bytes"] - metrics["tier_cache_bytes"],
+            "heap": status["RssAnon"] * 1024,
             "files": files,
             "threads": status["Threads"],
             "journal": disk.pop("journal", 0),

@@ -9,10 +9,8 @@ from .findings import Findings
 from .topics import RETENTION_SECONDS
 
 MIB = 1 << 20
-# The disks fill until retention begins to delete.
+# The disks fill until retention begins to delete. So do the cache and the open files of each new process.
 WARM_SECONDS = RETENTION_SECONDS + 60
-# A new process fills its buffers and gets its connections.
-PROCESS_WARM_SECONDS = 180
 # The shortest time over which growth is judged.
 JUDGED_SECONDS_MIN = 450
 GROWTH_MAX = 0.10
@@ -25,14 +23,12 @@ class Resource(NamedTuple):
     noise: float
     # Whether a restart frees it, and would hide a leak.
     ends_with_process: bool = False
-    process_warm_seconds: float = PROCESS_WARM_SECONDS
 
 
 RESOURCES = {
     "memory": Resource("Resident memory, MiB", MIB, 16),
-    "heap": Resource("Anonymous memory without the caches of records, MiB", MIB, 6, True),
-    # A process keeps the segments that it has written open, until retention deletes them.
-    "files": Resource("Open files and sockets", 1, 30, True, WARM_SECONDS),
+    "heap": Resource("Anonymous memory, MiB", MIB, 5, True),
+    "files": Resource("Open files and sockets", 1, 30, True),
     "threads": Resource("Threads", 1, 3, True),
     "disk": Resource("Disk without the journal and the metadata, MiB", MIB, 2),
     "journal": Resource("Journal, MiB", MIB, 16),
@@ -93,8 +89,7 @@ class Resources:
         return figures
 
     def _lives(self, name: str, since: float) -> dict[str, list[float]]:
-        warm_seconds = RESOURCES[name].process_warm_seconds
-        lives = {process: series.thirds(max(since, series.times[0] + warm_seconds)) for process, series in self.processes[name].items()}
+        lives = {process: series.thirds(max(since, series.times[0] + WARM_SECONDS)) for process, series in self.processes[name].items()}
         return {process: thirds for process, thirds in lives.items() if thirds}
 
 
