@@ -245,9 +245,9 @@ pub enum RunError {
     #[error("metadata: {0}")]
     Raft(String),
     #[error(
-        "cluster {cluster} knows node {id} with another data directory, and this one is empty. If its disk was lost or \
-         replaced, run `strandline cluster replace-node {id}` and start this node again; it then copies its data from \
-         the others"
+        "cluster {cluster} knows node {id} with another data directory. If that disk was lost or replaced, run \
+         `strandline cluster replace-node {id}` and start this node with an empty directory; it then copies its data \
+         from the others"
     )]
     WipedNode { id: BrokerId, cluster: String },
     /// The data directory does not fit the cluster.
