@@ -39,6 +39,8 @@ struct Snapshot {
     last_index: u64,
     /// Voters of its membership, as a bit set.
     voters: u64,
+    /// Number of times that the node's disk had been replaced.
+    wipes: u64,
 }
 
 fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
@@ -46,7 +48,7 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
     // One node loses its data, and it is this one. A membership change may empty a disk too.
     harness.schedule.retain(|fault| !fault.kind.destroys() && fault.kind != FaultKind::Membership);
     harness.run_for(Duration::from_millis(rng.random_range(0..15_000)))?;
-    let Some(snapshot) = take_snapshot(harness, &mut rng)? else { return Ok(()) };
+    let Some(mut snapshot) = take_snapshot(harness, &mut rng)? else { return Ok(()) };
     harness.run_for(Duration::from_millis(rng.random_range(0..8_000)))?;
     harness.without_faults(|harness| {
         harness.heal();
@@ -55,6 +57,13 @@ fn script(harness: &mut Harness<'_>, seed: Seed) -> Result<(), Failure> {
         harness.until(Duration::from_secs(120), "the operator's commands did not end", |harness| {
             harness.commands.is_empty().then_some(()).ok_or("some still wait".to_owned())
         })?;
+        // A replacement that began before this script has retired the directory, and the cluster must refuse it.
+        if wipes(harness, snapshot.node) != snapshot.wipes {
+            let Some(newer) = take_snapshot(harness, &mut rng)? else { return Ok(()) };
+            snapshot = newer;
+            harness.heal();
+            harness.converge()?;
+        }
         outdate(harness, &snapshot)?;
         harness.run_for(HEARTBEATS)?;
         harness.converge()?;
@@ -88,7 +97,11 @@ fn take_snapshot(harness: &mut Harness<'_>, rng: &mut StdRng) -> Result<Option<S
     harness.world.trace().note(&host(node), format_args!("its disk is copied"));
     // A process that was killed has not shown the entries of its last step, but their leader has.
     let last_index = harness.world.views().values().map(|view| view.raft.last).fold(seen.last, u64::max) + 2;
-    Ok(Some(Snapshot { node, disk, last_index, voters: seen.voters }))
+    Ok(Some(Snapshot { node, disk, last_index, voters: seen.voters, wipes: wipes(harness, node) }))
+}
+
+fn wipes(harness: &Harness<'_>, node: u64) -> u64 {
+    harness.world.node(node).machine().disk.counters().wipes
 }
 
 /// Changes the metadata until the node has committed more than its copy holds.
