@@ -75,18 +75,20 @@ fn p99(before: &Reading, now: &Reading) -> u64 {
     if count == 0 { 0 } else { (bound * 1e6) as u64 }
 }
 
-/// Observes the journal: entries that wait although none became durable.
+/// Observes the journal: entries that wait although no sync returns. Bulk needs two syncs in a row, that of its
+/// segments and that of the journal, so each of them counts as progress.
 #[derive(Debug)]
 struct JournalProgress {
-    entries: u64,
+    syncs: u64,
     moved: Instant,
 }
 
 impl JournalProgress {
     fn stands_for(&mut self, store: &Store) -> Duration {
-        let entries = store.flushed_entries();
-        if entries != self.entries || store.journal_pending_bytes() == 0 {
-            (self.entries, self.moved) = (entries, Instant::now());
+        let syncs = store.flush_times().count;
+        if syncs != self.syncs || store.journal_pending_bytes() == 0 {
+            self.syncs = syncs;
+            self.moved = Instant::now();
         }
         self.moved.elapsed()
     }
@@ -170,7 +172,7 @@ async fn take_samples(context: Arc<Context>) {
     context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
     break_connections_when_stuck(&context, &disk);
     let mut look = every(LOOK);
-    let mut journal = JournalProgress { entries: 0, moved: Instant::now() };
+    let mut journal = JournalProgress { syncs: 0, moved: Instant::now() };
     let mut speed = Speed::default();
     let mut interval_ends = Instant::now();
     let mut refused = context.store.space().refused;
@@ -303,11 +305,17 @@ mod tests {
     use futures::future::FutureExt;
     use futures::stream::{FuturesUnordered, StreamExt};
     use parking_lot::Mutex;
+    use std::path::Path;
     use std::sync::mpsc;
     use strandline_metrics::{Histogram, LATENCY};
+    use strandline_record::{
+        BatchBuilder, BrokerId, Compression, LeaderEpoch, LogConfig, PartitionId, TopicId, TopicPartition,
+    };
     use strandline_storage::disk::{DiskCondition, SimDisk};
-    use strandline_storage::worker::ThreadHost;
+    use strandline_storage::worker::{ManualHost, ThreadHost};
+    use strandline_storage::{CommitMode, StoreConfig};
     use tokio::sync::oneshot;
+    use uuid::Uuid;
 
     #[test]
     fn the_time_of_99_in_100_syncs_is_that_of_the_last_minute() {
@@ -321,6 +329,32 @@ mod tests {
         assert!((900..10_000).contains(&minute), "{minute}");
         (0..30).for_each(|_| histogram.record(Duration::from_secs(2)));
         assert!(speed.end_interval(histogram.reading()) >= 2_000_000);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_two_syncs_of_bulk_do_not_add_up_to_a_stall() {
+        let host = ManualHost::new();
+        let mut config = StoreConfig::new(BrokerId(1), Uuid::from_u128(1));
+        config.commit_mode = CommitMode::Segments;
+        let (store, _) =
+            Store::open(Arc::new(SimDisk::new(1)), Path::new("/data"), config, &host, 0).unwrap();
+        store.allow_segment_commits();
+        let partition = TopicPartition { topic: TopicId(Uuid::from_u128(2)), partition: PartitionId(0) };
+        let log = store.open_log(partition, &LogConfig::default()).unwrap();
+        host.run_all().unwrap();
+        let mut journal = JournalProgress { syncs: 0, moved: Instant::now() };
+        assert_eq!(journal.stands_for(&store), Duration::ZERO);
+
+        let mut batch = BatchBuilder::new(Compression::None);
+        batch.append(1, None, Some(&vec![7; 100_000]), &[]);
+        log.check_and_append(&batch.build().to_vec().into(), LeaderEpoch(1), 0).unwrap();
+        let sync = Duration::from_secs(2);
+        for worker in ["journal bulk", "journal"] {
+            tokio::time::advance(sync).await;
+            assert_eq!(journal.stands_for(&store), sync, "before the sync of {worker}");
+            host.finish_named(worker).unwrap();
+            assert_eq!(journal.stands_for(&store), Duration::ZERO, "after the sync of {worker}");
+        }
     }
 
     #[test]
