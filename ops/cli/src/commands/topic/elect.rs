@@ -60,13 +60,15 @@ async fn clean(
         let Some(to) = args.to.or(preferred).filter(|to| now.leader != Some(*to)) else {
             continue;
         };
-        let done = match args.dry_run {
-            true if now.isr.contains(&to) => Ok(()),
-            true => Err(Failure::new(
+        let done = if !args.dry_run {
+            admin.move_leadership(&partition, args.to).await.map_err(Failure::from)
+        } else if now.isr.contains(&to) {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 Exit::Refused,
                 format_args!("the replica of {partition} on node {to} is not in sync"),
-            )),
-            false => admin.move_leadership(&partition, args.to).await.map_err(Failure::from),
+            ))
         };
         match done {
             Ok(()) => elected.push((partition, now.leader, to)),
