@@ -144,6 +144,16 @@ fn attempt<'a>(
     })
 }
 
+/// Chooses the error of a call whose last attempt has reached the deadline. A broker holds the requests of a client
+/// over its quota before it refuses them, so a timeout after such a refusal does not mean that the broker has failed.
+fn cause_at_deadline(error: Error, previous: Option<Error>) -> Error {
+    let is_cut_short = error.code() == Some(ErrorCode::RequestTimedOut);
+    match previous {
+        Some(refusal) if is_cut_short && refusal.code() == Some(ErrorCode::Throttled) => refusal,
+        _ => error,
+    }
+}
+
 impl Inner {
     pub(crate) fn coordinator<'a>(&'a self, group: &'a str) -> BoxFuture<'a, Result<Arc<str>>> {
         Box::pin(async move {
@@ -329,6 +339,9 @@ impl Inner {
                 let error = match attempt {
                     Ok(answer) if answer.0.defers() && !candidates.is_empty() => continue,
                     Ok(answer) => return Ok(answer),
+                    Err(error) if effect == Effect::ReadOnly && Instant::now() >= deadline => {
+                        cause_at_deadline(error, last.take())
+                    }
                     Err(error) => error,
                 };
                 last = Some(error.clone());
@@ -420,6 +433,22 @@ impl Inner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::mock::{Broker, Fault};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_is_throttled_until_its_deadline_names_the_quota() {
+        for (refusal, reported) in [
+            (ErrorCode::Throttled, ErrorCode::Throttled),
+            (ErrorCode::CoordinatorLoading, ErrorCode::RequestTimedOut),
+        ] {
+            let (broker, _task, builder) = Broker::start();
+            let client = builder.operation_timeout(Duration::from_secs(2)).connect().await.unwrap();
+            broker.inject("describe_quotas", Fault::Refuse(refusal));
+            broker.inject("describe_quotas", Fault::Wait(Arc::default()));
+            let error = client.admin().quotas().await.unwrap_err();
+            assert_eq!(error.code(), Some(reported), "{error}");
+        }
+    }
 
     #[tokio::test]
     async fn the_number_of_remembered_coordinators_is_bounded() {

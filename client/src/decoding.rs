@@ -4,7 +4,7 @@
 //! returns when the last slice of the record is dropped.
 
 use crate::client::Client;
-use crate::error::{Error, ErrorCode, ErrorKind};
+use crate::error::{Error, ErrorCode, ErrorKind, Reason};
 use crate::types::{DECODE_LIMITS, TopicPartition};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -143,18 +143,18 @@ pub(crate) enum Undecoded {
 
 impl Undecoded {
     pub(crate) fn into_error(self, tp: &TopicPartition, offset: i64) -> Error {
-        let (kind, why) = match self {
+        let error = match self {
             Undecoded::Batch(error) => return crate::read::damaged(tp, offset, &error),
-            Undecoded::Busy => (
-                ErrorKind::Broker(ErrorCode::Throttled),
-                "other reads hold the memory for large batches".to_owned(),
-            ),
-            Undecoded::TooLarge { needed, limit } => (
-                ErrorKind::RecordTooLarge,
-                format!("a record needs {needed} bytes of memory, and the limit is {limit}"),
-            ),
+            Undecoded::Busy => {
+                let why = "other reads hold the memory for large batches";
+                Error::new(ErrorKind::Broker(ErrorCode::Throttled), why).with_reason(Reason::ReadMemoryInUse)
+            }
+            Undecoded::TooLarge { needed, limit } => {
+                let why = format!("a record needs {needed} bytes of memory, and the limit is {limit}");
+                Error::new(ErrorKind::RecordTooLarge, why)
+            }
         };
-        Error::new(kind, format!("cannot read {tp} at offset {offset}: {why}"))
+        error.context(format!("cannot read {tp} at offset {offset}"))
     }
 }
 

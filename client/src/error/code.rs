@@ -91,6 +91,8 @@ macro_rules! reasons {
             InvalidTimestamp,
             /// The user for whom a gateway has made the call may not do this.
             CallerDenied,
+            /// Other reads of a gateway hold the memory for large batches. Retriable.
+            ReadMemoryInUse,
         }
 
         impl ErrorCode {

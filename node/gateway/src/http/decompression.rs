@@ -7,7 +7,7 @@ use super::problem::Problem;
 use crate::config::GatewayConfig;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_client::{Client, ConsumerRecord, Error, ErrorCode, ErrorKind, ReadLimits, Reason};
+use strandline_client::{Client, ConsumerRecord, Error, ErrorKind, ReadLimits, Reason};
 use strandline_limits::{Budget, aside};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -89,9 +89,9 @@ impl Reader {
     }
 }
 
-/// Whether a read has failed only because others hold the memory. A full queue has the same code.
+/// Whether a read has failed only because others hold the memory.
 pub(super) fn is_busy(error: &Error) -> bool {
-    *error.kind() == ErrorKind::Broker(ErrorCode::Throttled) && error.reason() != Some(Reason::QueueFull)
+    error.reason() == Some(Reason::ReadMemoryInUse)
 }
 
 /// Approximate memory of a record, in bytes.
