@@ -75,20 +75,28 @@ fn p99(before: &Reading, now: &Reading) -> u64 {
     if count == 0 { 0 } else { (bound * 1e6) as u64 }
 }
 
-/// Observes the journal: entries that wait although no sync returns. Bulk needs two syncs in a row, that of its
-/// segments and that of the journal, so each of them counts as progress.
+/// Observes the journal: entries that wait although none became durable. Bulk needs two syncs in a row, that of its
+/// segments and that of the journal, so one sync of segments counts as progress too. More would hide a stuck journal.
 #[derive(Debug)]
 struct JournalProgress {
-    syncs: u64,
+    entries: u64,
+    /// Number of syncs when the journal last moved. `None`: a sync of segments was counted since.
+    syncs: Option<u64>,
     moved: Instant,
 }
 
 impl JournalProgress {
+    fn new() -> Self {
+        JournalProgress { entries: 0, syncs: None, moved: Instant::now() }
+    }
+
     fn stands_for(&mut self, store: &Store) -> Duration {
+        let entries = store.flushed_entries();
         let syncs = store.flush_times().count;
-        if syncs != self.syncs || store.journal_pending_bytes() == 0 {
-            self.syncs = syncs;
-            self.moved = Instant::now();
+        if entries != self.entries || store.journal_pending_bytes() == 0 {
+            *self = JournalProgress { entries, syncs: Some(syncs), moved: Instant::now() };
+        } else if self.syncs.is_some_and(|before| before != syncs) {
+            *self = JournalProgress { entries, syncs: None, moved: Instant::now() };
         }
         self.moved.elapsed()
     }
@@ -172,7 +180,7 @@ async fn take_samples(context: Arc<Context>) {
     context.disk.pulse.store(disk.clock().as_millis() as u64, Ordering::Relaxed);
     break_connections_when_stuck(&context, &disk);
     let mut look = every(LOOK);
-    let mut journal = JournalProgress { syncs: 0, moved: Instant::now() };
+    let mut journal = JournalProgress::new();
     let mut speed = Speed::default();
     let mut interval_ends = Instant::now();
     let mut refused = context.store.space().refused;
@@ -332,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_two_syncs_of_bulk_do_not_add_up_to_a_stall() {
+    async fn only_the_first_sync_of_segments_counts_as_progress_of_the_journal() {
         let host = ManualHost::new();
         let mut config = StoreConfig::new(BrokerId(1), Uuid::from_u128(1));
         config.commit_mode = CommitMode::Segments;
@@ -342,19 +350,20 @@ mod tests {
         let partition = TopicPartition { topic: TopicId(Uuid::from_u128(2)), partition: PartitionId(0) };
         let log = store.open_log(partition, &LogConfig::default()).unwrap();
         host.run_all().unwrap();
-        let mut journal = JournalProgress { syncs: 0, moved: Instant::now() };
+        let mut journal = JournalProgress::new();
         assert_eq!(journal.stands_for(&store), Duration::ZERO);
 
-        let mut batch = BatchBuilder::new(Compression::None);
-        batch.append(1, None, Some(&vec![7; 100_000]), &[]);
-        log.check_and_append(&batch.build().to_vec().into(), LeaderEpoch(1), 0).unwrap();
         let sync = Duration::from_secs(2);
-        for worker in ["journal bulk", "journal"] {
+        for expected in [Duration::ZERO, sync, sync * 2] {
+            let mut batch = BatchBuilder::new(Compression::None);
+            batch.append(1, None, Some(&vec![7; 100_000]), &[]);
+            log.check_and_append(&batch.build().to_vec().into(), LeaderEpoch(1), 0).unwrap();
             tokio::time::advance(sync).await;
-            assert_eq!(journal.stands_for(&store), sync, "before the sync of {worker}");
-            host.finish_named(worker).unwrap();
-            assert_eq!(journal.stands_for(&store), Duration::ZERO, "after the sync of {worker}");
+            host.finish_named("journal bulk").unwrap();
+            assert_eq!(journal.stands_for(&store), expected);
         }
+        host.finish_named("journal").unwrap();
+        assert_eq!(journal.stands_for(&store), Duration::ZERO);
     }
 
     #[test]
