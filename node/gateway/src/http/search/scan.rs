@@ -158,8 +158,8 @@ impl Scan {
         let read = tokio::time::timeout(READ_TIMEOUT, self.read_window(&query.reader, step)).await;
         let (window, mut records) = match read.unwrap_or_else(|_| {
             Err(format!(
-                "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket, or other \
-                 reads hold the memory for large records"
+                "the leader did not respond within {READ_TIMEOUT:?}, or cannot read its disk or bucket, or a quota is \
+                 used up, or other reads hold the memory for large records"
             ))
         }) {
             Ok(read) => read,
