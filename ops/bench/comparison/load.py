@@ -62,7 +62,12 @@ def topic(system: System, name: str, partitions: int = PARTITIONS, config: str |
     keys = [word for setting in config.split(",") for word in ("-c", setting)] if config else []
     run(librdkafka("create", system, name, "-p", partitions, "-R", REPLICAS, *keys))
     yield name
-    run(librdkafka("delete", system, name))
+    try:
+        run(librdkafka("delete", system, name))
+    except RuntimeError as error:
+        # A busy Kafka sometimes responds so to a deletion. If the topic does remain, its next creation fails.
+        if "Unknown topic" not in str(error):
+            raise
 
 
 def throughput(system: System, command: Sequence[object], seconds: float) -> Figures:

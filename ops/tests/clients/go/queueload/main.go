@@ -194,6 +194,11 @@ func failover() figures {
 		acceptOne(client)
 	}
 	time.Sleep(*warm)
+	// A record that the client has fetched ahead would pass for the first delivery of the next leader.
+	for tries := 0; tries < 5 && client.BufferedFetchRecords() > 0; tries++ {
+		acceptOne(client)
+		time.Sleep(*warm)
+	}
 	request := kmsg.MetadataRequest{Topics: []kmsg.MetadataRequestTopic{{Topic: new(flag.Arg(2))}}}
 	if node := must(request.RequestWith(ctx, client)).Topics[0].Partitions[0].Leader; int(node) != *leader || client.BufferedFetchRecords() > 0 {
 		log.Fatalf("node %d leads, not %d, or the client has fetched ahead", node, *leader)
