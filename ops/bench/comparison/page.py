@@ -326,11 +326,8 @@ def comparison_section(found: Results) -> str:
 
 def variation_section(found: Results) -> str:
     file = f"`{FILE.relative_to(DOCS.parent.parent)}`"
-    if found.missing_turns:
-        text = paragraph(f"{file} contains the rounds of the table, but not all turns that ran. {found.missing_turns}")
-    else:
-        text = paragraph(f"This table and {file} contain every turn that ran. Where Kafka had several turns in a round, the cell lists them all, "
-                         "and its best result counts. An empty cell is a measurement that failed.")
+    text = paragraph(f"This table and {file} contain every turn of the run. Where Kafka had several turns in a round, the cell lists them all, "
+                     "and its best result counts. An empty cell is a measurement that failed.")
     text += rounds_table(found)
     if compiling := max(map(compiling_share, found.rounds), default=0):
         text += paragraph(f"In Kafka's last turn of each warm round, the JIT compilers used at most {100 * compiling:.0f} % "

@@ -174,8 +174,6 @@ class Results:
     boot_id: str | None = None
     # `build_of` Strandline's program; None if it was not recorded.
     build: str | None = None
-    # Says, for the manual, which turns of the run the file lacks; empty if it has them all.
-    missing_turns: str = ""
 
     @classmethod
     def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:

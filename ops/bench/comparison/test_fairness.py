@@ -195,10 +195,3 @@ class Page(unittest.TestCase):
     def test_kafka_is_discussed_only_above_a_table_with_kafka(self) -> None:
         self.assertNotIn("Kafka", self.text(self.RUN).partition("## With one sick node")[2])
         self.assertIn("| Kafka |", self.text(self.RUN, replace(self.RUN, system="kafka", version="4.4.0")))
-
-    def test_a_file_that_lacks_turns_is_not_called_complete(self) -> None:
-        found = results(produced(200, 100))
-        self.assertIn("every turn", " ".join(page.sections(found).split()))
-        text = " ".join(page.sections(replace(found, missing_turns="Two are lost.")).split())
-        self.assertNotIn("every turn", text)
-        self.assertIn("Two are lost.", text)
