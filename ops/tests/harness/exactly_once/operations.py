@@ -109,6 +109,8 @@ def lost_cluster(bed: Bed) -> None:
     """Without any node, each call times out. When they are back, the transactions are still open and the same calls succeed."""
     topic, driver = "outage-all", bed.driver("kafka-clients")
     bed.topics(topic)
+    # On a busy machine, a new JVM may need longer to load its classes than the producers below wait.
+    Producer(driver, f"{topic}-warm-up")
     begin = partial(Producer, driver, timeout_ms=300_000, settings={"max.block.ms": 5000})
     calls: list[Callable[[], object]] = []
     for number, call in enumerate(["commit", "abort", "offsets"]):
