@@ -1,4 +1,6 @@
 """Driver of kafka-python, which is Python alone."""
+import ssl
+
 import driver
 import kafka
 from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
@@ -6,6 +8,7 @@ from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 from kafka.consumer.subscription_state import AsyncConsumerRebalanceListener
 from kafka.coordinator.assignors.cooperative_sticky import CooperativeStickyAssignor
 from kafka.coordinator.assignors.range import RangePartitionAssignor
+from kafka.errors import KafkaConnectionError
 from kafka.net.sasl.oauth import AbstractTokenProvider
 from kafka.structs import OffsetAndMetadata
 
@@ -17,13 +20,25 @@ class Token(AbstractTokenProvider):
         return driver.LOGIN["token"]
 
 
+class TlsContext(ssl.SSLContext):
+    """Reports a reset before the handshake as an error of Kafka. Any other error ends the client's refreshes of metadata for good."""
+
+    def wrap_socket(self, *arguments, **options):
+        try:
+            return super().wrap_socket(*arguments, **options)
+        except OSError as error:
+            raise KafkaConnectionError(error) from error
+
+
 def login():
     found = driver.LOGIN
     if not found:
         return {}
-    settings = driver.python_login() | {"ssl_cafile": found["ca"]}
+    context = TlsContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.load_verify_locations(found["ca"])
     if "certificate" in found:
-        return settings | {"ssl_certfile": found["certificate"], "ssl_keyfile": found["key"]}
+        context.load_cert_chain(found["certificate"], found["key"])
+    settings = driver.python_login() | {"ssl_context": context}
     return settings | ({"sasl_oauth_token_provider": Token()} if "token" in found else {})
 
 
