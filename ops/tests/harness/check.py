@@ -123,15 +123,15 @@ def first_at(cluster: Cluster, topic: str, timestamp: int) -> Offsets:
     return first
 
 
-def committed(cluster: Cluster, group: str) -> Offsets:
-    """The group's committed offsets, read over gRPC."""
+def committed(cluster: Cluster, topic: str, group: str) -> Offsets:
+    """The group's committed offsets in one topic, read over gRPC."""
     described = json.loads(cluster.cli("group", "describe", group, "--json"))
-    return {p["partition"]: p["committed"] for p in described["partitions"] if p["committed"] is not None}
+    return {p["partition"]: p["committed"] for p in described["partitions"] if p["topic"] == topic and p["committed"] is not None}
 
 
 def left(cluster: Cluster, topic: str, group: str) -> int:
     """The number of records after the group's committed offsets."""
-    done = committed(cluster, group)
+    done = committed(cluster, topic, group)
     return sum(end - done.get(partition, 0) for partition, end in end_offsets(cluster, topic).items())
 
 

@@ -253,7 +253,7 @@ class Run:
         answer = self.driver.ask("groups", group=group, topic=self.topic)
         check.require(answer["listed"], "the group is not in the list")
         check.require(answer["state"].lower() == "empty", f"the group without members is {answer['state']}")
-        committed = check.committed(self.cluster, group)
+        committed = check.committed(self.cluster, self.topic, group)
         found = {int(partition): offset for partition, offset in answer["committed"].items()}
         check.require(found == committed, f"the client reads {found}, committed are {committed}")
 

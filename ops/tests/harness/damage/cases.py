@@ -52,7 +52,7 @@ class Cases:
             self.cluster.cli("produce", topic, "--key-separator=:", *options, stdin="".join(f"{value[:7]}:{value}\n" for value in values))
         self.values += values
         self.cluster.cli("consume", "plain", "--group=readers", "--exit-at-end", *(f"--partition={number}" for number in range(3)))
-        self.committed = check.committed(self.cluster, "readers")
+        self.committed = check.committed(self.cluster, "plain", "readers")
         require(sum(self.committed.values()) == len(self.values), f"the group has committed {self.committed} of {len(self.values)} records")
 
     def stop(self, node: int, how: str) -> None:
@@ -118,7 +118,7 @@ class Cases:
             require(Counter(row.split()[2] for row in rows) == Counter(self.values), f"{topic} has {len(rows)} records, not the {len(self.values)} written")
             require(self.seen[topic] <= set(rows), f"records of {topic} have changed their offsets")
             self.seen[topic] = set(rows)
-        committed = check.committed(self.cluster, "readers")
+        committed = check.committed(self.cluster, "plain", "readers")
         require(committed == self.committed, f"the committed offsets are {committed}, not {self.committed}")
 
         def has_twins() -> bool:
