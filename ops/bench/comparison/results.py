@@ -92,7 +92,8 @@ OTHERS = [
     *with_rivals("Produce while old data is read", "old-reader-produce", "mb_per_s"),
     *with_rivals("Latency while old data is read, p99", "old-reader-latency", "p99_ms", less_is_better=True),
     *with_rivals("CPU time, client and nodes", "produce-1k", "cpu_s_per_gb", less_is_better=True),
-    *with_rivals("Bytes written per replicated byte", "produce-1k", "written_per_byte", less_is_better=True),
+    *with_rivals("Write amplification, 1 KiB records", "produce-1k", "written_per_byte", less_is_better=True),
+    *with_rivals("Write amplification, 100 B records", "produce-100", "written_per_byte", less_is_better=True),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", "NATS", "nats"),
     Comparison("Produce, 4 000 records in flight", "in-flight", "mb_per_s", NATS_SYNC, "nats-sync"),
 ]
@@ -117,6 +118,7 @@ COSTS = {
     ("bulk-consume", "peak_mib"): "Fresh reads: nodes' memory",
     ("beside-bulk", "p50_ms"): "Small writes beside bulk: p50",
     ("beside-bulk", "p99_ms"): "Small writes beside bulk: p99",
+    ("beside-bulk", "longest_ms"): "Small writes beside bulk: longest write",
     ("beside-bulk", "mb_per_s"): "Small writes beside bulk: throughput of the bulk",
     ("checkpoints", "longest_ms"): "6 000 logs: longest write during three checkpoints",
     ("checkpoints", "p99_ms"): "6 000 logs: p99 during three checkpoints",
