@@ -258,8 +258,13 @@ impl BatchCache {
         Ok(self.insert_decoded(view, decoded.await.ok_or(ServeError::ShuttingDown)?))
     }
 
-    pub fn clear(&self) {
+    /// Frees all but the extracts, whose records may be due much later. A batch that is still needed is read again.
+    pub fn clear_whole_batches(&self) {
         *self.whole.lock() = Cached::default();
+    }
+
+    pub fn clear(&self) {
+        self.clear_whole_batches();
         *self.extracts.lock() = Cached::default();
     }
 
@@ -336,5 +341,23 @@ mod tests {
             assert!(cache.extract(view, &all).is_none() || all[1] == all[2], "it lacks a record");
         }
         assert_eq!(decodes, EXTRACT_RATIO);
+    }
+
+    #[test]
+    fn extracts_outlive_their_batches() {
+        let mut builder = BatchBuilder::default();
+        builder.append(0, None, Some(b"job"), &[]);
+        let bytes = builder.build();
+        let whole = Batch::new(BatchHeader::parse(&bytes).unwrap(), false, &bytes);
+        let extract = Batch { extracted: vec![Offset(0)], ..whole.clone() };
+        let tp = TopicPartition { topic: TopicId(uuid::Uuid::nil()), partition: PartitionId(0) };
+        let view = View { tp, epoch: LeaderEpoch(0), is_committed: false };
+        let cache = BatchCache::default();
+        cache.insert_decoded(view, (whole, Some(extract)));
+        assert!(cache.get(view, Offset(0)).is_some());
+
+        cache.clear_whole_batches();
+        assert!(cache.get(view, Offset(0)).is_none());
+        assert!(cache.extract(view, &[Offset(0)]).is_some());
     }
 }

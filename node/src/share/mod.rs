@@ -60,6 +60,10 @@ const FOLLOW_RETRY: Duration = Duration::from_millis(100);
 /// Longest time for which a node that stops waits for the acknowledgements of members, and then for saves.
 const WIND_DOWN: Duration = Duration::from_secs(1);
 
+/// Longest time for which the cache keeps a batch. A node with few jobs would otherwise fill it with finished ones
+/// for hours, which looks like a leak.
+const BATCH_LIFETIME: Duration = Duration::from_secs(60);
+
 type Queues = BTreeMap<(TopicPartition, Arc<str>), Arc<Queue>>;
 
 /// The queues of the partitions that this node leads.
@@ -149,7 +153,8 @@ impl Shares {
 
     /// Starts, saves and ends queues until the node stops.
     pub async fn run(self: Arc<Self>) {
-        self.common.context.unless_stopping(futures::future::join(self.save(), self.follow())).await;
+        let work = futures::future::join3(self.save(), self.follow(), self.expire_batches());
+        self.common.context.unless_stopping(work).await;
         self.queues.lock().values().for_each(|queue| queue.end());
     }
 
@@ -218,6 +223,13 @@ impl Shares {
             if !is_complete {
                 self.image_changed.notify_one();
             }
+        }
+    }
+
+    async fn expire_batches(&self) {
+        loop {
+            tokio::time::sleep(BATCH_LIFETIME).await;
+            self.common.batches.clear_whole_batches();
         }
     }
 
