@@ -13,6 +13,7 @@ use kafka_protocol::messages::elect_leaders_request::TopicPartitions;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
 use kafka_protocol::messages::*;
 use std::time::Duration;
+use strandline_client::TopicPartition;
 use strandline_kafka::requests::{fetch, metadata_of, produce, text, topic_name};
 use strandline_record::BatchHeader;
 use strandline_testbed::block_on;
@@ -88,6 +89,36 @@ fn kafkas_tools_can_move_replicas_and_choose_leaders() {
         assert_eq!(partition(&mut wire).await.leader_id, after[0]);
         let unknown = wire.ask(2, &elect(7)).await.replica_election_results[0].partition_result[0].error_code;
         assert_eq!(unknown, UnknownTopicOrPartition.code());
+    });
+}
+
+#[test]
+fn an_election_of_the_preferred_leader_passes_over_a_node_without_a_kafka_listener() {
+    let mut nodes = cluster(3, 9);
+    nodes[2].config.listen_kafka = None;
+    nodes.iter_mut().for_each(|node| node.start());
+    block_on(async {
+        common::client(&nodes[0], 3).await;
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(wire.create_topic("t", 1, &[]).await, 0);
+        until(&mut wire, |found| found.isr_nodes.len() == 3).await;
+        let reachable = partition(&mut wire).await.leader_id;
+        let admin = common::sdk(&nodes[0].grpc()).admin();
+        let tp = TopicPartition::new("t", 0);
+        admin.move_leadership(&tp, Some(3)).await.unwrap();
+
+        let of = TopicPartitions::default().with_topic(topic_name("t")).with_partitions(vec![0]);
+        let elect = ElectLeadersRequest::default().with_topic_partitions(Some(vec![of]));
+        for expected in [0, ElectionNotNeeded.code()] {
+            let response = wire.ask(2, &elect).await;
+            assert_eq!(response.replica_election_results[0].partition_result[0].error_code, expected);
+            assert_eq!(partition(&mut wire).await.leader_id, reachable);
+        }
+
+        admin.elect_leader(&tp, false).await.unwrap();
+        tokio::time::sleep(DEADLINE).await;
+        let after = partition(&mut wire).await;
+        assert_eq!((after.replica_nodes[0], after.leader_id), (BrokerId(3), reachable));
     });
 }
 

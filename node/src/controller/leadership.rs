@@ -81,11 +81,13 @@ impl Controller {
         Ok(())
     }
 
-    pub async fn elect_leader(&self, tp: TopicPartition, kind: Election) -> Result<(), ServeError> {
-        match kind {
-            Election::Unclean => self.force_election(tp).await,
-            kind => self.propose_and_wait(Command::ElectLeader { tp, kind }).await,
-        }
+    /// Moves the leadership of a partition to its [`preferred_leader`].
+    pub async fn elect_preferred(&self, tp: TopicPartition) -> Result<(), ServeError> {
+        self.context.metadata.linearize().await?;
+        let image = self.context.image();
+        let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
+        let to = preferred_leader(&image, partition);
+        self.propose_and_wait(Command::ElectLeader { tp, kind: Election::To(to) }).await
     }
 
     /// Returns what an unclean election of this partition could choose, the most complete log first.
@@ -197,7 +199,7 @@ fn leaderless(image: &Image, tp: TopicPartition) -> Result<&Arc<Partition>, Serv
 }
 
 /// The first replica that all clients can reach, or else the first of all.
-fn preferred_leader(image: &Image, partition: &Partition) -> BrokerId {
+pub fn preferred_leader(image: &Image, partition: &Partition) -> BrokerId {
     let reachable = partition.replicas.iter().copied().find(|id| !image.lacking_listener.contains(id));
     reachable.unwrap_or(partition.replicas[0])
 }

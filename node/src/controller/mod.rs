@@ -15,6 +15,7 @@ pub mod tombstones;
 
 pub(crate) use admin::removal_cancelled;
 pub use admin::{Created, NewTopic};
+pub use leadership::preferred_leader;
 pub use operations::Move;
 pub use replace::awaited;
 

@@ -45,7 +45,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::group::GroupError;
-use strandline_metadata::{AclOperation, Command, Election, Rejection};
+use strandline_metadata::{AclOperation, Command, Rejection};
 use strandline_record::{BrokerId, Offset};
 use strandline_wire::v1::strandline_server::Strandline;
 use strandline_wire::v1::{self, *};
@@ -276,9 +276,13 @@ impl Strandline for GrpcFront {
 
     async fn elect_leader(&self, request: Request<ElectLeaderRequest>) -> Answer<AdminResponse> {
         let request = request.into_inner();
-        let kind = if request.unclean { Election::Unclean } else { Election::Preferred };
-        let tp = convert::topic_partition(&request.topic_id, request.partition);
-        self.done(async { self.service.controller.elect_leader(tp?, kind).await }.await)
+        let controller = &self.service.controller;
+        let elected = match convert::topic_partition(&request.topic_id, request.partition) {
+            Ok(tp) if request.unclean => controller.force_election(tp).await,
+            Ok(tp) => controller.elect_preferred(tp).await,
+            Err(error) => Err(error),
+        };
+        self.done(elected)
     }
 
     async fn reassign(&self, request: Request<ReassignRequest>) -> Answer<AdminResponse> {

@@ -4,6 +4,7 @@ use super::cluster::refused;
 use super::repeats::bounded_partitions;
 use super::{Code, NONE, broker_ids, partition_of, text, topic_name, wire_ids};
 use crate::access::Resource;
+use crate::controller::preferred_leader;
 use crate::error::ServeError;
 use crate::front::kafka::call::Call;
 use crate::front::kafka::codes::code;
@@ -91,7 +92,7 @@ async fn elect(
     };
     let agreed = image.partition(tp).expect("looked up above");
     let needed = match kind {
-        Election::Preferred => agreed.leader != agreed.replicas.first().copied(),
+        Election::Preferred => agreed.leader != Some(preferred_leader(&image, agreed)),
         _ => agreed.leader.is_none(),
     };
     if !needed {
@@ -101,9 +102,9 @@ async fn elect(
         return refused(&ServeError::InvalidRequest(why));
     }
     let elected = match kind {
+        Election::Preferred => call.service.controller.elect_preferred(tp).await,
         // As in Kafka, the request itself permits the unclean election.
-        Election::Unclean => call.service.controller.force_election(tp).await,
-        kind => call.service.controller.elect_leader(tp, kind).await,
+        _ => call.service.controller.force_election(tp).await,
     };
     match elected {
         Ok(()) => (NONE, None),
