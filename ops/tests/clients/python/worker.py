@@ -34,6 +34,8 @@ def work(*job):
 
 def over_kafka():
     consumer = ShareConsumer({"bootstrap.servers": ADDRESSES, "group.id": GROUP, "max.poll.records": LIMIT, "share.acknowledgement.mode": "explicit",
+                              # By default, one fetch from a machine that has vanished stops the worker for a minute.
+                              "socket.timeout.ms": 15_000, "socket.connection.setup.timeout.ms": 15_000,
                               # A new bootstrap discards the share sessions; see "Known faults of clients" in ops/tests/README.md.
                               "metadata.recovery.strategy": "none"})
     consumer.subscribe([TOPIC])
