@@ -71,6 +71,10 @@ impl Site {
         }
     }
 
+    fn calls_webhooks(&self) -> bool {
+        http::get(&self.gateway.address, "/metrics").body.contains("strandline_ingest_webhook_up{")
+    }
+
     fn warns_of_archive(&self, args: &[&str]) {
         assert_says(&warnings(&self.cli, args), &["the files of the ingest archive are not copied"]);
     }
@@ -110,9 +114,12 @@ fn copy_every_feature(new_store: &dyn Fn(&str) -> String) {
     west.warns_of_archive(&["mirror", "start", "--from", &east.cli.bootstrap]);
     west.assert_repeats(&original);
     west.warns_of_archive(&["mirror", "verify"]);
+    assert!(east.calls_webhooks());
     west.warns_of_archive(&["mirror", "switch", "--from", &east.cli.bootstrap]);
     west.assert_repeats(&original);
     east.assert_repeats(&original);
+    // Until its gateway has noticed the switch, the old primary delivers the new one's messages too.
+    wait_for("the old primary to stop its webhooks", || !east.calls_webhooks());
     assert_continues(&west, &receiver, "switched");
     wait_for("the old primary to follow", || east.get("/api/events") == west.get("/api/events"));
 }
