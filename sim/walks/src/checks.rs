@@ -3,7 +3,7 @@
 use crate::log::Record;
 use crate::world::{BROKERS, Node, Position, TP, World};
 use std::collections::BTreeSet;
-use strandline_metadata::Command;
+use strandline_metadata::{Command, Response};
 use strandline_record::{BrokerId, LeaderEpoch};
 
 type Check = Result<(), String>;
@@ -156,6 +156,19 @@ impl World {
             holds(epochs.insert(leader.epoch()), || format!("I10: two leaders of {}", leader.epoch()))?;
         }
         Ok(())
+    }
+
+    /// I19: an accepted AlterPartition ends all proposals of its partition epoch, also if it changes nothing else.
+    /// Otherwise a leader could not withdraw an addition, and its high watermark would wait for a replica outside
+    /// the ISR. Healing would hide that, because it brings every replica back.
+    pub fn check_proposals_end(&mut self, command: &Command, response: &Response) {
+        if let Command::AlterPartition { partition_epoch, .. } = command
+            && let Response::Partition(partition) = response
+            && partition.partition_epoch <= *partition_epoch
+        {
+            self.broken =
+                Some(format!("I19: the proposals of partition epoch {partition_epoch} stay pending"));
+        }
     }
 
     /// I19: stops all faults and delivers everything in flight. Afterwards there must be a leader with a full

@@ -396,6 +396,7 @@ impl World {
 
     pub fn agree_on(&mut self, command: Command, answered: bool) -> String {
         let response = self.apply(&command);
+        self.check_proposals_end(&command, &response);
         let line = line(self.describes, format_args!("agreed: {command:?} -> {response:?}"));
         if let (Command::AlterPartition { requester, .. }, true) = (&command, answered) {
             let answer = match response {
