@@ -28,7 +28,11 @@ fn stale_rights(harness: &mut Harness<'_>) -> Result<(), Failure> {
         harness.run_for(seconds(3))?;
         harness.repair(cut);
         harness.run_for(seconds(3))?;
+        // The node dies with the changes that it could not pass on, so it must not have acknowledged them.
+        let cut = harness.cut(&hosts([id]), &hosts(nodes_except(harness, &[id])));
+        harness.run_for(seconds(3))?;
         harness.crash(id);
+        harness.repair(cut);
         harness.start_in(id, seconds(1));
         harness.run_for(seconds(4))?;
     }
