@@ -12,6 +12,7 @@ use strandline_storage::disk::{Disk, OpenMode, SimDisk};
 use strandline_storage::{CommitMode, JournalCursor};
 
 const PAGE: u64 = 4096;
+const END_FILE: &str = "/data/journal/end";
 
 #[derive(Clone, Copy, Debug)]
 pub enum Harm {
@@ -85,7 +86,7 @@ fn a_bad_payload_is_taken_from_the_segment_also_in_the_last_group() {
         let disk = node.kill();
         Harm::Flip.apply(&disk, &journal, group * PAGE + 400);
         if !knows_end {
-            Harm::Delete.apply(&disk, Path::new("/data/journal/end"), 0);
+            Harm::Delete.apply(&disk, Path::new(END_FILE), 0);
         }
         let node = Node::open(&lose_power(Node::open(&disk)));
         assert_eq!((marks(&node), check_consistent(&node.log(0)).end), (vec![], 5), "group {group}");
@@ -128,6 +129,69 @@ fn a_missing_journal_is_noticed_after_a_power_loss_unless_the_checkpoint_covers_
         let disk = lose_power(node);
         Harm::Delete.apply(&disk, &journal, 0);
         assert_eq!(marks(&Node::open(&disk)), expected);
+    }
+}
+
+#[test]
+fn the_segments_show_a_lost_journal_if_its_end_file_is_damaged_too() {
+    let harms = [Harm::Flip, Harm::Zero, Harm::Shorten];
+    for (harm, has_checkpoint) in harms.into_iter().flat_map(|harm| [(harm, false), (harm, true)]) {
+        for mode in [CommitMode::Journal, CommitMode::Segments] {
+            let (node, ..) = five_groups(mode);
+            if has_checkpoint {
+                node.checkpoint();
+            }
+            (5..7).for_each(|id| write(&node, 0, id));
+            let disk = node.kill();
+            for (journal, _) in files(&disk, ".journal") {
+                Harm::Zero.apply(&disk, &journal, 0);
+            }
+            harm.apply(&disk, Path::new(END_FILE), 15);
+            let node = Node::open(&disk);
+            assert_eq!(marks(&node), [(0, 7)], "{harm:?}, {mode:?}, checkpoint: {has_checkpoint}");
+            node.log(0).repair().unwrap();
+            assert_eq!(check_consistent(&node.log(0)).end, 7);
+        }
+    }
+}
+
+#[test]
+fn a_damaged_end_file_marks_no_log_if_the_journal_explains_the_segments() {
+    for harm in HARMS {
+        let (node, ..) = five_groups(CommitMode::Journal);
+        let disk = node.kill();
+        harm.apply(&disk, Path::new(END_FILE), 15);
+        let node = Node::open(&disk);
+        assert_eq!((marks(&node), node.report.damaged_groups), (vec![], 0), "{harm:?}");
+        assert_eq!(check_consistent(&node.log(0)).end, 5);
+    }
+}
+
+#[test]
+fn the_segments_show_a_log_that_was_created_again_in_a_lost_end() {
+    let (node, journal, _) = five_groups(CommitMode::Journal);
+    node.store.delete_log(tp(0));
+    node.host.run_named("journal").unwrap();
+    (0..2).for_each(|id| write(&node, 0, id));
+    let disk = node.kill();
+    Harm::Zero.apply(&disk, &journal, 6 * PAGE);
+    Harm::Flip.apply(&disk, Path::new(END_FILE), 15);
+    assert_eq!(marks(&Node::open(&disk)), [(0, 2)]);
+}
+
+#[test]
+fn a_crash_of_a_release_without_an_end_file_marks_no_log_even_if_the_next_start_crashes_too() {
+    for crash_after in 0..60 {
+        let (node, journal, _) = five_groups(CommitMode::Journal);
+        let disk = node.kill();
+        // The last append has reached only its segment.
+        Harm::Zero.apply(&disk, &journal, 4 * PAGE);
+        Harm::Delete.apply(&disk, Path::new(END_FILE), 0);
+        disk.set_crash_at_op(disk.op_count() + crash_after);
+        drop(Node::try_open(&disk));
+        disk.crash();
+        let node = Node::open(&disk);
+        assert_eq!((marks(&node), check_consistent(&node.log(0)).end), (vec![], 4), "{crash_after}");
     }
 }
 

@@ -18,7 +18,7 @@
 //! A release without this file leaves it behind; its generation is then below that of the checkpoint, and it is ignored.
 
 use super::JOURNAL;
-use crate::disk::{BLOCK, Disk, DiskFile, OpenMode};
+use crate::disk::{BLOCK, Disk, DiskFile, OpenMode, PatientReads, is_device_error};
 use crate::shared::Shared;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -36,6 +36,24 @@ pub struct JournalEnd {
     pub seq: u64,
 }
 
+/// The file as it was found on disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoredEnd {
+    /// It was never written: the last run was of an earlier release, or had no space for it.
+    Missing,
+    Known(JournalEnd),
+    Damaged,
+}
+
+impl StoredEnd {
+    pub fn known(self) -> Option<JournalEnd> {
+        match self {
+            StoredEnd::Known(end) => Some(end),
+            StoredEnd::Missing | StoredEnd::Damaged => None,
+        }
+    }
+}
+
 impl JournalEnd {
     pub fn path(root: &Path) -> PathBuf {
         root.join(JOURNAL).join("end")
@@ -44,9 +62,35 @@ impl JournalEnd {
     /// `None`: the file is missing or damaged, or belongs to another directory.
     pub fn read(disk: &dyn Disk, root: &Path, directory: Uuid) -> Option<JournalEnd> {
         let bytes = disk.open(&Self::path(root), OpenMode::Read).ok()?.read_vec_at(CRC_AT + 4, 0).ok()?;
+        Self::decode(&bytes, directory)
+    }
+
+    /// Reads the file at a start, and repeats reads that fail.
+    pub fn find(
+        disk: &dyn Disk,
+        reads: &PatientReads,
+        root: &Path,
+        directory: Uuid,
+    ) -> io::Result<StoredEnd> {
+        let bytes = match reads.repeat(|| disk.read_file(&Self::path(root), BLOCK as u64)) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoredEnd::Missing),
+            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_device_error(&error) => {
+                return Ok(StoredEnd::Damaged);
+            }
+            Err(error) => return Err(error),
+        };
+        if bytes.is_empty() {
+            return Ok(StoredEnd::Missing);
+        }
+        Ok(Self::decode(&bytes, directory).map_or(StoredEnd::Damaged, StoredEnd::Known))
+    }
+
+    fn decode(bytes: &[u8], directory: Uuid) -> Option<JournalEnd> {
+        let bytes = bytes.get(..CRC_AT + 4)?;
         let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
         let end = JournalEnd { generation: number(24)?, seq: number(32)? };
-        end.encode(directory).starts_with(&bytes).then_some(end)
+        end.encode(directory).starts_with(bytes).then_some(end)
     }
 
     /// Returns a whole block, because the system would have to read a page of which only a part is written.

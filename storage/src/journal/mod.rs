@@ -44,7 +44,7 @@ use crate::worker::Waker;
 pub use bulk::{BulkWorker, release_held};
 use choice::Load;
 use end::EndFile;
-pub use end::JournalEnd;
+pub use end::{JournalEnd, StoredEnd};
 pub use files::{JOURNAL, JournalFiles, list};
 use format::Place;
 pub use format::{Entry, Op};

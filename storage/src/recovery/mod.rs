@@ -45,7 +45,7 @@ use crate::disk::{Disk, DiskLock, OpenMode, PatientReads};
 use crate::error::OpenError;
 use crate::high_watermarks;
 use crate::journal::reader::{self, JournalScan};
-use crate::journal::{self, JOURNAL, Journal, JournalEnd, JournalFiles, JournalPosition};
+use crate::journal::{self, JOURNAL, Journal, JournalEnd, JournalFiles, JournalPosition, StoredEnd};
 use crate::log::PartitionLog;
 use crate::meta::{self, Meta, StoredMeta};
 use crate::segment::{LOGS, log_dir_name};
@@ -299,9 +299,15 @@ pub(crate) fn open(
     };
     let scan = scan.map_err(failed(&root.join(JOURNAL)))?;
     let groups = scan.range(manifest.first_group);
-    let end = JournalEnd::read(&*disk, root, meta.directory);
+    let stored_end = JournalEnd::find(&*disk, reads, root, meta.directory);
+    let stored_end = stored_end.map_err(failed(&JournalEnd::path(root)))?;
+    let end = stored_end.known();
     let counts = |end: &JournalEnd| !manifest.clean && end.generation >= manifest.generation;
-    let durable_seq = end.filter(counts).map_or(0, |end| end.seq);
+    let durable_seq = if stored_end == StoredEnd::Damaged && !manifest.clean {
+        None
+    } else {
+        Some(end.filter(counts).map_or(0, |end| end.seq))
+    };
     // A process that died before its first checkpoint left its incarnation only in the journal's generations.
     let found = scan
         .generation()

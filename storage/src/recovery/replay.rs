@@ -81,6 +81,18 @@ impl RecoveringLog {
             buffer: Vec::new(),
         }
     }
+
+    /// Whether its files go on after its end, although each of its appends has an entry in the journal.
+    fn has_unreplayed_bytes(&self) -> bool {
+        if self.adopts {
+            return false;
+        }
+        let inner = self.log.lock();
+        self.files.segments.iter().any(|(&(number, base), &len)| match inner.active() {
+            Some(active) if (active.number, active.base) == (number, base) => len > active.bytes,
+            _ => len > 0 && !numbers::is_compacted(number) && number >= inner.next_number,
+        })
+    }
 }
 
 pub(super) struct Replay<'a> {
@@ -131,14 +143,15 @@ pub struct ReplayResult {
     pub orphans: BTreeMap<TopicPartition, Vec<Segment>>,
 }
 
-/// Restores the logs of `shared`. The entries up to `durable_seq` are known to have been durable.
+/// Restores the logs of `shared`. The entries up to `durable_seq` are known to have been durable. `None`: the
+/// file that says so is damaged.
 pub fn run(
     shared: &Arc<Shared>,
     reads: &PatientReads,
     manifest: Manifest,
     scan: &JournalScan,
     groups: Range<u64>,
-    durable_seq: u64,
+    durable_seq: Option<u64>,
     now_ms: i64,
 ) -> io::Result<ReplayResult> {
     let unjournaled = manifest.logs.iter().any(|log| !log.journaled);
@@ -208,7 +221,7 @@ impl Replay<'_> {
         manifest: Manifest,
         scan: &JournalScan,
         groups: Range<u64>,
-        durable_seq: u64,
+        durable_seq: Option<u64>,
     ) -> io::Result<()> {
         let removing: BTreeSet<TopicPartition> = manifest.removing.into_iter().collect();
         let mut unknown = self.list_dirs()?;
@@ -263,7 +276,14 @@ impl Replay<'_> {
         Ok(())
     }
 
-    fn replay_groups(&mut self, scan: &JournalScan, groups: Range<u64>, durable_seq: u64) -> io::Result<()> {
+    fn replay_groups(
+        &mut self,
+        scan: &JournalScan,
+        groups: Range<u64>,
+        durable_seq: Option<u64>,
+    ) -> io::Result<()> {
+        let is_end_unknown = durable_seq.is_none();
+        let durable_seq = durable_seq.unwrap_or(0);
         let mut missing = 0;
         for (number, before) in scan.found(groups.clone()) {
             missing += before;
@@ -294,10 +314,17 @@ impl Replay<'_> {
             }
             self.unjournaled |= self.report.torn_tail && self.report.replayed > replayed;
         }
-        if missing > 0 || durable_seq >= self.next_seq || scan.may_hide_groups() {
+        let may_lack_appends = is_end_unknown && self.has_unreplayed_bytes();
+        if missing > 0 || durable_seq >= self.next_seq || may_lack_appends || scan.may_hide_groups() {
             self.lose_groups(missing.max(1), u64::MAX);
         }
         Ok(())
+    }
+
+    /// Whether segments hold appends that the replay has not reached, of known logs or of new ones.
+    fn has_unreplayed_bytes(&self) -> bool {
+        let has_new_log = self.dirs.keys().any(|tp| self.first_new_file(*tp).is_some());
+        has_new_log || self.logs.values().any(RecoveringLog::has_unreplayed_bytes)
     }
 
     /// Creates a log for each directory that only lost entries knew.
