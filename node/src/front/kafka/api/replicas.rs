@@ -109,11 +109,14 @@ async fn elect(
     match elected {
         Ok(()) => (NONE, None),
         Err(ServeError::Rejected(Rejection::NoEligibleReplica)) => {
-            let code = match kind {
-                Election::Preferred => PreferredLeaderNotAvailable,
-                _ => EligibleLeadersNotAvailable,
+            let (code, why) = match kind {
+                Election::Preferred => (
+                    PreferredLeaderNotAvailable,
+                    "the preferred leader is down, out of sync or must not lead now",
+                ),
+                _ => (EligibleLeadersNotAvailable, "no replica that could lead is alive and in sync"),
             };
-            (code.code(), Some(text("no replica that could lead is alive and in sync")))
+            (code.code(), Some(text(why)))
         }
         Err(error) => refused(&error),
     }
