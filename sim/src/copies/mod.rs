@@ -20,9 +20,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use stranded::Stranded;
+use stranded::{Stranded, is_at_epoch_boundary};
 use strandline_storage::disk::SimDisk;
-use survey::{LogId, StoredBatch};
+use survey::{LogId, References, StoredBatch};
 
 /// The offsets of each partition whose last good copy a fault has destroyed.
 pub type LostOffsets = BTreeMap<Tp, BTreeSet<i64>>;
@@ -102,9 +102,24 @@ impl Copies {
             }
         }
         let in_segments: BTreeSet<StoredBatch> = has.iter().map(|(batch, ..)| *batch).collect();
-        let unjournaled = &survey::in_journal(before) - &journal;
+        let mut unjournaled = &survey::in_journal(before) - &journal;
         gone.extend(unjournaled.difference(&in_segments));
-        gone.extend(stranded.behind_lost_entries(unjournaled, &journal, &in_segments));
+        let had_batches: BTreeSet<StoredBatch> = had.iter().map(|(batch, ..)| *batch).collect();
+        let had_references = References::of(before);
+        let references = References::of(disk);
+        let mut with_entry = journal;
+        for (batch, path, at) in had.iter().filter(|(_, path, at)| had_references.cover(path, at.start)) {
+            let ends_replay = has_crashed
+                && !in_segments.contains(batch)
+                && is_at_epoch_boundary(batch, &had_batches)
+                && survey::wrong_header_bits(before, disk, path, at.start) != Some(0);
+            if references.cover(path, at.start) && !ends_replay {
+                with_entry.insert(*batch);
+            } else {
+                unjournaled.insert(*batch);
+            }
+        }
+        gone.extend(stranded.behind_lost_entries(unjournaled, &with_entry, &in_segments));
         self.destroyed.entry(node).or_default().extend(&gone);
         for other in self.disks.keys().filter(|other| **other != node) {
             let mut logs: BTreeSet<LogId> = gone.iter().map(|batch| batch.log).collect();

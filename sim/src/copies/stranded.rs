@@ -3,13 +3,15 @@
 //!
 //! * Behind a destroyed header, nothing proves where the next batch of that segment begins.
 //! * A log may end at an append that is neither in the journal nor in its segment.
+//! * A log may end at a damaged header of which the journal has only a reference, unless the batches before and after it
+//!   have the same epoch.
 //! * After a power loss, a damaged end of the journal passes for a torn write, whatever the segments have kept.
 //! * A power loss may bring back a deleted segment. Unless a repair or compaction wrote it, it counts only if recovery
 //!   keeps it.
 //!
 //! A batch counts again once its node has the batch behind which it was stranded, for example after a repair.
 
-use super::survey::{self, BATCH_HEADER, StoredBatch};
+use super::survey::{self, StoredBatch};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use strandline_storage::disk::SimDisk;
@@ -82,11 +84,7 @@ impl Stranded {
         before: &SimDisk,
         now: &SimDisk,
     ) {
-        let header = |disk: &SimDisk| disk.peek(path)?.get(at..at + BATCH_HEADER).map(<[u8]>::to_vec);
-        let wrong_bits = |(old, new): (Vec<u8>, Vec<u8>)| -> u32 {
-            old.iter().zip(new).map(|(old, new)| (old ^ new).count_ones()).sum()
-        };
-        if header(before).zip(header(now)).is_none_or(|both| wrong_bits(both) > 1) {
+        if survey::wrong_header_bits(before, now, path, at).is_none_or(|bits| bits > 1) {
             self.headless.insert(batch, path.to_owned());
         }
     }
@@ -131,4 +129,12 @@ impl Stranded {
         let behind = behind.collect();
         self.strand(behind)
     }
+}
+
+/// Whether a batch lacks a neighbour of its own epoch on either side.
+pub(super) fn is_at_epoch_boundary(batch: &StoredBatch, all: &BTreeSet<StoredBatch>) -> bool {
+    let previous = all.range(..batch).next_back();
+    let next = all.range(batch..).nth(1);
+    let is_alike = |other: &StoredBatch| (other.log, other.epoch) == (batch.log, batch.epoch);
+    !(previous.is_some_and(is_alike) && next.is_some_and(is_alike))
 }

@@ -6,16 +6,22 @@
 //!  group  0 "SLJG" │ 4 CRC-32C from byte 8 to the table's end │ 12 entries u32 │ 16 generation u64 │ 64 table │ payloads
 //!  entry  0 kind, 1 for an append │ 4 partition i32 │ 8 topic id │ 56 payload bytes u32 │ 60 their CRC-32C
 //! ```
+//!
+//! An entry of kind 9 is a *reference*: it has no payload, and stands for bytes that were synced in their segment. Their
+//! position is at 48, and the number of their file at 52, with its highest bits at 1.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use strandline_storage::disk::SimDisk;
 
-pub(super) const BATCH_HEADER: usize = 61;
+const BATCH_HEADER: usize = 61;
 const BLOCK: usize = 4096;
 /// Size of a group's header, and of each entry.
 const ROW: usize = 64;
+/// Kinds of entries.
+const APPEND: u8 = 1;
+const REFERENCE: u8 = 9;
 /// Numbers of the segments that appends write (`storage/src/numbers.rs`).
 const APPENDED_NUMBERS: [Range<u64>; 2] = [0..50_000_000, 100_000_000..1 << 55];
 
@@ -47,8 +53,11 @@ pub fn log_of(path: &Path) -> Option<LogId> {
 
 /// Whether appends wrote this segment, `<base>-<number>.log`, and not a repair or compaction.
 pub(super) fn is_appended(path: &Path) -> bool {
-    let number = || path.to_str()?.strip_suffix(".log")?.rsplit_once('-')?.1.parse::<u64>().ok();
-    number().is_some_and(|number| APPENDED_NUMBERS.iter().any(|range| range.contains(&number)))
+    number_of(path).is_some_and(|number| APPENDED_NUMBERS.iter().any(|range| range.contains(&number)))
+}
+
+fn number_of(segment: &Path) -> Option<u64> {
+    segment.to_str()?.strip_suffix(".log")?.rsplit_once('-')?.1.parse().ok()
 }
 
 /// The batches in the segments of the `wanted` logs, each with its file and position.
@@ -66,6 +75,14 @@ pub fn in_segments(
     found
 }
 
+/// The number of bits that have changed in the header of the batch at position `at`. `None`: the file ends before.
+pub(super) fn wrong_header_bits(before: &SimDisk, now: &SimDisk, segment: &Path, at: usize) -> Option<u32> {
+    let header = |disk: &SimDisk| disk.peek(segment)?.get(at..at + BATCH_HEADER).map(<[u8]>::to_vec);
+    let old = header(before)?;
+    let new = header(now)?;
+    Some(old.iter().zip(new).map(|(old, new)| (old ^ new).count_ones()).sum())
+}
+
 /// The position and generation of each group in a journal file.
 pub fn groups(journal: &[u8]) -> Vec<(usize, u64)> {
     let heads = journal.chunks(BLOCK).enumerate().filter(|(_, block)| block.starts_with(b"SLJG"));
@@ -77,30 +94,67 @@ pub fn groups(journal: &[u8]) -> Vec<(usize, u64)> {
 /// The batches of the journal's intact appends. Without the table of its group, nothing tells the log of a payload.
 pub fn in_journal(disk: &SimDisk) -> BTreeSet<StoredBatch> {
     let mut found = BTreeSet::new();
-    for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with("/data/journal")) {
-        let bytes = disk.peek(path).unwrap_or_default();
-        for at in (0..bytes.len()).step_by(BLOCK) {
-            found.extend(group(&bytes[at..]).unwrap_or_default());
+    visit_groups(disk, |table, payloads| {
+        let mut at = 0;
+        for entry in table.chunks(ROW).filter(|entry| entry[0] == APPEND) {
+            let place = at..at + number_at(entry, 56) as usize;
+            at = place.end;
+            if let Some(payload) = payloads.get(place).filter(|it| crc32c(it) == number_at(entry, 60)) {
+                found.extend(batches(log_of_entry(entry), payload).into_iter().map(|(batch, _)| batch));
+            }
         }
-    }
+    });
     found
 }
 
-fn group(bytes: &[u8]) -> Option<Vec<StoredBatch>> {
-    let number = |bytes: &[u8], at| u32::from_le_bytes(field(bytes, at));
-    let header = bytes.get(..ROW).filter(|header| header.starts_with(b"SLJG"))?;
-    let mut at = ROW + ROW * number(header, 12) as usize;
-    let head = bytes.get(..at).filter(|head| crc32c(&head[8..]) == number(header, 4))?;
-    let mut found = Vec::new();
-    for entry in head[ROW..].chunks(ROW).filter(|entry| entry[0] == 1) {
-        let payload = at..at + number(entry, 56) as usize;
-        at = payload.end;
-        if let Some(payload) = bytes.get(payload).filter(|payload| crc32c(payload) == number(entry, 60)) {
-            let log = (u128::from_be_bytes(field(entry, 8)), number(entry, 4) as i32);
-            found.extend(batches(log, payload).into_iter().map(|(batch, _)| batch));
+/// The parts of segments to which the journal refers: their ends, by log, file number and position.
+pub(super) struct References(BTreeMap<(LogId, u64, usize), usize>);
+
+impl References {
+    pub fn of(disk: &SimDisk) -> References {
+        let mut ends = BTreeMap::new();
+        visit_groups(disk, |table, _| {
+            for entry in table.chunks(ROW).filter(|entry| entry[0] == REFERENCE) {
+                let number = u64::from(number_at(entry, 0) >> 8) << 32 | u64::from(number_at(entry, 52));
+                let start = number_at(entry, 48) as usize;
+                ends.insert((log_of_entry(entry), number, start), start + number_at(entry, 56) as usize);
+            }
+        });
+        References(ends)
+    }
+
+    /// Whether an entry refers to the byte `at` of this segment.
+    pub fn cover(&self, segment: &Path, at: usize) -> bool {
+        let Some((log, number)) = log_of(segment).zip(number_of(segment)) else { return false };
+        self.0.range((log, number, 0)..=(log, number, at)).next_back().is_some_and(|(_, end)| at < *end)
+    }
+}
+
+/// Calls `visit` with the table of each group whose head is intact, and with the bytes after it.
+fn visit_groups(disk: &SimDisk, mut visit: impl FnMut(&[u8], &[u8])) {
+    for (path, _) in disk.files().iter().filter(|(path, _)| path.starts_with("/data/journal")) {
+        let bytes = disk.peek(path).unwrap_or_default();
+        for at in (0..bytes.len()).step_by(BLOCK) {
+            if let Some(head) = intact_head(&bytes[at..]) {
+                visit(&head[ROW..], &bytes[at + head.len()..]);
+            }
         }
     }
-    Some(found)
+}
+
+/// The header and the table of the group that begins with these bytes.
+fn intact_head(bytes: &[u8]) -> Option<&[u8]> {
+    let header = bytes.get(..ROW).filter(|header| header.starts_with(b"SLJG"))?;
+    let size = ROW + ROW * number_at(header, 12) as usize;
+    bytes.get(..size).filter(|head| crc32c(&head[8..]) == number_at(header, 4))
+}
+
+fn log_of_entry(entry: &[u8]) -> LogId {
+    (u128::from_be_bytes(field(entry, 8)), number_at(entry, 4) as i32)
+}
+
+fn number_at(row: &[u8], at: usize) -> u32 {
+    u32::from_le_bytes(field(row, at))
 }
 
 /// Finds the batches in these bytes, also behind damage.

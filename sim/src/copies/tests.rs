@@ -158,6 +158,45 @@ fn the_journal_may_hold_the_only_copy() {
     }
 }
 
+/// Node 1 alone has the offsets 0 to 3, and its journal refers to those from `first` on.
+fn with_reference(first: u64) -> Copies {
+    let copies = two_replicas();
+    copies.disks[&2].erase(Path::new(SEGMENT)).unwrap();
+    let mut group = vec![0; 128];
+    group[..4].copy_from_slice(b"SLJG");
+    (group[12], group[64], group[87], group[116]) = (1, 9, 7, 1);
+    group[112..116].copy_from_slice(&(byte(first, 0) as u32).to_le_bytes());
+    group[120..124].copy_from_slice(&(byte(4 - first, 0) as u32).to_le_bytes());
+    let checksum = crc32c(&group[8..]);
+    group[4..8].copy_from_slice(&checksum.to_le_bytes());
+    write(&copies.disks[&1], JOURNAL, &group);
+    copies
+}
+
+#[test]
+fn the_last_reference_is_needed_only_after_a_power_loss() {
+    for (loses_power, lost) in [(false, &[][..]), (true, &[2, 3])] {
+        let mut copies = with_reference(2);
+        if loses_power {
+            let files = copies.disks[&1].files();
+            copies.note_power_loss(1, &files);
+        }
+        assert_eq!(damage(&mut copies, 1, |disk, _| disk.flip_bit(Path::new(JOURNAL), 70, 0)), lost);
+    }
+}
+
+#[test]
+fn a_referenced_batch_strands_later_ones_only_by_a_damaged_header_at_the_boundary_of_an_epoch() {
+    // The first referenced offset, the damaged offset, and the position in its batch: the length or a record.
+    for (first, offset, within, lost) in
+        [(0, 0, 10, 0..4), (0, 0, 65, 0..1), (0, 1, 10, 1..2), (1, 0, 10, 0..1)]
+    {
+        let mut copies = with_reference(first);
+        let found = damage(&mut copies, 1, |disk, path| disk.flip_bit(path, byte(offset, within), 1));
+        assert_eq!(found, Vec::from_iter(lost));
+    }
+}
+
 #[test]
 fn a_lost_marker_costs_only_its_own_transaction() {
     use made::Entry::{Commit, Record};

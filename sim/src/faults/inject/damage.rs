@@ -13,6 +13,7 @@ use rand::RngExt;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use std::collections::{BTreeMap, VecDeque};
+use std::path::PathBuf;
 use std::time::Duration;
 use strandline_storage::disk::SimDisk;
 use strandline_storage::disk::sim::UnsyncedData;
@@ -24,6 +25,8 @@ const SNAPSHOTS_MAX: usize = 8;
 const UNCOMPARED_MAX_US: u64 = 4_500_000;
 /// Directories from which a file is drawn.
 const PLACES: [&str; 6] = ["/data", "/data", "/data/logs", "/data/logs", "/data/journal", "/data/raft"];
+/// Share of the damaged journals of stopped nodes that also lose the file that says where they end.
+const END_FILE_SHARE: f64 = 0.3;
 
 #[derive(Debug)]
 pub(super) struct Damage {
@@ -171,6 +174,10 @@ impl Injector {
             *forgetful_life = Some(world.node(id).lives());
         }
         self.damage_visibly(world, id, &damage);
+        let is_journal = damage.path.extension().is_some_and(|extension| extension == "journal");
+        if is_down && is_journal && rng.random_bool(END_FILE_SHARE) {
+            self.damage_file(world, id, &damage_of_end_file(&disk, rng)?);
+        }
         Some(())
     }
 
@@ -247,6 +254,13 @@ fn journal_copy_of_only_replica(world: &World, disk: &SimDisk, rng: &mut StdRng)
     let start = disk.peek(&path)?.windows(batch.len()).position(|bytes| bytes == batch)?;
     let at = start + rng.random_range(0..batch.len());
     Some(FileDamage { path, change: Change::Flip { at, bit: rng.random_range(0..8) } })
+}
+
+/// Flips a bit in the magic of `journal/end`.
+fn damage_of_end_file(disk: &SimDisk, rng: &mut StdRng) -> Option<FileDamage> {
+    let path = PathBuf::from("/data/journal/end");
+    disk.peek(&path).filter(|content| !content.is_empty())?;
+    Some(FileDamage { path, change: Change::Flip { at: 0, bit: rng.random_range(0..8) } })
 }
 
 fn disk_of(world: &World, id: u64) -> SimDisk {
