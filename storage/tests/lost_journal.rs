@@ -156,6 +156,16 @@ fn the_segments_show_a_lost_journal_if_its_end_file_is_damaged_too() {
 }
 
 #[test]
+fn an_end_file_with_further_bytes_still_shows_a_lost_journal() {
+    let (node, journal, segment) = five_groups(CommitMode::Journal);
+    let disk = node.kill();
+    Harm::Zero.apply(&disk, &journal, 4 * PAGE);
+    Harm::Shorten.apply(&disk, &segment, 4 * batch_bytes());
+    disk.open(Path::new(END_FILE), OpenMode::ReadWrite).unwrap().set_len(PAGE + 1).unwrap();
+    assert_eq!(marks(&Node::open(&disk)), [(0, 4)]);
+}
+
+#[test]
 fn a_damaged_end_file_marks_no_log_if_the_journal_explains_the_segments() {
     for harm in HARMS {
         let (node, ..) = five_groups(CommitMode::Journal);

@@ -61,8 +61,7 @@ impl JournalEnd {
 
     /// `None`: the file is missing or damaged, or belongs to another directory.
     pub fn read(disk: &dyn Disk, root: &Path, directory: Uuid) -> Option<JournalEnd> {
-        let bytes = disk.open(&Self::path(root), OpenMode::Read).ok()?.read_vec_at(CRC_AT + 4, 0).ok()?;
-        Self::decode(&bytes, directory)
+        Self::decode(&Self::read_start(disk, root).ok()?, directory)
     }
 
     /// Reads the file at a start, and repeats reads that fail.
@@ -72,18 +71,20 @@ impl JournalEnd {
         root: &Path,
         directory: Uuid,
     ) -> io::Result<StoredEnd> {
-        let bytes = match reads.repeat(|| disk.read_file(&Self::path(root), BLOCK as u64)) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(StoredEnd::Missing),
-            Err(error) if error.kind() == io::ErrorKind::InvalidData || is_device_error(&error) => {
-                return Ok(StoredEnd::Damaged);
-            }
-            Err(error) => return Err(error),
-        };
-        if bytes.is_empty() {
-            return Ok(StoredEnd::Missing);
+        match reads.repeat(|| Self::read_start(disk, root)) {
+            Ok(bytes) if bytes.is_empty() => Ok(StoredEnd::Missing),
+            Ok(bytes) => Ok(Self::decode(&bytes, directory).map_or(StoredEnd::Damaged, StoredEnd::Known)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(StoredEnd::Missing),
+            Err(error) if is_device_error(&error) => Ok(StoredEnd::Damaged),
+            Err(error) => Err(error),
         }
-        Ok(Self::decode(&bytes, directory).map_or(StoredEnd::Damaged, StoredEnd::Known))
+    }
+
+    /// Returns the bytes up to the end of the checksum, or fewer if the file is shorter. Later bytes mean nothing.
+    fn read_start(disk: &dyn Disk, root: &Path) -> io::Result<Vec<u8>> {
+        let file = disk.open(&Self::path(root), OpenMode::Read)?;
+        let len = file.len()?.min(CRC_AT as u64 + 4);
+        file.read_vec_at(len as usize, 0)
     }
 
     fn decode(bytes: &[u8], directory: Uuid) -> Option<JournalEnd> {

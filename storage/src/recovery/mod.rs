@@ -50,6 +50,7 @@ use crate::log::PartitionLog;
 use crate::meta::{self, Meta, StoredMeta};
 use crate::segment::{LOGS, log_dir_name};
 use crate::shared::{Shared, SharedParts};
+use crate::small_files::report_damage;
 use crate::time::TIME_UNKNOWN;
 use crate::volumes::{self, Expected, Volumes};
 use replay::ReplayResult;
@@ -370,6 +371,9 @@ pub(crate) fn open(
         scan.sync(&*shared.disk, reads, root).map_err(failed(&root.join(JOURNAL)))?;
         shared.disk.sync_dir(root).map_err(failed(root))?;
         shared.request_checkpoint();
+    }
+    if stored_end == StoredEnd::Damaged {
+        report_damage(&JournalEnd::path(root));
     }
     if end.is_none() {
         shared.journal.end.lock().rewrite(&shared).map_err(failed(&JournalEnd::path(root)))?;

@@ -361,7 +361,10 @@ impl Replay<'_> {
 
     /// Notes the loss of the entries from the next one until `until_seq`.
     fn lose_groups(&mut self, groups: u64, until_seq: u64) {
-        tracing::error!(groups, "groups of the journal are damaged or missing; check the disk");
+        tracing::error!(
+            groups,
+            "groups of the journal are damaged or missing, or its end is unknown; check the disk"
+        );
         self.report.damaged_groups += groups;
         self.unexplained = self.unexplained.saturating_add(until_seq - self.next_seq);
         for log in self.logs.values_mut() {
