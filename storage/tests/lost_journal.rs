@@ -166,6 +166,22 @@ fn an_end_file_with_further_bytes_still_shows_a_lost_journal() {
 }
 
 #[test]
+fn a_segment_that_a_start_has_dropped_does_not_replace_later_records() {
+    let (node, ..) = five_groups(CommitMode::Journal);
+    // This batch begins a new segment, and never reaches the journal.
+    append(&node, 0, 99, 5);
+    assert_eq!(files(&node.disk, ".log").len(), 2);
+    let node = Node::open(&node.kill());
+    (5..7).for_each(|id| write(&node, 0, id));
+    let disk = node.kill();
+    for (journal, _) in files(&disk, ".journal") {
+        Harm::Zero.apply(&disk, &journal, 0);
+    }
+    Harm::Flip.apply(&disk, Path::new(END_FILE), 15);
+    assert_eq!(marks(&Node::open(&disk)), [(0, 7)]);
+}
+
+#[test]
 fn a_damaged_end_file_marks_no_log_if_the_journal_explains_the_segments() {
     for harm in HARMS {
         let (node, ..) = five_groups(CommitMode::Journal);

@@ -72,6 +72,7 @@ impl Replay<'_> {
         for ((number, base), len) in std::mem::take(&mut log.files.segments) {
             let is_appended = !numbers::is_compacted(number);
             if is_appended {
+                self.dropped_later_file |= number >= inner.next_number;
                 inner.next_number = inner.next_number.max(numbers::after(number));
             }
             if is_appended && !inner.ends_whole && number > last_appended && len > 0 {

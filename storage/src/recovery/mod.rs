@@ -15,6 +15,7 @@
 //! * after a clean stop, because the next start would not read the journal;
 //! * where batches were adopted that are not in the journal, or only in a torn group;
 //! * where damage was found, because it must not be judged again after a repair;
+//! * where a later segment was dropped, because after a loss of the journal it would pass for a truncation;
 //! * where the two checkpoint files differ, because the older one must stay usable;
 //! * where a file of the journal is partly unreadable, because it is not used again.
 //!
@@ -340,7 +341,7 @@ pub(crate) fn open(
 
     let clean = manifest.clean;
     let timestamps_count_from_ms = manifest.timestamps_count_from_ms;
-    let ReplayResult { mut report, unjournaled, reconsidered, orphans } =
+    let ReplayResult { mut report, unjournaled, reconsidered, dropped_later_file, orphans } =
         replay::run(&shared, reads, manifest, &scan, groups, durable_seq, now_ms).map_err(failed(root))?;
     let appended = |log: &Arc<PartitionLog>| log.lock().segments.iter().map(|s| s.newest_append_ms).max();
     let count_from_ms = timestamps_count_from_ms.unwrap_or_else(|| {
@@ -356,7 +357,8 @@ pub(crate) fn open(
     let damage =
         damaged_checkpoints > 0 || report.damaged_groups > 0 || !report.damaged.is_empty() || reconsidered;
     let is_required = clean || unjournaled || damage || !retired.is_empty();
-    let is_wanted = is_required || report.torn_tail || !checkpoints_agree(&*shared.disk, root);
+    let is_wanted =
+        is_required || report.torn_tail || dropped_later_file || !checkpoints_agree(&*shared.disk, root);
     if is_wanted && checkpoint::run(&shared, Kind::Running).map_err(failed(root))? {
         for (tp, segments) in orphans {
             checkpoint::set_aside(&shared, tp, &segments).map_err(failed(root))?;

@@ -121,6 +121,8 @@ pub(super) struct Replay<'a> {
     pub(super) buffered: usize,
     /// See [`ReplayResult::reconsidered`].
     pub(super) reconsidered: bool,
+    /// See [`ReplayResult::dropped_later_file`].
+    pub(super) dropped_later_file: bool,
     /// See [`ReplayResult::unjournaled`].
     unjournaled: bool,
     /// See [`ReplayResult::orphans`].
@@ -138,6 +140,8 @@ pub struct ReplayResult {
     pub unjournaled: bool,
     /// Damage was found or taken back.
     pub reconsidered: bool,
+    /// A log has a segment file that the replay has not reached. It stays on disk until a checkpoint.
+    pub dropped_later_file: bool,
     /// Segments after a lost end. They may be the only sign of their log until a checkpoint has recorded it, and move to
     /// `orphaned/` afterwards.
     pub orphans: BTreeMap<TopicPartition, Vec<Segment>>,
@@ -173,6 +177,7 @@ pub fn run(
         obsolete: Vec::new(),
         buffered: 0,
         reconsidered: false,
+        dropped_later_file: false,
         unjournaled,
         orphans: BTreeMap::new(),
         report: RecoveryReport { clean: manifest.clean, ..Default::default() },
@@ -187,6 +192,7 @@ pub fn run(
         report: replay.report,
         unjournaled: replay.unjournaled,
         reconsidered: replay.reconsidered,
+        dropped_later_file: replay.dropped_later_file,
         orphans: replay.orphans,
     })
 }
