@@ -105,6 +105,23 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
 }
 
 #[test]
+fn a_gateway_without_an_answer_of_the_cluster_does_not_claim_that_no_demonstration_runs() {
+    let dev = Dev::start(1);
+    let gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
+    until(&gateway.address, "the cluster to answer", |status| status["elsewhereUnknown"].is_null());
+
+    dev.kill(1);
+    let problem = http::request(&gateway.address, "DELETE", PATH, &[], "").expect(503);
+    assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("demo.lease")), "{problem}");
+    let status = http::get(&gateway.address, PATH).expect(200);
+    assert_eq!(
+        (&status["state"], &status["elsewhereUnknown"]),
+        (&"stopped".into(), &true.into()),
+        "{status}"
+    );
+}
+
+#[test]
 fn the_command_ends_by_itself_and_prints_its_figures() {
     let dev = Dev::start(1);
     let plain = Gateway::start(&dev.bootstrap());

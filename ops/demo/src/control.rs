@@ -12,8 +12,6 @@ use utoipa::ToSchema;
 /// Default and maximum duration in minutes, so that a forgotten demonstration does not fill a disk.
 const DEFAULT_MINUTES: u32 = 15;
 const MOST_MINUTES: u32 = 120;
-/// Timeout for finding out whether one runs elsewhere.
-const LOOK: Duration = Duration::from_secs(2);
 
 /// A request to start or change the demonstration. Absent members remain unchanged, or have their default.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
@@ -49,6 +47,10 @@ pub(crate) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     elsewhere: Option<Holder>,
+    /// True if the cluster did not say in time whether another gateway runs one. `state` then describes only
+    /// this gateway.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    elsewhere_unknown: bool,
     /// The demonstration of this gateway, or the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -59,6 +61,11 @@ impl Status {
     /// The gateway that runs it, if it is not this one.
     pub(crate) fn elsewhere(&self) -> Option<&Holder> {
         self.elsewhere.as_ref()
+    }
+
+    /// Marks that the cluster did not say whether another gateway runs one.
+    pub(crate) fn with_elsewhere_unknown(self) -> Status {
+        Status { elsewhere_unknown: true, ..self }
     }
 }
 
@@ -99,35 +106,40 @@ impl Control {
     }
 
     /// The current state. Queries the cluster only if none runs here.
+    ///
+    /// # Errors
+    /// If the cluster does not answer within the client's timeout.
     pub(crate) async fn status(&self, client: &Client) -> Result<Status, Error> {
+        let mut status = self.local_status();
+        if status.state == State::Stopped {
+            status.elsewhere = lease::holder(client).await?;
+        }
+        if status.elsewhere.is_some() {
+            status.state = State::Elsewhere;
+        }
+        Ok(status)
+    }
+
+    /// The state of this gateway alone.
+    pub(crate) fn local_status(&self) -> Status {
         let (here, starting) = {
             let slot = self.slot.lock();
             (slot.demo.as_ref().map(Demo::report), slot.starting)
         };
-        let mut state = match &here {
+        let state = match &here {
             _ if starting => State::Starting,
             Some(report) => report.state,
             None => State::Stopped,
         };
-        let mut elsewhere = None;
-        if state == State::Stopped {
-            // Without an answer, only the local state is reported.
-            elsewhere = match tokio::time::timeout(LOOK, lease::holder(client)).await {
-                Ok(answer) => answer?,
-                Err(_) => None,
-            };
-            if elsewhere.is_some() {
-                state = State::Elsewhere;
-            }
-        }
-        Ok(Status {
+        Status {
             state,
             allowed: self.allowed,
             min_rate_per_minute: *RATES.start(),
             max_rate_per_minute: *RATES.end(),
-            elsewhere,
+            elsewhere: None,
+            elsewhere_unknown: false,
             here,
-        })
+        }
     }
 
     /// Starts a demonstration, or changes the running one.

@@ -17,6 +17,8 @@ use strandline_gateway::http::problem::Problem;
 use strandline_gateway::route;
 
 const SOON: Duration = Duration::from_secs(1);
+/// Time for which `GET` waits for the cluster. It is short, so that the last figures are shown during an outage.
+const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The routes of `/v1/demo`, to be mounted in a gateway ([`strandline_gateway::Host::extensions`]).
 #[derive(Debug)]
@@ -55,7 +57,8 @@ impl GatewayExtension for Demonstration {
 /// Show the demonstration
 ///
 /// Its state, rate and latencies, and the progress of its groups. A cluster has at most one; if it runs on
-/// another gateway, `elsewhere` describes it.
+/// another gateway, `elsewhere` describes it. If the cluster does not answer within two seconds,
+/// `elsewhereUnknown` is true.
 #[utoipa::path(
     get,
     path = "/v1/demo",
@@ -67,7 +70,11 @@ async fn show(
     Extension(control): Extension<Arc<Control>>,
     _: ReadRequest,
 ) -> Result<Json<Status>, Problem> {
-    Ok(Json(control.status(&app.own_client).await?))
+    let status = match tokio::time::timeout(SHOW_TIMEOUT, control.status(&app.own_client)).await {
+        Ok(status) => status?,
+        Err(_) => control.local_status().with_elsewhere_unknown(),
+    };
+    Ok(Json(status))
 }
 
 /// Start the demonstration, or change its rate
@@ -100,7 +107,8 @@ async fn put(
 
 /// Stop the demonstration
 ///
-/// Returns after it has ended. Does nothing if none is running.
+/// Returns after it has ended. Does nothing if none is running. Fails if none runs on this gateway and the
+/// cluster does not say whether one runs elsewhere.
 #[utoipa::path(
     delete,
     path = "/v1/demo",
@@ -122,10 +130,13 @@ async fn stop(
 
 async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
     let was_here = control.stop().await;
+    if was_here {
+        return Ok(Json(control.local_status()));
+    }
     let status = control.status(client).await?;
     match status.elsewhere() {
-        Some(holder) if !was_here => Err(elsewhere(holder)),
-        _ => Ok(Json(status)),
+        Some(holder) => Err(elsewhere(holder)),
+        None => Ok(Json(status)),
     }
 }
 

@@ -15,12 +15,13 @@ const STEPS = 100;
 /// Delay after the last movement of the slider before its rate is requested.
 const DEBOUNCE_MS = 300;
 
-const STATES: Record<DemoStatus["state"], [string, Tone]> = {
+const STATES: Record<DemoStatus["state"] | "unknown", [string, Tone]> = {
   stopped: ["Stopped", "plain"],
   starting: ["Starting", "info"],
   running: ["Running", "good"],
   stopping: ["Stopping", "info"],
   elsewhere: ["Running elsewhere", "info"],
+  unknown: ["Unknown", "plain"],
 };
 const ENDED = {
   stopped: "it was stopped",
@@ -150,7 +151,7 @@ export function Demo({ listed }: { listed: GroupSummary[] }) {
   };
   if (data === undefined) return problem === undefined ? null : <Panel title="Demonstration"><ProblemMessage problem={problem} retrying /></Panel>;
 
-  const [name, tone] = STATES[state];
+  const [name, tone] = STATES[data.elsewhereUnknown === true ? "unknown" : state];
   const here = data.here;
   const left = active && here?.endsAt !== undefined ? ` ends in ${elapsed(Date.now(), here.endsAt)}` : "";
   const canControl = data.allowed && state !== "elsewhere";
@@ -162,6 +163,7 @@ export function Demo({ listed }: { listed: GroupSummary[] }) {
         </p>
       )}
       {state === "elsewhere" && data.elsewhere !== undefined && <Elsewhere by={data.elsewhere.by} />}
+      {data.elsewhereUnknown === true && <p className="note">No demonstration runs on this gateway. The cluster did not say in time whether one runs on another.</p>}
       {canControl && (
         <form className="controls demo-controls" onSubmit={(event) => (event.preventDefault(), void (active ? send("DELETE") : send("PUT", { ratePerMinute: rate })))}>
           <button type="submit" className={active ? "" : "primary"} disabled={busy || state === "starting" || state === "stopping"}>
