@@ -28,6 +28,13 @@ fn until(address: &str, what: &str, condition: impl Fn(&Value) -> bool) -> Value
     found
 }
 
+/// Waits until the cluster confirms that no demonstration runs. If the cluster is slow, the lease outlasts a stop.
+fn wait_for_free_lease(address: &str) {
+    until(address, "the lease to be free", |status| {
+        status["state"] == "stopped" && status["elsewhereUnknown"].is_null()
+    });
+}
+
 /// Returns the number of records in the topic, from the high watermarks of its partitions.
 fn written(address: &str) -> u64 {
     let offsets = http::get(address, "/v1/topics/demo.payments/offsets").expect(200);
@@ -85,7 +92,7 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
     let faster = put(&first, r#"{"ratePerMinute":60000}"#).expect(200);
     assert_eq!(number(&faster, "/here/ratePerMinute"), 60_000);
     let ended = stop(&first);
-    assert_eq!((&ended["state"], &ended["here"]["ended"]), (&"stopped".into(), &"stopped".into()));
+    assert_eq!((&ended["here"]["state"], &ended["here"]["ended"]), (&"stopped".into(), &"stopped".into()));
     let acknowledged = number(&ended, "/here/written/acknowledged");
     let unknown = number(&ended, "/here/written/unknown");
     let there = written(&first);
@@ -93,6 +100,7 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
     let orders = &ended["here"]["groups"][0];
     assert!(number(orders, "/read") - number(orders, "/repeated") <= there, "{orders}");
     assert!(number(orders, "/work/totalCents") > 0 && number(orders, "/unreadable") == 0, "{orders}");
+    wait_for_free_lease(&first);
     assert_eq!(stop(&first)["state"], "stopped", "once more does nothing");
 
     // After a gateway was killed, another one can start the demonstration.
@@ -105,20 +113,21 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
 }
 
 #[test]
-fn a_gateway_without_an_answer_of_the_cluster_does_not_claim_that_no_demonstration_runs() {
+fn without_an_answer_from_the_cluster_a_gateway_does_not_claim_that_no_demonstration_runs() {
     let dev = Dev::start(1);
     let gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
-    until(&gateway.address, "the cluster to answer", |status| status["elsewhereUnknown"].is_null());
-
+    wait_for_free_lease(&gateway.address);
+    put(&gateway.address, r#"{"ratePerMinute":10000}"#).expect(200);
     dev.kill(1);
+
+    // The gateway can stop its own demonstration, but another one may have taken over the lease.
+    for status in [stop(&gateway.address), http::get(&gateway.address, PATH).expect(200)] {
+        assert_eq!(status["here"]["state"], "stopped", "{status}");
+        assert_eq!(status["elsewhereUnknown"], true, "{status}");
+    }
     let problem = http::request(&gateway.address, "DELETE", PATH, &[], "").expect(503);
-    assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains("demo.lease")), "{problem}");
-    let status = http::get(&gateway.address, PATH).expect(200);
-    assert_eq!(
-        (&status["state"], &status["elsewhereUnknown"]),
-        (&"stopped".into(), &true.into()),
-        "{status}"
-    );
+    let detail = problem["detail"].as_str().expect("a detail");
+    assert!(detail.starts_with("no demonstration runs on this gateway"), "{problem}");
 }
 
 #[test]
@@ -137,6 +146,7 @@ fn the_command_ends_by_itself_and_prints_its_figures() {
     assert_eq!((acknowledged, number(&last, "/written/unknown")), (written(&plain.address), 0), "{last}");
     assert!(acknowledged > 0 && last["groups"].as_array().is_some_and(|groups| groups.len() == 3), "{last}");
 
+    wait_for_free_lease(&plain.address);
     let text = dev.ok(&["demo", "--seconds", "1", "--no-groups"]);
     assert!(text.contains("its time limit was reached") && !text.contains("demo.orders"), "{text}");
     let nobody = format!("127.0.0.1:{}", common::free_ports(1));

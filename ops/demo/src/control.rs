@@ -12,6 +12,9 @@ use utoipa::ToSchema;
 /// Default and maximum duration in minutes, so that a forgotten demonstration does not fill a disk.
 const DEFAULT_MINUTES: u32 = 15;
 const MOST_MINUTES: u32 = 120;
+/// Time for which the status waits to learn whether a demonstration runs elsewhere. It is short, so that the
+/// last figures are shown during an outage.
+const LOOK: Duration = Duration::from_secs(2);
 
 /// A request to start or change the demonstration. Absent members remain unchanged, or have their default.
 #[derive(Clone, Debug, Deserialize, ToSchema)]
@@ -47,26 +50,14 @@ pub(crate) struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     elsewhere: Option<Holder>,
-    /// True if the cluster did not say in time whether another gateway runs one. `state` then describes only
-    /// this gateway.
+    /// True if the cluster did not say in time whether another gateway runs a demonstration. `state` then
+    /// describes only this gateway.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     elsewhere_unknown: bool,
     /// The demonstration of this gateway, or the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     here: Option<Report>,
-}
-
-impl Status {
-    /// The gateway that runs it, if it is not this one.
-    pub(crate) fn elsewhere(&self) -> Option<&Holder> {
-        self.elsewhere.as_ref()
-    }
-
-    /// Marks that the cluster did not say whether another gateway runs one.
-    pub(crate) fn with_elsewhere_unknown(self) -> Status {
-        Status { elsewhere_unknown: true, ..self }
-    }
 }
 
 /// Why a request was refused.
@@ -106,40 +97,37 @@ impl Control {
     }
 
     /// The current state. Queries the cluster only if none runs here.
-    ///
-    /// # Errors
-    /// If the cluster does not answer within the client's timeout.
     pub(crate) async fn status(&self, client: &Client) -> Result<Status, Error> {
-        let mut status = self.local_status();
-        if status.state == State::Stopped {
-            status.elsewhere = lease::holder(client).await?;
-        }
-        if status.elsewhere.is_some() {
-            status.state = State::Elsewhere;
-        }
-        Ok(status)
-    }
-
-    /// The state of this gateway alone.
-    pub(crate) fn local_status(&self) -> Status {
         let (here, starting) = {
             let slot = self.slot.lock();
             (slot.demo.as_ref().map(Demo::report), slot.starting)
         };
-        let state = match &here {
+        let mut state = match &here {
             _ if starting => State::Starting,
             Some(report) => report.state,
             None => State::Stopped,
         };
-        Status {
+        let mut elsewhere = None;
+        let mut elsewhere_unknown = false;
+        if state == State::Stopped {
+            match tokio::time::timeout(LOOK, lease::holder(client)).await {
+                Ok(Ok(holder)) => elsewhere = holder,
+                Ok(Err(error)) if !error.is_retriable() => return Err(error),
+                Ok(Err(_)) | Err(_) => elsewhere_unknown = true,
+            }
+            if elsewhere.is_some() {
+                state = State::Elsewhere;
+            }
+        }
+        Ok(Status {
             state,
             allowed: self.allowed,
             min_rate_per_minute: *RATES.start(),
             max_rate_per_minute: *RATES.end(),
-            elsewhere: None,
-            elsewhere_unknown: false,
+            elsewhere,
+            elsewhere_unknown,
             here,
-        }
+        })
     }
 
     /// Starts a demonstration, or changes the running one.

@@ -1,7 +1,7 @@
 //! `/v1/demo`: the demonstration over HTTP, for the dashboard's button.
 
 use crate::control::{Control, ControlError, DemoRequest, Status};
-use crate::{Holder, StartError};
+use crate::{Holder, StartError, lease};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::{Extension, Json};
@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::AclOperation::{Alter, Describe};
-use strandline_client::Client;
+use strandline_client::{Client, Error};
 use strandline_gateway::AppState;
 use strandline_gateway::extension::{GatewayExtension, Route, Rule, Usage};
 use strandline_gateway::http::extract::{ReadRequest, WriteRequest};
@@ -17,8 +17,6 @@ use strandline_gateway::http::problem::Problem;
 use strandline_gateway::route;
 
 const SOON: Duration = Duration::from_secs(1);
-/// Time for which `GET` waits for the cluster. It is short, so that the last figures are shown during an outage.
-const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The routes of `/v1/demo`, to be mounted in a gateway ([`strandline_gateway::Host::extensions`]).
 #[derive(Debug)]
@@ -70,11 +68,7 @@ async fn show(
     Extension(control): Extension<Arc<Control>>,
     _: ReadRequest,
 ) -> Result<Json<Status>, Problem> {
-    let status = match tokio::time::timeout(SHOW_TIMEOUT, control.status(&app.own_client)).await {
-        Ok(status) => status?,
-        Err(_) => control.local_status().with_elsewhere_unknown(),
-    };
-    Ok(Json(status))
+    Ok(Json(control.status(&app.own_client).await?))
 }
 
 /// Start the demonstration, or change its rate
@@ -107,8 +101,7 @@ async fn put(
 
 /// Stop the demonstration
 ///
-/// Returns after it has ended. Does nothing if none is running. Fails if none runs on this gateway and the
-/// cluster does not say whether one runs elsewhere.
+/// Returns after it has ended. Does nothing if none is running.
 #[utoipa::path(
     delete,
     path = "/v1/demo",
@@ -116,7 +109,8 @@ async fn put(
     responses(
         (status = 200, description = "The state of the demonstration", body = Status),
         (status = 403, description = "This gateway is not in development mode", body = Problem, content_type = "application/problem+json"),
-        (status = 409, description = "Another gateway runs it", body = Problem, content_type = "application/problem+json")
+        (status = 409, description = "Another gateway runs it", body = Problem, content_type = "application/problem+json"),
+        (status = 503, description = "None runs here, and the cluster does not say whether one runs elsewhere", body = Problem, content_type = "application/problem+json")
     )
 )]
 async fn stop(
@@ -130,13 +124,19 @@ async fn stop(
 
 async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
     let was_here = control.stop().await;
-    if was_here {
-        return Ok(Json(control.local_status()));
+    if !was_here {
+        check_none_runs_elsewhere(client).await?;
     }
-    let status = control.status(client).await?;
-    match status.elsewhere() {
-        Some(holder) => Err(elsewhere(holder)),
-        None => Ok(Json(status)),
+    Ok(Json(control.status(client).await?))
+}
+
+/// Waits longer than the status does, because a stop must not succeed while a demonstration may continue.
+async fn check_none_runs_elsewhere(client: &Client) -> Result<(), Problem> {
+    match lease::holder(client).await {
+        Ok(None) => Ok(()),
+        Ok(Some(holder)) => Err(elsewhere(&holder)),
+        Err(error) if error.is_retriable() => Err(elsewhere_unknown(&error)),
+        Err(error) => Err(error.into()),
     }
 }
 
@@ -155,6 +155,16 @@ fn elsewhere(holder: &Holder) -> Problem {
     Problem::new(StatusCode::CONFLICT, "demo-elsewhere", detail)
         .hint(hint)
         .with("elsewhere", serde_json::to_value(holder).unwrap_or_default())
+}
+
+fn elsewhere_unknown(error: &Error) -> Problem {
+    let detail = format!(
+        "no demonstration runs on this gateway, and the cluster did not say whether one runs on another: {}",
+        error.message()
+    );
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "timed-out", detail)
+        .hint("try again when the cluster is available")
+        .retry_after(SOON)
 }
 
 impl From<ControlError> for Problem {
