@@ -79,7 +79,10 @@ class Scanner(CommandWorker):
 
     def step(self) -> None:
         for topic in SCANNED:
-            self.scan(topic)
+            succeeded = self.scan(topic)
+            # Retention can overtake a read. The time until the topic's next turn would count as a wait for the cluster.
+            if not succeeded and not self.stopping.is_set():
+                self.scan(topic)
             self.stopping.wait(2 * self.workload.pause)
 
     def scan(self, topic: str) -> bool:
