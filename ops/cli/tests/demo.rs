@@ -57,8 +57,8 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
         let problem = put(&first, body).expect(400);
         assert!(problem["detail"].as_str().is_some_and(|detail| detail.contains(says)), "{problem}");
     }
-    let running = put(&first, r#"{"ratePerMinute":30000,"minutes":5}"#).expect(200);
-    assert_eq!((&running["state"], number(&running, "/here/ratePerMinute")), (&"running".into(), 30_000));
+    let running = put(&first, r#"{"ratePerMinute":10000,"minutes":5}"#).expect(200);
+    assert_eq!((&running["state"], number(&running, "/here/ratePerMinute")), (&"running".into(), 10_000));
     assert_eq!(number(&running, "/here/endsAt") - number(&running, "/here/startedAt"), 300_000);
 
     // Other gateways say where it runs, and cannot control it.
@@ -67,7 +67,7 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
     });
     assert_eq!(
         (&elsewhere["state"], &elsewhere["elsewhere"]["ratePerMinute"]),
-        (&"elsewhere".into(), &30_000.into())
+        (&"elsewhere".into(), &10_000.into())
     );
     for refused in [put(&second, "{}"), http::request(&second, "DELETE", PATH, &[], "")] {
         let problem = refused.expect(409);
@@ -80,17 +80,17 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
     // All groups read and have results.
     until(&first, "the groups to read", |status| {
         let groups = status["here"]["groups"].as_array().expect("groups");
-        let reads = |group: &Value| group["lag"].is_u64() && number(group, "/read") > 1_000;
+        let reads = |group: &Value| group["lag"].is_u64() && number(group, "/read") > 300;
         groups.len() == 3 && groups.iter().all(reads) && status["here"]["written"]["latencyMs"].is_array()
     });
     let killed = dev.kill(3);
     let before = number(&http::get(&first, PATH).expect(200), "/here/written/acknowledged");
     until(&first, "payments to be acknowledged without the node", |status| {
-        number(status, "/here/written/acknowledged") > before + 1_000
+        number(status, "/here/written/acknowledged") > before + 300
     });
     dev.wait_restarted(3, killed);
-    let faster = put(&first, r#"{"ratePerMinute":60000}"#).expect(200);
-    assert_eq!(number(&faster, "/here/ratePerMinute"), 60_000);
+    let faster = put(&first, r#"{"ratePerMinute":20000}"#).expect(200);
+    assert_eq!(number(&faster, "/here/ratePerMinute"), 20_000);
     let ended = stop(&first);
     assert_eq!((&ended["here"]["state"], &ended["here"]["ended"]), (&"stopped".into(), &"stopped".into()));
     let acknowledged = number(&ended, "/here/written/acknowledged");

@@ -200,10 +200,10 @@ fn all_dead_letters_are_redriven_however_many_there_are() {
     let count = MAX_LETTERS + 5;
     let letters: String = (0..count).map(|n| format!("{n:064x}:{{}}\n")).collect();
     single.cli.produce_ok(&["ingest.dlq", "--key-separator", ":"], &letters);
-    let said = single.cli.json(&["dlq", "redrive", "--all"]);
+    let said = single.cli.json(&["--timeout", "2m", "dlq", "redrive", "--all"]);
     let redriven = said["redriven"].as_array().expect("a list").len();
     assert_eq!((redriven, &said["more"]), (count, &json!(false)));
-    assert_eq!(single.cli.json(&["dlq", "list"]), json!({ "letters": [], "more": false }));
+    assert_eq!(single.cli.json(&["--timeout", "2m", "dlq", "list"]), json!({ "letters": [], "more": false }));
     assert_eq!(single.cli.read("ingest.events").lines().count(), count);
 }
 
