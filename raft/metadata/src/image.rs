@@ -166,6 +166,9 @@ pub struct Image {
     /// From metadata version 13 on.
     #[serde(skip)]
     pub slow: BTreeMap<BrokerId, crate::slow::SlowBroker>,
+    /// From metadata version 15 on. Read it with [`Image::broker_state`].
+    #[serde(skip)]
+    pub broker_states: BTreeMap<BrokerId, crate::broker_state::RecordedState>,
 }
 
 /// How many replicas a topic should have, whatever it has at the moment.

@@ -114,6 +114,11 @@ impl Image {
                 "broker {id} is stored under another id, or has an epoch above the image's index"
             ));
         }
+        for (id, recorded) in &self.broker_states {
+            if self.broker(*id).is_none_or(|broker| broker.fenced != recorded.state.is_fenced()) {
+                return Err(format!("broker {id} cannot be in the state {}", recorded.state.name()));
+            }
+        }
         if let Some((_, tp)) = self.offsets.keys().find(|(_, tp)| self.partitions.get(tp).is_none()) {
             return Err(format!("a committed offset of {tp}, which does not exist"));
         }

@@ -64,7 +64,7 @@ inventory! {
     "another cluster has its own nodes, and places replicas by itself"
         [brokers, processes, listeners, cordoned, standby, slow, partitions, former_members, new_replicas, given_up],
     "they concern the replicas on this cluster's nodes"
-        [placement_rules, balances_by_default],
+        [placement_rules, balances_by_default, broker_states],
     "each cluster has its own objects; the records of both tiers are copied as records"
         [tiers],
     "members join again in the other cluster"

@@ -2,6 +2,7 @@
 //!
 //! * `access`: users and access rules;
 //! * `balancing`: whether the cluster balances itself, and why partitions are where they are;
+//! * `broker_state`: whether each broker works, is away or has been replaced;
 //! * `command`: everything that may be proposed;
 //! * `image`: the agreed state;
 //! * `machine`: the only code that turns one image into the next;
@@ -20,6 +21,7 @@
 
 pub mod access;
 pub mod balancing;
+pub mod broker_state;
 pub mod command;
 pub mod configs;
 pub mod consumer_group;
@@ -48,6 +50,7 @@ pub use access::{
     Acl, AclOperation, AclPermission, CredentialChange, PatternType, ResourceType, ScramCredential,
     ScramMechanism, UserCredentials,
 };
+pub use broker_state::{BrokerState, RecordedState};
 pub use command::{Command, CommitMember, Election, ProposalOrder, Response};
 pub use configs::TopicSettings;
 pub use consumer_group::{ConsumerGroup, ConsumerGroupChange, ConsumerMember, GroupEpoch, Partitions};

@@ -111,6 +111,7 @@ part_table! {
         22 slow,
         30 balances_by_default,
         31 lacking_listener,
+        32 broker_states,
     }
     // These grow with the number of partitions, groups, topics, users, rules, schemas, transactional ids or links. The
     // state store stores them with the items that they belong to.

@@ -33,8 +33,10 @@ impl MetadataVersion {
     pub const V13: Self = Self(13);
     /// Continuous balancing, fenced coordinators, and candidates that a crash does not remove.
     pub const V14: Self = Self(14);
+    /// The recorded states of brokers.
+    pub const V15: Self = Self(15);
     /// The newest version that this build supports.
-    pub const LATEST: Self = Self::V14;
+    pub const LATEST: Self = Self::V15;
 }
 
 // The first version of each feature. Code compares the cluster's version with these names, and not with numbers.
@@ -170,6 +172,9 @@ pub const KEPT_CANDIDATES_SINCE: MetadataVersion = MetadataVersion::V14;
 pub const LACKING_LISTENERS_SINCE: MetadataVersion = MetadataVersion::V14;
 /// The controller balances the cluster, and the image records which partitions a person has placed.
 pub const BALANCING_SINCE: MetadataVersion = MetadataVersion::V14;
+
+/// The controller records the state of each broker, and a replaced one counts for nothing.
+pub const BROKER_STATES_SINCE: MetadataVersion = MetadataVersion::V15;
 
 impl Default for MetadataVersion {
     fn default() -> Self {

@@ -1,8 +1,10 @@
-//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, FormCluster.
+//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetBrokerState, FormCluster.
 
 use crate::common;
 use crate::common::{CLUSTER, World, create_topic, id, registration};
-use strandline_metadata::{Command, Election, MetadataVersion, Rejection, Response};
+use strandline_metadata::{
+    BrokerState, Command, Election, MetadataVersion, RecordedState, Rejection, Response, snapshot,
+};
 use strandline_record::BrokerEpoch;
 use uuid::Uuid;
 
@@ -274,4 +276,50 @@ fn a_late_copy_of_an_unfencing_does_not_bring_back_a_broker_that_was_fenced_sinc
     let seen = world.image.index;
     world.done(common::ordered(9, 2, seen, unfence));
     assert!(!world.image.broker(id(1)).unwrap().fenced);
+}
+
+fn set_state(world: &World, number: u64, state: BrokerState) -> Command {
+    let recorded = RecordedState { state, outage_ms: 60_000 };
+    Command::SetBrokerState { id: id(number), recorded, seen: world.image.index }
+}
+
+#[test]
+fn a_recorded_state_outlasts_a_snapshot_and_a_registration_and_ends_with_the_fencing() {
+    let mut world = World::with_brokers(3);
+    world.done(set_state(&world, 3, BrokerState::Full));
+    assert!(world.delta.brokers.contains(&id(3)));
+    world.fence(3);
+    assert_eq!(
+        world.image.recorded_state(id(3)),
+        Some(RecordedState { state: BrokerState::Away, outage_ms: 0 })
+    );
+    world.done(set_state(&world, 3, BrokerState::Lost));
+    assert_eq!(snapshot::decode(&snapshot::encode(&world.image)).as_ref(), Ok(&world.image));
+    world.register(3);
+    assert_eq!(world.image.broker_state(id(3)), BrokerState::Lost, "it may only crash again and again");
+    world.unfence(3);
+    assert_eq!(world.image.broker_state(id(3)), BrokerState::Up);
+}
+
+#[test]
+fn a_late_state_of_an_earlier_absence_is_rejected() {
+    let mut world = World::with_brokers(3);
+    world.fence(3);
+    let late = set_state(&world, 3, BrokerState::Lost);
+    world.unfence(3);
+    assert!(matches!(world.rejected(late.clone()), Rejection::Invalid(_)));
+    world.fence(3);
+    assert!(matches!(world.rejected(late), Rejection::Outdated { .. }));
+}
+
+#[test]
+fn a_topic_awaits_a_replica_until_a_replaced_broker_returns() {
+    let mut world = World::with_brokers(3);
+    world.apply(create_topic("events", &[&[1, 2]], &[]));
+    world.fence(3);
+    world.done(set_state(&world, 3, BrokerState::Replaced));
+    world.done(Command::SetReplication { topic: common::TOPIC, partition: None, replicas: 3 });
+    assert_eq!(world.image.intended_replicas(world.tp()), 2);
+    world.unfence(3);
+    assert_eq!(world.image.intended_replicas(world.tp()), 3);
 }

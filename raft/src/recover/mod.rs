@@ -343,6 +343,7 @@ fn take_over(mut image: Image, from: Position, index: u64) -> Result<Image, Reje
     for broker in brokers.into_iter().filter(|broker| !broker.fenced) {
         image.brokers.insert_mut(broker.id, Arc::new(Broker { fenced: true, ..Broker::clone(&broker) }));
         image.fenced_at.insert(broker.id, index);
+        image.broker_states.remove(&broker.id);
     }
     let partitions: Vec<_> =
         image.partitions.iter().map(|(tp, partition)| (*tp, partition.clone())).collect();

@@ -590,6 +590,13 @@ pub enum Command {
         partitions: Vec<TopicPartition>,
         rule: PlacementRule,
     },
+    /// Records the state of a broker, until it is fenced or unfenced. `Outdated` if it has been fenced or has registered
+    /// after `seen`; `Invalid` if the state does not agree with its fencing.
+    SetBrokerState {
+        id: BrokerId,
+        recorded: crate::broker_state::RecordedState,
+        seen: u64,
+    },
 }
 
 /// Returns partition `number` of `topic`.

@@ -593,6 +593,17 @@ fn the_commands_of_balancing_keep_their_bytes() {
 }
 
 #[test]
+fn the_states_of_brokers_keep_their_bytes() {
+    use crate::broker_state::BrokerState::{Awaited, Away, Full, Lost, NearlyFull, Replaced, Up};
+    for (number, state) in [Up, NearlyFull, Full, Away, Awaited, Lost, Replaced].into_iter().enumerate() {
+        let recorded = crate::RecordedState { state, outage_ms: 100 };
+        let command = Command::SetBrokerState { id: BrokerId(2), recorded, seen: 3 };
+        assert_eq!(command.required_version(), MetadataVersion::V15);
+        assert_eq!(command.encode(), bytes(&format!("4902{number:02}6403")));
+    }
+}
+
+#[test]
 fn released_responses_keep_their_bytes() {
     let released = bytes(RELEASED_RESPONSES);
     assert_eq!(postcard::to_stdvec(&responses()).unwrap(), released);

@@ -98,6 +98,7 @@ impl Command {
             Command::SetSlow { .. } => MetadataVersion::V13,
             Command::Coordinated { .. } => MetadataVersion::V14,
             Command::Rebalance { .. } | Command::SetPlacementRule { .. } => MetadataVersion::V14,
+            Command::SetBrokerState { .. } => MetadataVersion::V15,
         }
     }
 

@@ -1,4 +1,4 @@
-//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetListeners, SetSlow.
+//! RegisterBroker, UnfenceBroker, FenceBroker, SetDraining, UnregisterBroker, SetListeners, SetSlow, SetBrokerState.
 //!
 //! A broker's epoch is the Raft index of its registration. Commands in one entry (a batch) have the same
 //! index, so a second registration of a broker in the same entry is rejected: the epochs of one broker
@@ -7,6 +7,7 @@
 
 use super::store::{Applied, current_broker, keeps_candidates, put_partition, settings};
 use super::{election, replication};
+use crate::broker_state::{BrokerState, RecordedState};
 use crate::command::{Rejection, Response};
 use crate::configs::FlushMode;
 use crate::image::{Broker, BrokerEndpoints, BrokerListener, BrokerProcess, Delta, Image};
@@ -98,7 +99,11 @@ pub(super) fn unfence(image: &mut Image, id: BrokerId, epoch: BrokerEpoch, delta
     if !broker.fenced {
         return Ok(Response::Done);
     }
+    let was_replaced = image.broker_state(id) == BrokerState::Replaced;
     put_broker(image, Broker { fenced: false, ..Broker::clone(&broker) }, delta);
+    if was_replaced {
+        replication::grow(image, delta);
+    }
     let waiting: Vec<TopicPartition> = image
         .partitions
         .iter()
@@ -175,6 +180,33 @@ pub(super) fn set_slow(
     Ok(Response::Done)
 }
 
+pub(super) fn set_state(
+    image: &mut Image,
+    id: BrokerId,
+    recorded: RecordedState,
+    seen: u64,
+    delta: &mut Delta,
+) -> Applied {
+    let broker = image.brokers.get(&id).ok_or(Rejection::UnknownBroker(id))?;
+    let fenced_at = image.fenced_at.get(&id).copied().unwrap_or(0);
+    let changed = fenced_at.max(broker.epoch.0);
+    if changed > seen {
+        return Err(Rejection::Outdated { seen, changed });
+    }
+    if broker.fenced != recorded.state.is_fenced() {
+        return Err(Rejection::Invalid(format!(
+            "broker {id} cannot be in the state {}",
+            recorded.state.name()
+        )));
+    }
+    // A longer outage alone concerns nobody before the next controller, which reads the whole image.
+    if image.broker_state(id) != recorded.state {
+        delta.brokers.insert(id);
+    }
+    image.broker_states.insert(id, recorded);
+    Ok(Response::Done)
+}
+
 /// Also rejected while the broker is a reassignment target, and in the entry that registered it, so that its
 /// epoch is never used twice.
 pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mut Delta) -> Applied {
@@ -201,6 +233,7 @@ pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mu
     image.cordoned.remove(&id);
     image.standby.remove(&id);
     image.slow.remove(&id);
+    image.broker_states.remove(&id);
     delta.node_configs |= image.node_configs.remove(&Some(id)).is_some();
     delta.brokers.insert(id);
     Ok(Response::Done)
@@ -245,7 +278,11 @@ fn remove_from_isrs(image: &mut Image, id: BrokerId, lost_tail: bool, delta: &mu
     }
 }
 
+/// Stores a broker. Its recorded state ends when it is fenced or unfenced.
 fn put_broker(image: &mut Image, broker: Broker, delta: &mut Delta) {
+    if image.broker_state(broker.id).is_fenced() != broker.fenced {
+        image.broker_states.remove(&broker.id);
+    }
     delta.brokers.insert(broker.id);
     image.brokers.insert_mut(broker.id, Arc::new(broker));
 }

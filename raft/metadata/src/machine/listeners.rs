@@ -21,13 +21,15 @@ pub(super) fn update(image: &mut Image, command: &Command, delta: &mut Delta) {
             | Command::UnregisterBroker { .. }
             | Command::SetListeners { .. }
             | Command::SetDraining { .. }
+            | Command::SetBrokerState { .. }
+            | Command::UnfenceBroker { .. }
             | Command::SetMetadataVersion { .. }
     );
     if !may_change || image.metadata_version < LACKING_LISTENERS_SINCE {
         return;
     }
-    // A broker that is down counts, so that a restart changes nothing.
-    let mut working: Vec<&Broker> = image.brokers.values().map(|broker| &**broker).collect();
+    // A broker that is down counts until it is replaced, so that a restart changes nothing.
+    let mut working: Vec<&Broker> = image.counted_brokers().collect();
     working.retain(|broker| !broker.draining);
     // HTTP is missing here because any gateway serves any request.
     let mut lacking = find_lacking(image, &working, ListenerProtocol::Grpc);
@@ -42,7 +44,7 @@ pub(super) fn update(image: &mut Image, command: &Command, delta: &mut Delta) {
 /// Returns the brokers that lack a listener of this protocol which at least half of `working` have.
 fn find_lacking(image: &Image, working: &[&Broker], protocol: ListenerProtocol) -> BTreeSet<BrokerId> {
     let mut names = BTreeMap::new();
-    for broker in image.brokers.values() {
+    for broker in image.counted_brokers() {
         names.insert(broker.id, listener_names(image, broker, protocol));
     }
     // Single listeners match whatever their names are, so that a rolling restart can rename them.

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   brokers     RegisterBroker  UnfenceBroker  FenceBroker  SetDraining  UnregisterBroker  SetListeners  SetSlow
+//!               SetBrokerState
 //!   topics      CreateTopic  DeleteTopic  AddPartitions  AlterTopicConfigs (SetMinInsyncReplicas)
 //!   partitions  AlterPartition  SetReplicas  SetReassignment
 //!   election    ElectLeader  ElectCompared  RecoverPartition  ReplicaDamaged, and "elect" itself
@@ -136,6 +137,9 @@ fn decide(
         Command::UnfenceBroker { id, epoch } => brokers::unfence(image, *id, *epoch, delta),
         Command::FenceBroker { id, epoch } => brokers::fence(image, *id, *epoch, delta),
         Command::SetSlow { id, change, seen } => brokers::set_slow(image, *id, *change, *seen, delta),
+        Command::SetBrokerState { id, recorded, seen } => {
+            brokers::set_state(image, *id, *recorded, *seen, delta)
+        }
         Command::SetListeners { id, epoch, listeners } => {
             brokers::set_listeners(image, *id, *epoch, listeners, delta)
         }

@@ -35,7 +35,7 @@ pub(super) fn set_replication(
     match partition {
         None => {
             let possible = match image.metadata_version >= AWAITED_REPLICAS_SINCE {
-                true => u32::try_from(image.brokers.size()).unwrap_or(u32::MAX).max(1),
+                true => u32::try_from(image.counted_brokers().count()).unwrap_or(u32::MAX).max(1),
                 false => u32::MAX,
             };
             if replicas > possible {
@@ -63,7 +63,7 @@ pub(super) fn set_replication(
 
 /// Raises the numbers of replicas that had to wait for more brokers.
 pub(super) fn grow(image: &mut Image, delta: &mut Delta) {
-    let brokers = u32::try_from(image.brokers.size()).unwrap_or(u32::MAX);
+    let brokers = u32::try_from(image.counted_brokers().count()).unwrap_or(u32::MAX);
     let awaited: Vec<(TopicId, u32)> =
         image.awaited_replicas.iter().map(|(id, count)| (*id, *count)).collect();
     for (topic, awaited) in awaited {
