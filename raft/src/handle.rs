@@ -153,6 +153,7 @@ pub struct Inner {
     pub ordered: AtomicU64,
     pub join_barrier: JoinBarrier,
     pub comparison: Comparison,
+    pub absences: crate::version::Absences,
     pub disk: Arc<dyn Disk>,
     pub state_worker: StateWorkerHandle,
     pub tasks: Tasks,

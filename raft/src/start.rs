@@ -115,6 +115,7 @@ impl RaftHandle {
                 ordered: AtomicU64::new(0),
                 join_barrier,
                 comparison,
+                absences: version::Absences::default(),
                 disk,
                 state_worker,
                 tasks: Tasks::new(),
@@ -126,6 +127,7 @@ impl RaftHandle {
             inner.tasks.spawn("comparison", scope(inner.next_seed(), comparison::run(inner.clone())));
             inner.tasks.spawn("elections", scope(inner.next_seed(), elections::run(inner.clone())));
             inner.tasks.spawn("log size", limit_log_bytes(inner.clone()));
+            inner.tasks.spawn("absences", version::time_absences(inner.clone()));
             if inner.config.upgrade_automatic {
                 inner.tasks.spawn("upgrade", version::upgrade_automatically(inner.clone()));
             }

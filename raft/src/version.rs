@@ -3,6 +3,10 @@
 //!
 //! The leader asks every member for the newest version it supports, and proposes the oldest of these.
 //! Proposals that need a newer version than the agreed one wait.
+//!
+//! A member need not respond if it has been fenced for a while and has neither a vote nor a replica. Otherwise one dead
+//! machine would prevent every upgrade. If it returns with an older release, it stops, which the cluster does not feel.
+//! Each node times these [`Absences`] itself, because the upgrade may be the one that introduces the states of brokers.
 
 use crate::handle::{Inner, RaftHandle};
 use crate::network::TrafficClass;
@@ -10,9 +14,12 @@ use crate::proposal_queue::{Dispatch, Outcome, encode_commands};
 use crate::proto::MetadataVersionRequest;
 use futures::future::BoxFuture;
 use openraft::async_runtime::watch::WatchReceiver;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::{Command, MetadataVersion};
+use strandline_record::{BrokerEpoch, BrokerId};
 use tokio::time::Instant;
 
 /// Interval at which a node checks whether it leads and may ask the members.
@@ -22,14 +29,39 @@ const ASK_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
 /// Time for the members of a new cluster to start their Raft. A majority can elect a leader before the others answer.
 const FORMING_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time for which a member without a vote and a replica may only be restarting, if a person orders the upgrade.
+const ORDERED_PATIENCE: Duration = Duration::from_secs(60);
+/// The same for the automatic upgrade, before which nobody has looked at the cluster.
+const AUTOMATIC_PATIENCE: Duration = Duration::from_secs(15 * 60);
+/// Interval between two looks at the fenced brokers.
+const ABSENCE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The reason why the cluster cannot use a newer version.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Obstacle {
-    #[error("node {0} does not respond")]
+    #[error(
+        "node {0} does not respond; start it, or run `strandline cluster replace-node {0}` if it is lost"
+    )]
     Silent(u64),
+    #[error(
+        "node {0} does not respond, and may only be restarting; it has no replica and no vote, so it is left out after \
+         {1} s. Start it, try again then, or run `strandline cluster remove-node {0}`"
+    )]
+    RecentlySilent(u64, u64),
     #[error("node {0} knows metadata version {1}; upgrade it")]
     Outdated(u64, MetadataVersion),
+}
+
+/// The fenced brokers, each with the time since which this process has seen that registration fenced.
+#[derive(Debug, Default)]
+pub struct Absences(Mutex<BTreeMap<(BrokerId, BrokerEpoch), Instant>>);
+
+/// Keeps the [`Absences`] up to date until the cluster uses the newest version that this node supports.
+pub async fn time_absences(inner: Arc<Inner>) {
+    while inner.feed.image().metadata_version < inner.config.metadata_version_max {
+        inner.note_absences();
+        tokio::time::sleep(ABSENCE_INTERVAL).await;
+    }
 }
 
 /// Proposes newer metadata versions while this node leads. Returns when the cluster uses the newest one that
@@ -45,7 +77,7 @@ pub async fn upgrade_automatically(inner: Arc<Inner>) {
         }
         let mut pause = CHECK_INTERVAL;
         if inner.is_leader() && image.cluster_id.is_some() {
-            match common_version(&inner).await {
+            match common_version(&inner, AUTOMATIC_PATIENCE).await {
                 Ok(version) if version > used => {
                     let command = encode_commands(&[Command::SetMetadataVersion { version }]);
                     let deadline = Instant::now() + ASK_INTERVAL;
@@ -80,7 +112,8 @@ pub struct MetadataVersions {
 }
 
 impl RaftHandle {
-    /// Returns the version in use, and the newest one that every member supports.
+    /// Returns the version in use, and the newest one that every member supports. A member does not count if it has
+    /// been down for a minute and has neither a vote nor a replica.
     ///
     /// # Errors
     /// Names the member that does not answer.
@@ -89,7 +122,7 @@ impl RaftHandle {
         if used >= self.inner().config.metadata_version_max {
             return Ok(MetadataVersions { used, possible: used });
         }
-        let possible = common_version(self.inner()).await.map_err(|why| why.to_string())?;
+        let possible = common_version(self.inner(), ORDERED_PATIENCE).await.map_err(|why| why.to_string())?;
         Ok(MetadataVersions { used, possible })
     }
 
@@ -98,7 +131,7 @@ impl RaftHandle {
     pub async fn common_metadata_version(&self) -> MetadataVersion {
         let deadline = Instant::now() + FORMING_TIMEOUT;
         loop {
-            match common_version(self.inner()).await {
+            match common_version(self.inner(), AUTOMATIC_PATIENCE).await {
                 Err(Obstacle::Silent(_)) if Instant::now() < deadline => {
                     tokio::time::sleep(CHECK_INTERVAL).await
                 }
@@ -109,25 +142,23 @@ impl RaftHandle {
 }
 
 /// Returns the newest version that every member supports. The error names the member that does not answer or
-/// must be upgraded.
+/// must be upgraded. A member without a vote and a replica is left out once it has been down for `patience`.
 #[inline(never)]
-fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, Obstacle>> {
+fn common_version(inner: &Inner, patience: Duration) -> BoxFuture<'_, Result<MetadataVersion, Obstacle>> {
     Box::pin(async move {
+        let mut others = inner.members();
+        others.retain(|(member, _)| *member != inner.id);
+        // Each machine that is gone takes the whole deadline.
+        let questions = others.iter().map(|(member, address)| ask_version(inner, *member, address));
+        let responses = futures::future::join_all(questions).await;
         let mut common = inner.config.metadata_version_max;
-        for (member, address) in inner.members() {
-            if member == inner.id {
-                continue;
-            }
-            let mut client = inner.peers.client(member, &address, TrafficClass::Urgent);
-            let asking = client.metadata_version(MetadataVersionRequest { to: member });
-            let known = match tokio::time::timeout(ANSWER_DEADLINE, asking).await {
-                Ok(Ok(reply)) => MetadataVersion(reply.into_inner().latest),
-                Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => MetadataVersion::V1,
-                Ok(Err(status)) => {
-                    inner.peers.note_failure(member, &status);
-                    return Err(Obstacle::Silent(member));
+        for ((member, _), response) in others.into_iter().zip(responses) {
+            let Some(known) = response else {
+                match inner.idle_absence(member) {
+                    Some(absence) if absence >= patience => continue,
+                    Some(_) => return Err(Obstacle::RecentlySilent(member, patience.as_secs())),
+                    None => return Err(Obstacle::Silent(member)),
                 }
-                Err(_) => return Err(Obstacle::Silent(member)),
             };
             common = common.min(known);
             if common <= inner.feed.image().metadata_version {
@@ -138,7 +169,46 @@ fn common_version(inner: &Inner) -> BoxFuture<'_, Result<MetadataVersion, Obstac
     })
 }
 
+/// Returns the newest version that a member supports; `None` if it does not respond.
+async fn ask_version(inner: &Inner, member: u64, address: &str) -> Option<MetadataVersion> {
+    let mut client = inner.peers.client(member, address, TrafficClass::Urgent);
+    let asking = client.metadata_version(MetadataVersionRequest { to: member });
+    match tokio::time::timeout(ANSWER_DEADLINE, asking).await.ok()? {
+        Ok(reply) => Some(MetadataVersion(reply.into_inner().latest)),
+        Err(status) if status.code() == tonic::Code::Unimplemented => Some(MetadataVersion::V1),
+        Err(status) => {
+            inner.peers.note_failure(member, &status);
+            None
+        }
+    }
+}
+
 impl Inner {
+    fn note_absences(&self) {
+        let image = self.feed.image();
+        let mut absences = self.absences.0.lock();
+        let before = std::mem::take(&mut *absences);
+        for broker in image.brokers.values().filter(|broker| broker.fenced) {
+            let registration = (broker.id, broker.epoch);
+            absences.insert(registration, before.get(&registration).copied().unwrap_or_else(Instant::now));
+        }
+    }
+
+    /// Returns the time for which a member has been fenced at least; `None` unless it is fenced and has neither a vote nor
+    /// a replica.
+    fn idle_absence(&self, member: u64) -> Option<Duration> {
+        let image = self.feed.image();
+        let broker = image.broker(BrokerId(member)).filter(|broker| broker.fenced)?;
+        let has_replica =
+            image.partitions.iter().any(|(_, partition)| partition.replicas.contains(&broker.id));
+        let metrics = self.raft.server_metrics();
+        let has_vote = metrics.borrow_watched().membership_config.voter_ids().any(|voter| voter == member);
+        if has_replica || has_vote {
+            return None;
+        }
+        Some(self.absences.0.lock().get(&(broker.id, broker.epoch)).map_or(Duration::ZERO, Instant::elapsed))
+    }
+
     /// All members (voters and learners) with their addresses.
     fn members(&self) -> Vec<(u64, String)> {
         let metrics = self.raft.server_metrics();
