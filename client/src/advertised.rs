@@ -224,7 +224,7 @@ async fn confirmed_metadata(inner: &Inner) -> Option<(Arc<str>, v1::MetadataResp
 async fn reports(inner: &Inner, address: &str) -> Vec<v1::NodeReport> {
     let Ok(connection) = inner.connection(address) else { return Vec::new() };
     let mut wire = OperationsClient::new(connection.channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
-    match timeout(QUESTION_TIMEOUT, wire.describe_nodes(v1::DescribeNodesRequest { figures: false })).await {
+    match timeout(QUESTION_TIMEOUT, wire.describe_nodes(v1::DescribeNodesRequest::default())).await {
         Ok(Ok(response)) => response.into_inner().nodes.into_iter().filter_map(|node| node.report).collect(),
         _ => Vec::new(),
     }

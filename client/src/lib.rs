@@ -58,12 +58,12 @@ pub use admin::damage::{AcceptedLoss, DamagedRange};
 pub use admin::groups::{GroupDescription, GroupListing, GroupMember};
 pub use admin::node_settings::NodeSetting;
 pub use admin::nodes::{
-    CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, ListenerReport, NodeReport, NodeStatus,
-    TopicFigures,
+    CertificateReport, DiskHealth, DiskReport, DrainProgress, Figure, ListenerReport, NodeReport, NodeState,
+    NodeStatus, TopicFigures,
 };
 pub use admin::observe::NodeView;
 pub use admin::preview::TopicChange;
-pub use admin::replicas::{Balancing, MoveProgress, ReplicaMove, TopicReplication, UncleanChoice};
+pub use admin::replicas::{Balancing, MoveProgress, ReplicaMove, TopicReplication, UncleanChoice, Wait};
 pub use admin::stop::StopCheck;
 pub use admin::tiers::TierDescription;
 pub use admin::topics::{CreatedTopic, NewTopic, TopicConfig};
@@ -103,7 +103,7 @@ pub use tls::Tls;
 pub use types::{
     ConsumerRecord, Delivery, Header, OffsetAndMetadata, OffsetSpec, Record, TopicId, TopicPartition,
 };
-pub use verdict::{NodeFault, Unserved, Verdict};
+pub use verdict::{NodeFault, Shortfall, Unserved, Verdict};
 
 /// Compiles the examples of the manual.
 #[cfg(all(doctest, feature = "schemas"))]

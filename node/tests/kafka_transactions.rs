@@ -517,7 +517,10 @@ fn ids_beyond_the_configured_memory_are_reported_and_leave_other_applications_al
         payments.end(true).await;
         tokio::time::sleep(Duration::from_secs(3)).await;
         let mut operations = v1::operations_client::OperationsClient::new(channel(&node.grpc()));
-        let described = operations.describe_nodes(v1::DescribeNodesRequest { figures: true }).await.unwrap();
+        let described = operations
+            .describe_nodes(v1::DescribeNodesRequest { figures: true, shortfalls: false })
+            .await
+            .unwrap();
         let report = described.into_inner().nodes.remove(0).report.unwrap();
         let dropped = report.figures["strandline_transactions_dropped_ids_total"].value;
         let expected = format!("{dropped} unused transactional ids were dropped");

@@ -59,7 +59,7 @@ fn offsets(response: &FetchResponse) -> Vec<i64> {
 async fn figure(node: &Node, name: &str) -> usize {
     let mut operations = OperationsClient::new(channel(&node.grpc()));
     let mut nodes = operations
-        .describe_nodes(v1::DescribeNodesRequest { figures: true })
+        .describe_nodes(v1::DescribeNodesRequest { figures: true, shortfalls: false })
         .await
         .unwrap()
         .into_inner()

@@ -83,7 +83,7 @@ impl Admin {
     /// Returns the metadata version that the cluster uses, and the newest one that all nodes support.
     ///
     /// # Errors
-    /// `REJECTED` if a node does not answer.
+    /// `REJECTED` if a node does not answer, unless [`upgrade`](Self::upgrade) would leave it out.
     pub async fn metadata_versions(&self) -> Result<MetadataVersions> {
         self.ask_upgrade(true).await
     }
@@ -92,9 +92,12 @@ impl Admin {
     /// of their release. After that, no node can go back to the previous release. Returns the versions from
     /// before the call.
     ///
+    /// A node does not count if it has been down for a minute and has neither a replica nor a vote. It needs the new
+    /// release to return.
+    ///
     /// # Errors
-    /// `REJECTED` if a node does not answer or runs an older release. If the answer was lost, the upgrade
-    /// [may have happened](crate::Error::may_have_happened).
+    /// `REJECTED` if another node does not answer, or if a node runs an older release. If the answer was lost, the
+    /// upgrade [may have happened](crate::Error::may_have_happened).
     pub async fn upgrade(&self) -> Result<MetadataVersions> {
         self.ask_upgrade(false).await
     }

@@ -6,6 +6,7 @@ use super::replicas::ReplicaMove;
 use crate::call::Effect;
 use crate::error::Result;
 use crate::types::TopicPartition;
+use crate::verdict::Shortfall;
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -217,12 +218,55 @@ impl NodeReport {
     }
 }
 
+/// The state by which the cluster counts a node for voters, placement and health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum NodeState {
+    /// It is in service, and its disk has room.
+    Up,
+    /// It is in service, but its disk has no room for further replicas.
+    NearlyFull,
+    /// It is in service, but its disk takes no records.
+    Full,
+    /// It is out of service, and keeps its replicas and its vote, because it probably only restarts.
+    Away,
+    /// It has been away for `replica.replace.after.ms`, and is not replaced, because half of the nodes are away together.
+    Awaited,
+    /// It has been away for `replica.replace.after.ms`, and other nodes take its replicas and its vote where they can.
+    Lost,
+    /// It is away, has neither a replica nor a vote, and counts for nothing. It can still return.
+    Replaced,
+}
+
+impl NodeState {
+    /// Returns the stable name for scripts, such as `nearly-full`.
+    pub fn name(self) -> &'static str {
+        match self {
+            NodeState::Up => "up",
+            NodeState::NearlyFull => "nearly-full",
+            NodeState::Full => "full",
+            NodeState::Away => "away",
+            NodeState::Awaited => "awaited",
+            NodeState::Lost => "lost",
+            NodeState::Replaced => "replaced",
+        }
+    }
+
+    fn parse(name: &str) -> Option<NodeState> {
+        use NodeState::*;
+        [Up, NearlyFull, Full, Away, Awaited, Lost, Replaced].into_iter().find(|state| state.name() == name)
+    }
+}
+
 /// A registered node and its report. Returned by [`Admin::describe_nodes`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeStatus {
     /// Node id.
     pub id: u64,
+    /// The node's state; `None` if the node that responded runs a release without states, or names one that this version
+    /// does not know. Before metadata version 15, a node is only `Up` or `Away`.
+    pub state: Option<NodeState>,
     /// Whether the node is cordoned: it keeps its replicas and gets no new ones.
     pub cordoned: bool,
     /// Whether the node leads no partition until its [drain](Admin::drain) ends.
@@ -238,6 +282,28 @@ pub struct NodeStatus {
     pub report: Option<NodeReport>,
     /// Reason why there is no report; otherwise empty.
     pub unreachable: String,
+}
+
+impl NodeStatus {
+    fn parse_all(responses: Vec<v1::NodeAnswer>) -> Vec<NodeStatus> {
+        let mut nodes: Vec<NodeStatus> = responses.into_iter().map(NodeStatus::parse).collect();
+        nodes.sort_by_key(|node| node.id);
+        nodes
+    }
+
+    fn parse(node: v1::NodeAnswer) -> NodeStatus {
+        NodeStatus {
+            id: node.node_id,
+            state: NodeState::parse(&node.state),
+            cordoned: node.cordoned,
+            standby: node.standby,
+            replacement_suspended: node.replacement_suspended,
+            lacks_listener: node.lacks_listener,
+            slow: Some(node.slow).filter(|why| !why.is_empty()),
+            report: node.report.map(NodeReport::parse),
+            unreachable: node.unreachable,
+        }
+    }
 }
 
 /// The current value of one of a node's metrics. Returned by [`Admin::node_figures`].
@@ -266,7 +332,7 @@ pub struct DrainProgress {
 
 impl Admin {
     /// Returns the report of every registered node, ordered by id. A node that does not answer within about a
-    /// second is listed without one.
+    /// second is listed without one, and so is a node that has been [replaced](NodeState::Replaced).
     ///
     /// # Errors
     /// `REJECTED` if all nodes run a release without this call.
@@ -279,22 +345,15 @@ impl Admin {
         &'a self,
         first: Option<&'a str>,
     ) -> BoxFuture<'a, Result<Vec<NodeStatus>>> {
-        Box::pin(async move {
-            let status = |node: v1::NodeAnswer| NodeStatus {
-                id: node.node_id,
-                cordoned: node.cordoned,
-                standby: node.standby,
-                replacement_suspended: node.replacement_suspended,
-                lacks_listener: node.lacks_listener,
-                slow: Some(node.slow).filter(|why| !why.is_empty()),
-                report: node.report.map(NodeReport::parse),
-                unreachable: node.unreachable,
-            };
-            let mut nodes: Vec<NodeStatus> =
-                self.ask_nodes(first, false).await?.into_iter().map(status).collect();
-            nodes.sort_by_key(|node| node.id);
-            Ok(nodes)
-        })
+        Box::pin(async move { Ok(NodeStatus::parse_all(self.ask_nodes(first, false).await?)) })
+    }
+
+    /// Like [`describe_nodes`](Self::describe_nodes), with the shortfalls of the cluster.
+    pub(crate) async fn nodes_and_shortfalls(&self) -> Result<(Vec<NodeStatus>, Vec<Shortfall>)> {
+        let request = v1::DescribeNodesRequest { figures: false, shortfalls: true };
+        let response = self.request_reports(None, request).await?;
+        let shortfalls = response.shortfalls.into_iter().map(Shortfall::parse).collect();
+        Ok((NodeStatus::parse_all(response.nodes), shortfalls))
     }
 
     /// Returns the counters and gauges without labels of every registered node, by node id and metric name.
@@ -335,12 +394,17 @@ impl Admin {
     }
 
     async fn ask_nodes(&self, first: Option<&str>, figures: bool) -> Result<Vec<v1::NodeAnswer>> {
-        let answer = self
-            .operate_at(first, "describe nodes".to_owned(), Effect::ReadOnly, |mut wire| {
-                wire.describe_nodes(v1::DescribeNodesRequest { figures })
-            })
-            .await?;
-        Ok(answer.nodes)
+        let request = v1::DescribeNodesRequest { figures, shortfalls: false };
+        Ok(self.request_reports(first, request).await?.nodes)
+    }
+
+    async fn request_reports(
+        &self,
+        first: Option<&str>,
+        request: v1::DescribeNodesRequest,
+    ) -> Result<v1::DescribeNodesResponse> {
+        let what = "describe nodes".to_owned();
+        self.operate_at(first, what, Effect::ReadOnly, |mut wire| wire.describe_nodes(request)).await
     }
 
     /// Keeps new replicas away from a node. It keeps those that it has.

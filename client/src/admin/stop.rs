@@ -21,6 +21,10 @@ pub struct StopCheck {
     pub too_few_whole: Vec<TopicPartition>,
     /// Whether the metadata would have no majority: no failed leader would be replaced.
     pub loses_majority: bool,
+    /// The faults of other nodes that make clients fail, in words, such as a wrong advertised address. The stop would
+    /// move more work to those nodes, and a rolling restart may spread the mistake. Empty for a node that has such a fault
+    /// itself, because the cure may need its restart.
+    pub other_faults: Vec<String>,
 }
 
 impl StopCheck {
@@ -52,6 +56,9 @@ impl StopCheck {
                     .to_owned(),
             );
         }
+        for fault in &self.other_faults {
+            reasons.push(format!("another fault must be cured first: {fault}"));
+        }
         reasons
     }
 }
@@ -70,7 +77,8 @@ impl Admin {
         check.ok_or_else(|| refusal(ErrorCode::NodeNotFound, format!("node {node} is not in the cluster")))
     }
 
-    /// Like [`can_stop`](Self::can_stop), for all nodes with this `broker.rack` together.
+    /// Like [`can_stop`](Self::can_stop), for all nodes with this `broker.rack` together. Nodes without a rack count as
+    /// members, because they may be in it.
     ///
     /// # Errors
     /// Those of [`can_stop`](Self::can_stop); `NODE_NOT_FOUND` if no node is in this rack.
@@ -105,7 +113,7 @@ impl Admin {
             let message = format!("this user may describe only {} of {all} partitions", all - hidden);
             return Err(refusal(ErrorCode::AccessDenied, message));
         }
-        Ok(Verdict::of(&survey))
+        Ok(Verdict::of(survey, self.client.now_ms()))
     }
 }
 

@@ -3,8 +3,8 @@
 use super::Finding;
 use super::facts::Facts;
 use super::kinds::*;
-use super::{damage, partitions, racks};
-use crate::admin::nodes::{DiskHealth, NodeReport, NodeStatus};
+use super::{damage, listeners, partitions, racks};
+use crate::admin::nodes::{DiskHealth, NodeReport, NodeState, NodeStatus};
 use crate::metadata::Broker;
 use crate::verdict::{Evidence, NodeFault, node_facts};
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,6 +32,8 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
         }
     }
     racks::examine(facts, &evidence, &mut findings);
+    listeners::examine(&facts.survey, &mut findings);
+    mass_failure(facts, &mut findings);
     suspension(facts, &mut findings);
     clocks(facts, &mut findings);
     differences(facts, &mut findings);
@@ -49,7 +51,7 @@ pub(super) fn add(
 }
 
 /// Formats `node 3`, or `nodes 1, 2 and 3`.
-pub(super) fn nodes(ids: &[u64]) -> String {
+pub(crate) fn nodes(ids: &[u64]) -> String {
     match ids {
         [] => "no node".to_owned(),
         [one] => format!("node {one}"),
@@ -172,6 +174,7 @@ fn node(facts: &Facts, broker: &Broker, status: Option<&NodeStatus>, findings: &
     // A node that has nothing left to do may be stopped for maintenance.
     let is_idle = holds == 0 && broker.draining || standby && !broker.draining;
     match (broker.fenced, report) {
+        _ if facts.survey.is_in_state(id, NodeState::Replaced) => replaced(facts, broker, findings),
         (true, None) if is_idle => {}
         (true, _) if is_wiped(facts, id) => add(
             findings,
@@ -253,6 +256,25 @@ fn node(facts: &Facts, broker: &Broker, status: Option<&NodeStatus>, findings: &
     let cure = format!("`strandline cluster {end}` puts it back into service");
     let stopped = if broker.fenced && report.is_none() { ", and does not run" } else { "" };
     add(findings, &OUT_OF_SERVICE, vec![id], format!("node {id} is {state}{stopped}"), cure);
+}
+
+fn replaced(facts: &Facts, broker: &Broker, findings: &mut Vec<Finding>) {
+    let id = broker.id;
+    let what = format!(
+        "node {id} ({}) is down, and the cluster does not need it: it has no replica and no vote",
+        broker.peer
+    );
+    let cure = if is_wiped(facts, id) {
+        format!(
+            "It was started with an empty data directory, and the cluster has refused it. To let it join, run \
+             `strandline cluster replace-node {id}` and start it again"
+        )
+    } else {
+        format!(
+            "Start it, and it returns. If it is gone for good, `strandline cluster remove-node {id}` removes it"
+        )
+    };
+    add(findings, &NODE_REPLACED, vec![id], what, cure);
 }
 
 fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Finding>) {
@@ -351,9 +373,38 @@ pub(super) fn reports(facts: &Facts) -> impl Iterator<Item = (u64, &NodeReport)>
     facts.survey.nodes.iter().filter_map(|node| Some((node.id, node.report.as_ref()?)))
 }
 
+fn mass_failure(facts: &Facts, findings: &mut Vec<Finding>) {
+    let survey = &facts.survey;
+    let awaited = survey.counted_brokers().map(|broker| broker.id);
+    let awaited: Vec<u64> = awaited.filter(|id| survey.is_in_state(*id, NodeState::Awaited)).collect();
+    if awaited.is_empty() {
+        return;
+    }
+    let what = format!(
+        "{} of {} nodes are away together, so the cluster does not replace {}: the cause is probably a network or a \
+         power supply, and copying would overload the other nodes",
+        survey.counted_brokers().filter(|broker| broker.fenced).count(),
+        survey.counted_brokers().count(),
+        nodes(&awaited)
+    );
+    let cure = end_mass_failure(&awaited);
+    add(findings, &HALF_AWAY, awaited, what, cure);
+}
+
+/// Returns the cure for nodes that are not replaced because half of the nodes are away.
+pub(crate) fn end_mass_failure(awaited: &[u64]) -> String {
+    let ids: Vec<String> = awaited.iter().map(u64::to_string).collect();
+    format!(
+        "Start {}, or repair the network or the power. If the machines are lost, add nodes until more than half of all \
+         nodes run, or run `strandline cluster replace-node {}`",
+        nodes(awaited),
+        ids.join(" ")
+    )
+}
+
 fn suspension(facts: &Facts, findings: &mut Vec<Finding>) {
-    let ids: Vec<u64> =
-        facts.survey.nodes.iter().filter(|node| node.replacement_suspended).map(|node| node.id).collect();
+    let suspended = facts.survey.nodes.iter().filter(|node| node.replacement_suspended).map(|node| node.id);
+    let ids: Vec<u64> = suspended.filter(|id| !facts.survey.is_in_state(*id, NodeState::Replaced)).collect();
     if !ids.is_empty() {
         let what = format!("the replicas of {} are not replaced, however long a node is down", nodes(&ids));
         let cure = "When the planned work is done, run `strandline cluster resume-replacement`";

@@ -2,6 +2,7 @@
 
 use super::groups::{self, GroupFacts};
 use super::lag::{self, Progress};
+use super::listeners;
 use super::queues;
 use super::transactions::{self, TransactionFacts};
 use crate::admin::Admin;
@@ -38,6 +39,23 @@ pub(super) struct Facts {
     pub now_ms: i64,
     /// Parts that could not be examined.
     pub skipped: Vec<String>,
+}
+
+impl Facts {
+    /// Returns the facts that a survey has by itself.
+    pub fn of(survey: Survey, now_ms: i64) -> Facts {
+        Facts {
+            survey,
+            versions: None,
+            progress: BTreeMap::new(),
+            moves: Vec::new(),
+            groups: Vec::new(),
+            queues: Vec::new(),
+            transactions: Vec::new(),
+            now_ms,
+            skipped: Vec::new(),
+        }
+    }
 }
 
 /// Waits for a part, and notes the reason if there is no answer.
@@ -102,7 +120,7 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             }
         );
         skipped.lock().extend(survey.skipped());
-        if survey.nodes.len() > 1 && !marks_keys(&survey.nodes) {
+        if survey.counted_brokers().count() > 1 && !survey.nodes.is_empty() && !marks_keys(&survey.nodes) {
             match with_marked_keys(admin, &survey.status.brokers, &survey.nodes).await {
                 Some(marked) => survey.nodes = marked,
                 None => {
@@ -111,12 +129,15 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             }
         }
         let brokers = &survey.status.brokers;
-        let (progress, groups, queues, transactions) = futures::join!(
+        let (addresses, progress, groups, queues, transactions) = futures::join!(
+            // Unlike the survey, the doctor waits for every address.
+            listeners::ask(admin, &survey, listeners::TIMEOUT),
             lag::gather(admin, &survey),
             part("consumer groups", &skipped, groups::gather(admin, brokers, &survey.topics, &skipped)),
             part("queues", &skipped, queues::gather(admin, &skipped)),
             part("transactions", &skipped, transactions::gather(admin))
         );
+        survey.addresses = addresses;
         let skipped = skipped.into_inner();
         let now_ms = admin.client.now_ms();
         Ok(Facts { survey, versions, progress, moves, groups, queues, transactions, now_ms, skipped })

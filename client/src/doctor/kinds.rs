@@ -62,11 +62,13 @@ kinds! {
     RECORDS_DAMAGED: "records-damaged", "Records damaged", Warning;
     NODE_STARTING: "node-not-in-service", "Node not in service", Warning;
     NODE_SLOW: "node-slow", "Node slow", Warning;
+    HALF_AWAY: "half-of-the-nodes-away", "Half of the nodes away", Warning;
     NO_SPARE_VOTER: "no-spare-voter", "No spare voter", Warning;
     AT_MINIMUM: "partitions-at-minimum", "Partitions at minimum", Warning;
     UNDER_REPLICATED: "partitions-under-replicated", "Partitions under-replicated", Warning;
     NO_SPARE_REPLICA: "topics-without-spare-replica", "Topics without spare replica", Warning;
     RACK_NEEDED: "rack-is-a-single-point-of-failure", "Rack is a single point of failure", Warning;
+    RACK_MISSING: "rack-missing", "Rack missing", Warning;
     DISK_NEARLY_FULL: "disk-nearly-full", "Disk nearly full", Warning;
     DISK_SLOW: "disk-slow", "Disk slow", Warning;
     NODE_PROBLEM: "node-reports-a-problem", "Node reports a problem", Warning;
@@ -85,6 +87,7 @@ kinds! {
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;
     UPGRADE: "upgrade-not-finished", "Upgrade not finished", Notice;
+    NODE_REPLACED: "node-replaced", "Node replaced", Notice;
     OUT_OF_SERVICE: "node-taken-out-of-service", "Node taken out of service", Notice;
     ONE_REPLICA: "topics-with-one-replica", "Topics with one replica", Notice;
     TOO_FEW_RACKS: "too-few-racks", "Too few racks", Notice;
@@ -96,6 +99,20 @@ kinds! {
     JOBS_HELD: "jobs-held-back", "Jobs held back", Notice;
     QUEUE_WITHOUT_TOPIC: "queue-without-a-topic", "Queue without a topic", Notice;
 }
+
+/// The critical kinds that follow from the rules of [`strandline_wire::health`]. Any other one is listed by its title
+/// among the reasons of the verdict, and forbids the stop of other nodes.
+pub(super) static OF_REPLICATION: [&FindingKind; 9] = [
+    &NO_MAJORITY,
+    &NO_LEADER,
+    &NOT_SERVED,
+    &REFUSES_WRITES,
+    &RECORDS_LOST,
+    &DISK_STALLED,
+    &RACK_DOWN,
+    &NODE_DOWN,
+    &NODE_CUT_OFF,
+];
 
 /// Position of a kind in [`FINDING_KINDS`].
 pub(super) fn rank(kind: &FindingKind) -> usize {

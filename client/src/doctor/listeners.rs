@@ -5,25 +5,26 @@
 
 use super::Finding;
 use super::examine::{add, nodes};
-use super::facts::Facts;
 use super::kinds::{ADDRESS_WRONG, LISTENER_MISSING};
 use crate::admin::Admin;
 use crate::admin::nodes::ListenerReport;
 use crate::advertised::{TLS_ALERT, ask_introduction};
 use crate::connection::is_loopback;
+use crate::verdict::Survey;
 use futures::StreamExt;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_wire::introduction::Introduction;
+use tokio::time::Instant;
 
 /// Time for an address to answer.
-const TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum addresses that are asked at once.
 const AT_ONCE: usize = 64;
 
 /// The result of asking an address which listener it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(crate) enum Answer {
     Node(Introduction),
     /// Something answers that may pass other requests on, such as a reverse proxy.
     Proxy,
@@ -32,15 +33,15 @@ pub(super) enum Answer {
 }
 
 /// Answers by node and name of the listener that advertises the address.
-pub(super) type Answers = BTreeMap<(u64, String), Answer>;
+pub(crate) type Answers = BTreeMap<(u64, String), Answer>;
 
 /// The listeners of the nodes that are in service, by name.
 type Groups<'a> = BTreeMap<&'a str, Vec<(u64, &'a ListenerReport)>>;
 
-fn groups(facts: &Facts) -> Groups<'_> {
-    let serves = |id: u64| facts.survey.status.brokers.iter().any(|broker| broker.id == id && !broker.fenced);
+fn groups(survey: &Survey) -> Groups<'_> {
+    let serves = |id: u64| survey.status.brokers.iter().any(|broker| broker.id == id && !broker.fenced);
     let mut groups = Groups::new();
-    for node in facts.survey.nodes.iter().filter(|node| serves(node.id)) {
+    for node in survey.nodes.iter().filter(|node| serves(node.id)) {
         for listener in node.report.iter().flat_map(|report| &report.listeners) {
             groups.entry(&listener.name).or_default().push((node.id, listener));
         }
@@ -60,9 +61,9 @@ struct Place<'a> {
 
 impl<'a> Place<'a> {
     /// Returns `None` if the status did not come through a listener for clients.
-    fn of(facts: &Facts, groups: &Groups<'a>) -> Option<Self> {
-        let node = facts.survey.status.node_id;
-        let address = &facts.survey.status.brokers.iter().find(|broker| broker.id == node)?.grpc;
+    fn of(survey: &Survey, groups: &Groups<'a>) -> Option<Self> {
+        let node = survey.status.node_id;
+        let address = &survey.status.brokers.iter().find(|broker| broker.id == node)?.grpc;
         let mut all = groups.values().flatten();
         let (_, own) =
             all.find(|(id, one)| *id == node && one.protocol == "grpc" && one.advertised == *address)?;
@@ -96,22 +97,39 @@ fn is_at(answer: &Answer, id: u64, listener: &str) -> bool {
     matches!(answer, Answer::Node(Introduction::Listener { node, name }) if *node == id && name == listener)
 }
 
-/// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use.
-pub(super) async fn ask(admin: &Admin, facts: &Facts) -> Answers {
+/// Asks the advertised addresses that have a meaning here. No login is sent to one that this client does not use. After
+/// `patience`, it waits only for the addresses that are expected to respond, and leaves the others out.
+pub(crate) async fn ask(admin: &Admin, survey: &Survey, patience: Duration) -> Answers {
+    let mut answers = Answers::new();
     // The gateway inside a node begins at that node's peer address. Its connector leads only to gRPC servers.
     let bootstrap = &admin.client.inner.options.bootstrap;
-    let is_peer = |address: &str| facts.survey.status.brokers.iter().any(|broker| broker.peer == address);
+    let is_peer = |address: &str| survey.status.brokers.iter().any(|broker| broker.peer == address);
     if bootstrap.iter().all(|address| is_peer(address)) {
-        return Answers::new();
+        return answers;
     }
-    let groups = groups(facts);
-    let Some(place) = Place::of(facts, &groups) else { return Answers::new() };
+    let groups = groups(survey);
+    let Some(place) = Place::of(survey, &groups) else { return answers };
+    let mut open = Vec::new();
     let mut questions = Vec::new();
     for (node, listener) in groups.values().flatten().filter(|(_, listener)| place.shares(listener)) {
         let is_used = listener.name == place.own.name;
-        questions.push(ask_listener(admin, &facts.survey.status.cluster_id, *node, listener, is_used));
+        open.push((*node, listener.name.clone()));
+        questions.push(ask_listener(admin, &survey.status.cluster_id, *node, listener, is_used));
     }
-    futures::stream::iter(questions).buffered(AT_ONCE).collect().await
+    let deadline = Instant::now() + patience;
+    let mut responses = futures::stream::iter(questions).buffer_unordered(AT_ONCE);
+    loop {
+        let is_awaited =
+            patience >= TIMEOUT || open.iter().any(|(_, name)| place.is_expected(name, &groups, &answers));
+        let response = if is_awaited {
+            responses.next().await
+        } else {
+            tokio::time::timeout_at(deadline, responses.next()).await.ok().flatten()
+        };
+        let Some((listener, answer)) = response else { return answers };
+        open.retain(|other| *other != listener);
+        answers.insert(listener, answer);
+    }
 }
 
 async fn ask_listener(
@@ -148,15 +166,20 @@ async fn ask_listener(
     ((node, name), answer)
 }
 
-/// Returns the findings, and the listeners that could not be checked from here.
-pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<String>) {
-    let groups = groups(facts);
-    let mut findings = Vec::new();
+/// Returns the listeners that could not be checked from here.
+pub(super) fn unchecked(survey: &Survey) -> Vec<String> {
+    examine(survey, &mut Vec::new())
+}
+
+/// Adds the findings, and returns the listeners that could not be checked from here.
+pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<String> {
+    let groups = groups(survey);
+    let answers = &survey.addresses;
     let mut unchecked = Vec::new();
-    let place = Place::of(facts, &groups).filter(|_| !answers.is_empty());
+    let place = Place::of(survey, &groups).filter(|_| !answers.is_empty());
     for (name, group) in &groups {
-        missing(name, &groups, &mut findings);
-        if shared(group, place.as_ref(), &mut findings) {
+        missing(name, &groups, findings);
+        if shared(group, place.as_ref(), answers, findings) {
             continue;
         }
         let Some(place) = &place else { continue };
@@ -203,7 +226,7 @@ pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<St
                 key(listener),
                 listener.bound
             );
-            add(&mut findings, &ADDRESS_WRONG, vec![*id], what, cure);
+            add(findings, &ADDRESS_WRONG, vec![*id], what, cure);
         }
         if !is_checked {
             unchecked.push(format!(
@@ -211,7 +234,7 @@ pub(super) fn examine(facts: &Facts, answers: &Answers) -> (Vec<Finding>, Vec<St
             ));
         }
     }
-    (findings, unchecked)
+    unchecked
 }
 
 fn is_named(listener: &ListenerReport) -> bool {
@@ -234,23 +257,38 @@ fn users(group: &[(u64, &ListenerReport)], listener: &ListenerReport) -> Vec<u64
 }
 
 /// Reports addresses that several nodes advertise, and returns whether there is one.
-fn shared(group: &[(u64, &ListenerReport)], place: Option<&Place<'_>>, findings: &mut Vec<Finding>) -> bool {
+fn shared(
+    group: &[(u64, &ListenerReport)],
+    place: Option<&Place<'_>>,
+    answers: &Answers,
+    findings: &mut Vec<Finding>,
+) -> bool {
     let before = findings.len();
     for (id, listener) in group {
-        // Each machine may have a listener on its loopback interface that nobody uses.
-        let is_used =
-            !is_loopback(&listener.bound) || place.is_some_and(|place| place.own.name == listener.name);
         let users = users(group, listener);
-        if is_used && listener.protocol != "http" && users.len() > 1 && users[0] == *id {
-            let ListenerReport { name, advertised, .. } = listener;
-            let what = format!(
-                "{} advertise the same address {advertised} for the listener {name}, so its clients reach only one",
-                nodes(&users)
-            );
-            let cure =
-                format!("Set {} on each node to an address that leads to that node alone", key(listener));
-            add(findings, &ADDRESS_WRONG, users, what, cure);
+        if listener.protocol == "http" || users.len() < 2 || users[0] != *id {
+            continue;
         }
+        let ListenerReport { name, advertised, bound, .. } = listener;
+        // Each machine may have the same listener on its loopback interface, which nobody uses.
+        let is_private = is_loopback(bound)
+            && group.iter().all(|(other_id, other)| !users.contains(other_id) || other.bound == *bound);
+        if is_private && place.is_none_or(|place| place.own.name != *name) {
+            continue;
+        }
+        let what = format!(
+            "{} advertise the same address {advertised} for the listener {name}, so its clients reach only one",
+            nodes(&users)
+        );
+        // The node to which the address leads is right.
+        let owner = users
+            .iter()
+            .copied()
+            .find(|id| answers.get(&(*id, name.clone())).is_some_and(|answer| is_at(answer, *id, name)));
+        let wrong: Vec<u64> = users.into_iter().filter(|id| Some(*id) != owner).collect();
+        let cure =
+            format!("Set {} on {} to an address that leads to no other node", key(listener), nodes(&wrong));
+        add(findings, &ADDRESS_WRONG, wrong, what, cure);
     }
     findings.len() > before
 }

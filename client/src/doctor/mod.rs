@@ -8,6 +8,9 @@
 //! [`FINDING_KINDS`]. The command line, the dashboard, the alerts and the manual use its title, so that an
 //! operator meets the same words everywhere. Whether a node or a partition is well is decided by the rules of the
 //! [verdict](crate::Verdict); the doctor adds the explanation and the cure, and [`causes`] relates effects to causes.
+//!
+//! Every verdict runs [`examine::all`] through [`judge`]. Critical findings must therefore come from there, and depend
+//! only on the survey.
 
 mod causes;
 mod damage;
@@ -17,20 +20,21 @@ mod groups;
 mod keys;
 mod kinds;
 mod lag;
-mod listeners;
+pub(crate) mod listeners;
 mod partitions;
 mod queues;
 mod racks;
 mod transactions;
 
-pub(crate) use examine::{count, some};
+pub(crate) use examine::{count, end_mass_failure, nodes, some};
 pub use kinds::{FINDING_KINDS, FindingKind, Urgency};
 
 use crate::admin::Admin;
 use crate::admin::nodes::NodeStatus;
 use crate::admin::replicas::MoveProgress;
 use crate::error::Result;
-use crate::verdict::Verdict;
+use crate::verdict::{Survey, Verdict};
+use facts::Facts;
 
 /// Something that is wrong with the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +50,14 @@ pub struct Finding {
     pub nodes: Vec<u64>,
     /// The finding that explains this one, which passes with it.
     pub effect_of: Option<FindingCause>,
+}
+
+impl Finding {
+    /// Whether the rules for nodes, voters and replicas cover this finding, so that the verdict has its own words for it
+    /// and knows which stops it allows.
+    pub(crate) fn is_of_replication(&self) -> bool {
+        kinds::OF_REPLICATION.contains(&self.kind)
+    }
 }
 
 /// A reference to the finding that explains another one.
@@ -128,6 +140,21 @@ fn group(findings: &[Finding]) -> Vec<FindingGroup<'_>> {
     groups
 }
 
+/// Examines a survey without the further questions of the doctor, and returns the verdict.
+pub(crate) fn judge(survey: Survey, wall_ms: i64) -> Verdict {
+    let facts = Facts::of(survey, wall_ms);
+    let mut findings = examine::all(&facts);
+    arrange(&facts, &mut findings);
+    Verdict::new(&facts.survey, &findings)
+}
+
+/// Puts the most urgent findings first, and relates effects to causes.
+fn arrange(facts: &Facts, findings: &mut [Finding]) {
+    // Stable, so that findings of one kind keep the order of their subjects.
+    findings.sort_by_key(|finding| kinds::rank(finding.kind));
+    causes::link(facts, findings);
+}
+
 impl Admin {
     /// Examines nodes, advertised addresses, partitions, groups, queues and transactions.
     /// [`Diagnosis::skipped`] lists those that did not answer in time and those that the user may not see.
@@ -136,21 +163,17 @@ impl Admin {
     /// The last error if no node answers.
     pub async fn diagnose(&self) -> Result<Diagnosis> {
         let mut facts = facts::gather(self).await?;
-        let mut findings = examine::all(&facts);
+        let (mut findings, unread) = keys::examine(self, &facts).await;
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
         findings.extend(queues::examine(&facts.queues));
         findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
-        let (answers, (misplaced, unread)) =
-            futures::join!(listeners::ask(self, &facts), keys::examine(self, &facts));
-        findings.extend(misplaced);
-        let (wrong, unchecked) = listeners::examine(&facts, &answers);
-        findings.extend(wrong);
-        facts.skipped.extend(unchecked);
+        let is_critical = findings.iter().any(|finding| finding.kind.urgency == Urgency::Critical);
+        assert!(!is_critical, "a critical finding must come from the survey, or the status would miss it");
+        findings.extend(examine::all(&facts));
+        facts.skipped.extend(listeners::unchecked(&facts.survey));
         facts.skipped.extend(unread);
-        // Stable, so that findings of one kind keep the order of their subjects.
-        findings.sort_by_key(|finding| kinds::rank(finding.kind));
-        causes::link(&facts, &mut findings);
-        let verdict = Verdict::of(&facts.survey);
+        arrange(&facts, &mut findings);
+        let verdict = Verdict::new(&facts.survey, &findings);
         Ok(Diagnosis {
             findings,
             skipped: facts.skipped,

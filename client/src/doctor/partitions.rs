@@ -23,7 +23,7 @@ fn gain_spare(facts: &Facts, topic: &str, replicas: usize, configured: usize) ->
     if replicas > 2 {
         return format!("Lower the minimum: `{alter} --config {MIN_INSYNC_REPLICAS}={}`", replicas - 1);
     }
-    let nodes = facts.survey.status.brokers.iter().filter(|broker| !broker.draining).count();
+    let nodes = facts.survey.counted_brokers().filter(|broker| !broker.draining).count();
     let node = if nodes > 2 { "" } else { "a node, then " };
     let mut cure = format!("Add {node}a replica: `{alter} --replication 3`");
     if configured > 2 {
@@ -108,7 +108,7 @@ pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec
             ),
             format!(
                 "Start {}. If that is impossible, `strandline topic elect-leader TOPIC --unclean` shows which records \
-                 another replica lacks, and elects it if you accept the loss",
+                 would be lost, and gives them up with --yes",
                 match able.is_empty() {
                     true => "the nodes that hold the replicas".to_owned(),
                     false => nodes(&able),
@@ -163,7 +163,7 @@ pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec
         );
         add(findings, &NO_SPARE_REPLICA, Vec::new(), what, cure);
     }
-    if !single.is_empty() && facts.survey.status.brokers.len() > 1 {
+    if !single.is_empty() && facts.survey.counted_brokers().count() > 1 {
         add(
             findings,
             &ONE_REPLICA,
@@ -259,6 +259,11 @@ fn restore(facts: &Facts, missing: &[u64], most_intended: usize) -> String {
             if down.len() == 1 { "it is" } else { "they are" },
             ids.join(" ")
         );
+    }
+    if let Some(shortfall) = facts.survey.shortfalls.iter().find(|shortfall| shortfall.is_of_closed_nodes())
+        && missing.is_empty()
+    {
+        return shortfall.cure.clone();
     }
     let cordoned = |id: u64| facts.survey.nodes.iter().any(|node| node.id == id && node.cordoned);
     let takes = |broker: &&Broker| !broker.fenced && !broker.draining && !cordoned(broker.id);

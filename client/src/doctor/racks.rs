@@ -1,10 +1,10 @@
-//! Finds racks that are down, and racks that the cluster cannot do without. Pure.
+//! Finds racks that are down, racks that the cluster cannot do without, and nodes that lack a rack. Pure.
 
 use super::Finding;
 use super::examine::{add, count, nodes, some};
 use super::facts::Facts;
-use super::kinds::{NODE_DOWN, RACK_DOWN, RACK_NEEDED, TOO_FEW_RACKS};
-use crate::verdict::Evidence;
+use super::kinds::{NODE_DOWN, RACK_DOWN, RACK_MISSING, RACK_NEEDED, TOO_FEW_RACKS};
+use crate::verdict::{Evidence, set_rack};
 use std::collections::BTreeMap;
 
 /// Number of racks from which the voters and three replicas can be spread so that none is needed.
@@ -14,6 +14,21 @@ const ENOUGH_RACKS: usize = 3;
 pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec<Finding>) {
     down(evidence, findings);
     needed(facts, evidence, findings);
+    missing(evidence, findings);
+}
+
+fn missing(evidence: &Evidence<'_>, findings: &mut Vec<Finding>) {
+    let lacking = evidence.cluster.nodes_lacking_rack();
+    if lacking.is_empty() {
+        return;
+    }
+    let what = format!(
+        "broker.rack is not set on {}, unlike on the other nodes. Such a node may be in any rack, so the cluster cannot \
+         know what the loss of a rack would stop",
+        nodes(&lacking)
+    );
+    let cure = set_rack(&lacking);
+    add(findings, &RACK_MISSING, lacking, what, cure);
 }
 
 fn down(evidence: &Evidence<'_>, findings: &mut Vec<Finding>) {
@@ -46,14 +61,23 @@ fn needed(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec<Finding>) {
     }
     let by_voters = cluster.racks_needed_by_voters();
     let voters = &facts.survey.status.voters;
+    let lacking = cluster.nodes_lacking_rack();
     for (rack, members) in cluster.racks() {
         let mut effects = Vec::new();
         let mut cures = Vec::new();
+        // The other cures cannot work while these last.
+        if !lacking.is_empty() {
+            cures.push(set_rack(&lacking));
+        }
+        let closed = facts.survey.shortfalls.iter().filter(|shortfall| shortfall.is_of_closed_nodes());
+        cures.extend(closed.map(|shortfall| shortfall.cure.clone()));
         if by_voters.contains(rack) {
-            let held = voters.iter().filter(|id| members.contains(id)).count();
+            let held = voters.iter().filter(|id| cluster.may_be_in(**id, rack)).count();
             effects.push(format!("the whole cluster, because it has {held} of the {} voters", voters.len()));
-            cures
-                .push("The controller spreads the voters when all nodes run this release and are in service");
+            cures.push(
+                "The controller spreads the voters when all nodes run this release and are in service"
+                    .to_owned(),
+            );
         }
         if let Some(partitions) = stopped.get(rack) {
             effects.push(format!(
@@ -63,13 +87,18 @@ fn needed(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec<Finding>) {
             ));
             cures.push(
                 "`strandline cluster rebalance` spreads the replicas over the racks, also those that were assigned by \
-                 hand. `strandline topic reassign` moves those of one partition",
+                 hand. `strandline topic reassign` moves those of one partition".to_owned(),
             );
         }
         if effects.is_empty() {
             continue;
         }
-        let what = format!("the loss of rack {rack} would stop {}", effects.join("; and "));
+        let presumed = if lacking.is_empty() {
+            String::new()
+        } else {
+            format!(", which may include {},", nodes(&lacking))
+        };
+        let what = format!("the loss of rack {rack}{presumed} would stop {}", effects.join("; and "));
         if cluster.racks().len() < ENOUGH_RACKS {
             let cure = "Add a node in a third rack: no majority can be spread over two racks";
             add(findings, &TOO_FEW_RACKS, members.clone(), what, cure);

@@ -3,13 +3,13 @@ use super::facts::{Facts, with_marked_keys};
 use super::groups::{GroupFacts, Waiting, examine};
 use super::*;
 use crate::admin::cluster::MetadataVersions;
-use crate::admin::nodes::{CertificateReport, DiskHealth, DiskReport, NodeReport};
+use crate::admin::nodes::{CertificateReport, DiskHealth, DiskReport, NodeReport, NodeState};
 use crate::admin::replicas::{ReplicaMove, TopicReplication};
 use crate::metadata::TopicDescription;
 use crate::mock::fixtures;
 use crate::types::TopicPartition;
 use crate::verdict::Survey;
-use crate::verdict::tests::{cluster, damage, report};
+use crate::verdict::tests::{cluster, damage, report, take_away};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_wire::v1;
 
@@ -50,6 +50,7 @@ fn healthy() -> Facts {
     };
     let node = |id| NodeStatus {
         id,
+        state: Some(NodeState::Up),
         cordoned: false,
         standby: false,
         slow: None,
@@ -61,6 +62,8 @@ fn healthy() -> Facts {
     let survey = Survey {
         status: fixtures::status(),
         nodes: (1..=3).map(node).collect(),
+        shortfalls: Vec::new(),
+        addresses: BTreeMap::new(),
         topics: vec![TopicDescription {
             name: "orders".into(),
             configs: BTreeMap::from([("min.insync.replicas".to_owned(), "2".to_owned())]),
@@ -92,8 +95,7 @@ fn by_cause(change: impl FnOnce(&mut Facts)) -> Vec<String> {
     let mut facts = healthy();
     change(&mut facts);
     let mut findings = all(&facts);
-    findings.sort_by_key(|finding| kinds::rank(finding.kind));
-    causes::link(&facts, &mut findings);
+    arrange(&facts, &mut findings);
     let lines = group(&findings).into_iter().map(|group| {
         let effects: Vec<&str> = group.effects.iter().map(|effect| effect.kind.name).collect();
         format!("{}: {}", group.cause.kind.name, effects.join(" "))
@@ -208,6 +210,43 @@ fn a_rack_that_the_voters_or_a_partition_need_is_named_while_all_nodes_run() {
     let replicas = in_racks(&["a", "a", "b", "b", "c"]);
     assert!(replicas.len() == 1 && replicas[0].what.ends_with("in other racks: t-0"), "{replicas:?}");
     assert_eq!(names(&in_racks(&["a", "a", "b"])), ["too-few-racks"].into());
+}
+
+#[test]
+fn a_node_without_a_rack_is_named_and_may_be_in_any_rack() {
+    let findings = found(|facts| facts.survey = cluster(&["a", "b", ""]));
+    let missing = findings.iter().find(|finding| finding.kind.name == "rack-missing").unwrap();
+    assert_eq!(missing.nodes, [3]);
+    assert!(
+        findings[0].what.starts_with("the loss of rack a, which may include node 3, would stop"),
+        "{findings:?}"
+    );
+    assert_eq!(found(|facts| facts.survey = cluster(&["", "", ""])), []);
+}
+
+#[test]
+fn a_replaced_node_is_only_a_notice() {
+    let findings = found(|facts| {
+        facts.survey = cluster(&["a", "b", "c", ""]);
+        facts.survey.nodes[3].replacement_suspended = true;
+        take_away(&mut facts.survey, 4, NodeState::Replaced);
+    });
+    assert_eq!(names(&findings), ["node-replaced"].into());
+    assert!(findings[0].kind.urgency == Urgency::Notice && findings[0].cure.contains("remove-node 4`"));
+}
+
+#[test]
+fn nodes_that_are_awaited_are_named_with_the_reason() {
+    let findings = found(|facts| {
+        facts.survey = cluster(&["", "", "", "", "", "", ""]);
+        (4..=6).for_each(|id| take_away(&mut facts.survey, id, NodeState::Awaited));
+        take_away(&mut facts.survey, 7, NodeState::Replaced);
+    });
+    let finding = findings.iter().find(|finding| finding.kind.name == "half-of-the-nodes-away").unwrap();
+    assert!(
+        finding.what.starts_with("3 of 6 nodes are away together") && finding.nodes == [4, 5, 6],
+        "{finding:?}"
+    );
 }
 
 #[test]
@@ -429,8 +468,8 @@ async fn the_marks_that_an_older_node_drops_come_from_a_newer_one() {
     let answer = |same_everywhere| {
         let report = Some(v1::NodeReport { same_everywhere, ..Default::default() });
         v1::DescribeNodesResponse {
-            error: None,
             nodes: vec![v1::NodeAnswer { report, ..Default::default() }],
+            ..Default::default()
         }
     };
     broker.state.lock().nodes.extend([answer(Vec::new()), answer(vec!["num.partitions".to_owned()])]);
@@ -511,6 +550,17 @@ fn alerts_use_the_titles_of_the_findings() {
         named += 1;
     }
     assert!(named > 15, "only {named} alerts name a finding");
+}
+
+#[test]
+fn each_critical_kind_has_an_alert() {
+    let rules = include_str!("../../../ops/deploy/prometheus/alerts.yml");
+    // A rack that is down only sums up its nodes.
+    let kinds =
+        FINDING_KINDS.iter().filter(|kind| kind.urgency == Urgency::Critical && kind.name != "rack-down");
+    for kind in kinds {
+        assert!(rules.contains(&format!("finding: {}\n", kind.name)), "{}", kind.name);
+    }
 }
 
 #[test]

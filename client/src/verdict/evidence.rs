@@ -17,6 +17,8 @@ const DEFAULT_MINIMUM: usize = 2;
 pub(crate) struct Evidence<'a> {
     survey: &'a Survey,
     pub cluster: Cluster<'a>,
+    /// The nodes that the loss of each rack may include.
+    pub possible_members: BTreeMap<&'a str, Vec<u64>>,
     pub incomplete: BTreeMap<TopicPartition, Vec<u64>>,
     unopened: BTreeMap<TopicPartition, Vec<u64>>,
 }
@@ -38,9 +40,11 @@ impl<'a> Evidence<'a> {
                 unopened.entry(partition.clone()).or_default().push(node.id);
             }
         }
-        let nodes = survey.status.brokers.iter().map(|broker| (broker.id, node_facts(survey, broker)));
+        let nodes = survey.counted_brokers().map(|broker| (broker.id, node_facts(survey, broker)));
         let cluster = Cluster::new(nodes.collect(), &survey.status.voters);
-        Evidence { survey, cluster, incomplete, unopened }
+        let possible_members =
+            cluster.racks().keys().map(|rack| (*rack, cluster.possible_members(rack))).collect();
+        Evidence { survey, cluster, possible_members, incomplete, unopened }
     }
 
     pub fn partition<'p>(

@@ -1,24 +1,31 @@
 //! The verdict on the health of a cluster: [`Admin::verdict`].
 //!
 //! ```text
-//!  metadata, reports of the nodes ──survey──► Survey ──Verdict::of──► status, can-stop, doctor, HTTP API, dashboard
+//!  metadata, reports, addresses ──survey──► Survey ──Verdict::of──► status, can-stop, doctor, HTTP API, dashboard
+//!                                             └──► the doctor's critical findings ──┘
 //! ```
 //!
 //! [`mod@survey`] asks the cluster and decides nothing. The rest is pure, and applies the rules of
 //! [`strandline_wire::health`], from which the nodes compute their metrics too.
+//!
+//! Invariant: a healthy verdict has no critical finding. A verdict is made from the findings of the doctor's own
+//! examination, so a new critical kind needs no rule here.
 
 mod evidence;
+mod shortfall;
 mod survey;
 
 pub(crate) use evidence::{Evidence, MIN_INSYNC_REPLICAS, configured_minimum, node_facts};
+pub use shortfall::Shortfall;
+pub(crate) use shortfall::set_rack;
 pub use strandline_wire::health::NodeFault;
 pub(crate) use survey::{Survey, survey};
 
 use crate::admin::Admin;
 use crate::admin::cluster::ClusterStatus;
-use crate::admin::nodes::NodeStatus;
+use crate::admin::nodes::{NodeState, NodeStatus};
 use crate::admin::stop::StopCheck;
-use crate::doctor::count;
+use crate::doctor::{self, Finding, Urgency, count, nodes};
 use crate::error::Result;
 use crate::types::TopicPartition;
 use futures::future::BoxFuture;
@@ -41,7 +48,7 @@ pub struct Verdict {
     pub status: ClusterStatus,
     /// The registered nodes with their reports; empty if they could not be asked.
     pub nodes: Vec<NodeStatus>,
-    /// The nodes that do not serve all their clients, ordered by id.
+    /// The nodes that do not serve all their clients, ordered by id. A node that has been replaced has none.
     pub unserved: Vec<Unserved>,
     /// Partitions without a leader.
     pub leaderless: Vec<TopicPartition>,
@@ -54,9 +61,14 @@ pub struct Verdict {
     pub lost_records: Vec<TopicPartition>,
     /// The replicas that are copying damaged offsets again, whether they are in sync or not.
     pub incomplete: BTreeMap<TopicPartition, Vec<u64>>,
+    /// The critical findings of the [doctor](Admin::diagnose). Each one makes the cluster unhealthy.
+    pub critical: Vec<Finding>,
+    /// The reasons for which the cluster falls short on purpose. They do not make it unhealthy. Empty if the node that
+    /// responded runs a release without them.
+    pub shortfalls: Vec<Shortfall>,
     /// The effects of losing each node now; empty if the nodes could not be asked, or some partitions not described.
     pub node_losses: BTreeMap<u64, StopCheck>,
-    /// The same for each rack.
+    /// The same for each rack, together with the nodes that have no rack.
     pub rack_losses: BTreeMap<String, StopCheck>,
     /// Parts that could not be examined, with the reason.
     pub skipped: Vec<String>,
@@ -93,21 +105,24 @@ impl fmt::Display for Unserved {
 }
 
 impl Admin {
-    /// Judges the cluster from its metadata and each node's own report. Nodes of an earlier release report less, and are
-    /// presumed well in those respects. [`Verdict::skipped`] lists the parts that could not be examined.
+    /// Judges the cluster from its metadata, each node's own report, and a connection to each advertised address. Nodes
+    /// of an earlier release report less, and are presumed well in those respects. [`Verdict::skipped`] lists the parts
+    /// that could not be examined.
     ///
     /// # Errors
     /// The last error if no node responds; `ACCESS_DENIED` if the user may not describe the cluster.
     pub fn verdict(&self) -> BoxFuture<'_, Result<Verdict>> {
         Box::pin(async move {
             let status = self.cluster_status().await?;
-            Ok(Verdict::of(&survey(self, status, Some(PART_TIMEOUT)).await))
+            let survey = survey(self, status, Some(PART_TIMEOUT)).await;
+            Ok(Verdict::of(survey, self.client.now_ms()))
         })
     }
 }
 
 impl Verdict {
-    /// Whether every node works, every client is served, and every partition has all its replicas whole.
+    /// Whether every node works, every client is served, every partition has all its replicas whole, and the doctor has
+    /// no critical finding.
     pub fn is_healthy(&self) -> bool {
         self.reasons().is_empty()
     }
@@ -147,6 +162,10 @@ impl Verdict {
                 reasons.push(format!("{} {state}", count(number, "partition")));
             }
         }
+        let has_summary = !reasons.is_empty();
+        reasons.extend(in_brief(
+            self.critical.iter().filter(|finding| !(has_summary && finding.is_of_replication())),
+        ));
         if self.is_uncertain {
             reasons.push(format!("not examined: {}", self.skipped.join("; ")));
         }
@@ -168,11 +187,23 @@ impl Verdict {
         self.unserved.iter().find(|unserved| unserved.node == node).map(|unserved| unserved.cause)
     }
 
+    /// Returns the state of a node; see [`NodeStatus::state`].
+    pub fn state(&self, node: u64) -> Option<NodeState> {
+        survey::state(&self.status, &self.nodes, node)
+    }
+
     fn with_hidden(&self, listed: usize, in_metadata: u32) -> usize {
         listed + (in_metadata as usize).saturating_sub(listed).min(self.hidden_partitions)
     }
 
-    pub(crate) fn of(survey: &Survey) -> Verdict {
+    /// Judges a survey. `wall_ms` is the wall clock of this program.
+    pub(crate) fn of(survey: Survey, wall_ms: i64) -> Verdict {
+        doctor::judge(survey, wall_ms)
+    }
+
+    /// Judges a survey in which the doctor has made these findings.
+    pub(crate) fn new(survey: &Survey, findings: &[Finding]) -> Verdict {
+        let critical = findings.iter().filter(|finding| finding.kind.urgency == Urgency::Critical);
         let evidence = Evidence::new(survey);
         let reports = survey.nodes.iter().flat_map(|node| &node.report);
         let lost = reports.flat_map(|report| &report.damaged_ranges).filter(|range| range.is_lost);
@@ -186,13 +217,15 @@ impl Verdict {
             under_replicated: Vec::new(),
             lost_records: lost.into_iter().collect(),
             incomplete: evidence.incomplete.clone(),
+            critical: critical.cloned().collect(),
+            shortfalls: survey.shortfalls.clone(),
             node_losses: BTreeMap::new(),
             rack_losses: BTreeMap::new(),
             skipped: survey.skipped(),
             hidden_partitions: survey.hidden_partitions(),
             is_uncertain: survey.is_uncertain(),
         };
-        verdict.judge_nodes(&evidence);
+        verdict.judge_nodes(survey, &evidence);
         for topic in &survey.topics {
             for description in &topic.partitions {
                 let name = TopicPartition::new(topic.name.clone(), description.partition);
@@ -205,13 +238,13 @@ impl Verdict {
         verdict
     }
 
-    fn judge_nodes(&mut self, evidence: &Evidence<'_>) {
+    fn judge_nodes(&mut self, survey: &Survey, evidence: &Evidence<'_>) {
         let cluster = &evidence.cluster;
-        for broker in &self.status.brokers {
+        for broker in survey.counted_brokers() {
             if let Some(cause) = cluster.fault(broker.id) {
                 let node = self.nodes.iter().find(|node| node.id == broker.id);
-                let is_replaced = node.is_some_and(|node| node.slow.is_some() || node.lacks_listener);
-                let groups = !broker.fenced && !is_replaced;
+                let is_relieved = node.is_some_and(|node| node.slow.is_some() || node.lacks_listener);
+                let groups = !broker.fenced && !is_relieved;
                 self.unserved.push(Unserved { node: broker.id, cause, partitions: Vec::new(), groups });
             }
         }
@@ -219,13 +252,30 @@ impl Verdict {
             return;
         }
         for broker in &self.status.brokers {
-            let loses_majority = cluster.loses_majority(&[broker.id]);
-            self.node_losses.insert(broker.id, StopCheck { loses_majority, ..StopCheck::default() });
+            let check = self.check_nodes(evidence, &[broker.id]);
+            self.node_losses.insert(broker.id, check);
         }
-        for (rack, members) in cluster.racks() {
-            let loses_majority = cluster.loses_majority(members);
-            self.rack_losses.insert((*rack).to_owned(), StopCheck { loses_majority, ..StopCheck::default() });
+        for (rack, members) in &evidence.possible_members {
+            let check = self.check_nodes(evidence, members);
+            self.rack_losses.insert((*rack).to_owned(), check);
         }
+    }
+
+    /// Returns the effects of a stop that do not depend on partitions.
+    fn check_nodes(&self, evidence: &Evidence<'_>, stopped: &[u64]) -> StopCheck {
+        let mut check =
+            StopCheck { loses_majority: evidence.cluster.loses_majority(stopped), ..StopCheck::default() };
+        // The rules for voters and replicas allow for the other findings.
+        let faults = self.critical.iter().filter(|finding| !finding.is_of_replication());
+        let faulty: BTreeSet<u64> = faults.clone().flat_map(|finding| &finding.nodes).copied().collect();
+        let stops_sound_node = stopped.iter().any(|id| evidence.cluster.works(*id) && !faulty.contains(id));
+        if stops_sound_node {
+            let remaining = faults.filter(|finding| {
+                finding.nodes.is_empty() || finding.nodes.iter().any(|id| !stopped.contains(id))
+            });
+            check.other_faults = in_brief(remaining);
+        }
+        check
     }
 
     fn judge_partition(&mut self, evidence: &Evidence<'_>, name: &TopicPartition, partition: &Partition<'_>) {
@@ -255,13 +305,29 @@ impl Verdict {
                 note(check, name, cluster.interruption(partition, &[*id]));
             }
         }
-        let racks: BTreeSet<&str> = partition.replicas.iter().filter_map(|id| cluster.rack(*id)).collect();
-        for rack in racks {
-            if let Some(check) = self.rack_losses.get_mut(rack) {
-                note(check, name, cluster.interruption(partition, &cluster.racks()[rack]));
+        for (rack, members) in &evidence.possible_members {
+            if partition.replicas.iter().any(|id| members.contains(id))
+                && let Some(check) = self.rack_losses.get_mut(*rack)
+            {
+                note(check, name, cluster.interruption(partition, members));
             }
         }
     }
+}
+
+/// Names each kind of these findings once, such as `disk full on nodes 1 and 2`.
+fn in_brief<'a>(findings: impl Iterator<Item = &'a Finding>) -> Vec<String> {
+    let mut by_title: BTreeMap<&str, BTreeSet<u64>> = BTreeMap::new();
+    for finding in findings {
+        by_title.entry(finding.kind.title).or_default().extend(&finding.nodes);
+    }
+    let mut lines = Vec::new();
+    for (title, ids) in by_title {
+        let title = title.to_lowercase();
+        let ids = Vec::from_iter(ids);
+        lines.push(if ids.is_empty() { title } else { format!("{title} on {}", nodes(&ids)) });
+    }
+    lines
 }
 
 fn note(check: &mut StopCheck, name: &TopicPartition, interruption: Option<Interruption>) {

@@ -1,11 +1,13 @@
-//! Asks the cluster for the metadata and the reports of its nodes.
+//! Asks the cluster for the metadata and the reports of its nodes, and tries their advertised addresses.
 
+use super::Shortfall;
 use crate::admin::Admin;
 use crate::admin::cluster::ClusterStatus;
-use crate::admin::nodes::NodeStatus;
+use crate::admin::nodes::{NodeState, NodeStatus};
 use crate::admin::replicas::TopicReplication;
+use crate::doctor::listeners;
 use crate::error::{Error, Reason, Result};
-use crate::metadata::TopicDescription;
+use crate::metadata::{Broker, TopicDescription};
 use futures::future::BoxFuture;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,19 +15,46 @@ use std::time::Duration;
 /// How often the partitions are counted before a difference counts as a missing permission.
 const COUNTS: usize = 3;
 const TOPICS: &str = "topics";
+/// Time for the addresses that may be meant for another network. A firewall may drop these connections, which must not
+/// delay every verdict by their whole timeout.
+const FOREIGN_ADDRESS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a cluster at one moment.
 #[derive(Debug)]
 pub(crate) struct Survey {
     pub status: ClusterStatus,
     pub nodes: Vec<NodeStatus>,
+    pub shortfalls: Vec<Shortfall>,
+    /// The responses of the advertised addresses.
+    pub addresses: listeners::Answers,
     pub topics: Vec<TopicDescription>,
     pub replication: BTreeMap<String, TopicReplication>,
     /// The parts that are empty because their question has failed.
     pub failures: Vec<(&'static str, Error)>,
 }
 
+/// Returns the state of a node. The status is newer than the reports, so it decides whether a node has returned.
+pub(super) fn state(status: &ClusterStatus, nodes: &[NodeStatus], id: u64) -> Option<NodeState> {
+    let state = nodes.iter().find(|node| node.id == id)?.state?;
+    let is_fenced = status.brokers.iter().find(|broker| broker.id == id)?.fenced;
+    let was_fenced = !matches!(state, NodeState::Up | NodeState::NearlyFull | NodeState::Full);
+    match (was_fenced, is_fenced) {
+        (true, false) => Some(NodeState::Up),
+        (false, true) => Some(NodeState::Away),
+        _ => Some(state),
+    }
+}
+
 impl Survey {
+    pub fn is_in_state(&self, id: u64, wanted: NodeState) -> bool {
+        state(&self.status, &self.nodes, id) == Some(wanted)
+    }
+
+    /// The registered nodes that have not been replaced.
+    pub fn counted_brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.status.brokers.iter().filter(|broker| !self.is_in_state(broker.id, NodeState::Replaced))
+    }
+
     /// Number of partitions that the cluster has and `topics` lacks, usually because the user may not describe them.
     pub fn hidden_partitions(&self) -> usize {
         let described: usize = self.topics.iter().map(|topic| topic.partitions.len()).sum();
@@ -65,15 +94,20 @@ pub(crate) fn survey(admin: &Admin, status: ClusterStatus, limit: Option<Duratio
         let mut survey = Survey {
             status,
             nodes: Vec::new(),
+            shortfalls: Vec::new(),
+            addresses: listeners::Answers::new(),
             topics: Vec::new(),
             replication: BTreeMap::new(),
             failures: Vec::new(),
         };
         // The slowest question comes first, so that the in-sync replicas are the newest part.
-        let (nodes, replication) =
-            futures::join!(within(limit, admin.describe_nodes()), within(limit, admin.replication(&[])));
-        survey.nodes = survey.keep("nodes", nodes);
+        let (nodes, replication) = futures::join!(
+            within(limit, admin.nodes_and_shortfalls()),
+            within(limit, admin.replication(&[]))
+        );
+        (survey.nodes, survey.shortfalls) = survey.keep("nodes", nodes);
         survey.replication = survey.keep("intended replicas", replication);
+        survey.addresses = listeners::ask(admin, &survey, FOREIGN_ADDRESS_TIMEOUT).await;
         let wants_confirmation = survey.status.confirmed || limit.is_none();
         for _ in 0..COUNTS {
             let topics = newest_topics(admin, wants_confirmation, limit).await;

@@ -1,10 +1,13 @@
 use super::*;
 use crate::admin::damage::DamagedRange;
-use crate::admin::nodes::{DiskHealth, NodeReport};
+use crate::admin::nodes::{CertificateReport, DiskHealth, ListenerReport, NodeReport};
 use crate::admin::replicas::TopicReplication;
+use crate::doctor::FINDING_KINDS;
+use crate::doctor::listeners::Answer;
 use crate::error::{Error, Reason};
 use crate::mock::fixtures::{self, topic};
 use strandline_wire::health::{RELEASE_WITHOUT_REPORT, REPORT_LIST_MAX};
+use strandline_wire::introduction::Introduction;
 use strandline_wire::v1;
 
 const ALL: [u64; 3] = [1, 2, 3];
@@ -19,6 +22,7 @@ pub(crate) fn cluster(racks: &[&str]) -> Survey {
     status.voters = status.brokers.iter().map(|broker| broker.id).collect();
     let nodes = status.voters.iter().map(|id| NodeStatus {
         id: *id,
+        state: Some(NodeState::Up),
         cordoned: false,
         standby: false,
         replacement_suspended: false,
@@ -30,6 +34,8 @@ pub(crate) fn cluster(racks: &[&str]) -> Survey {
     Survey {
         nodes: nodes.collect(),
         status,
+        shortfalls: Vec::new(),
+        addresses: BTreeMap::new(),
         topics: vec![topic(&ALL, &ALL)],
         replication: BTreeMap::new(),
         failures: Vec::new(),
@@ -46,10 +52,36 @@ pub(crate) fn damage(survey: &mut Survey, id: u64, is_lost: bool) {
     report(survey, id).damaged_ranges.push(range);
 }
 
+/// Takes a node's vote and its report, and gives it a state.
+pub(crate) fn take_away(survey: &mut Survey, id: u64, state: NodeState) {
+    let at = id as usize - 1;
+    survey.status.voters.retain(|voter| *voter != id);
+    survey.status.brokers[at].fenced = true;
+    survey.nodes[at].report = None;
+    survey.nodes[at].state = Some(state);
+}
+
+/// Lets a node advertise the Kafka address of node `owner`.
+fn advertise(survey: &mut Survey, id: u64, owner: u64) {
+    report(survey, id).listeners = vec![ListenerReport {
+        name: "KAFKA".to_owned(),
+        protocol: "kafka".to_owned(),
+        security_protocol: "PLAINTEXT".to_owned(),
+        bound: format!("127.0.0.1:{id}"),
+        advertised: format!("127.0.0.1:{owner}"),
+    }];
+}
+
+fn expire(survey: &mut Survey, id: u64) {
+    let expired =
+        CertificateReport { listener: "kafka".to_owned(), subject: "CN=h".to_owned(), expires_at_ms: -1 };
+    report(survey, id).certificates.push(expired);
+}
+
 fn judged(change: impl FnOnce(&mut Survey)) -> Verdict {
     let mut survey = cluster(&["", "", ""]);
     change(&mut survey);
-    Verdict::of(&survey)
+    Verdict::of(survey, 0)
 }
 
 /// Leaves only these nodes in service, and only these responding.
@@ -182,12 +214,12 @@ fn partitions_that_the_user_may_not_describe_count_by_the_metadata() {
 
 #[test]
 fn the_loss_of_a_rack_stops_what_it_has_too_much_of() {
-    let verdict = Verdict::of(&cluster(&["a", "a", "b", "a", "c"]));
+    let verdict = Verdict::of(cluster(&["a", "a", "b", "a", "c"]), 0);
     let expected = StopCheck { refuse_writes: partition(), loses_majority: true, ..StopCheck::default() };
     assert_eq!(verdict.rack_losses["a"], expected);
     assert!(verdict.rack_losses["b"].is_harmless() && verdict.rack_losses["c"].is_harmless());
     assert!(verdict.is_healthy() && verdict.node_losses.values().all(StopCheck::is_harmless));
-    assert_eq!(Verdict::of(&cluster(&["a", "a", "a", "b", "c"])).rack_losses["a"].lose_leader, partition());
+    assert_eq!(Verdict::of(cluster(&["a", "a", "a", "b", "c"]), 0).rack_losses["a"].lose_leader, partition());
 }
 
 #[test]
@@ -264,4 +296,107 @@ fn a_node_that_starts_must_not_stop_if_a_partition_waits_for_it() {
     };
     assert_eq!(check(&ALL).lose_leader.len(), 1);
     assert!(check(&[1, 2]).is_harmless());
+}
+
+#[test]
+fn a_finding_of_any_critical_kind_makes_the_cluster_unhealthy() {
+    for kind in FINDING_KINDS {
+        let finding =
+            Finding { kind, what: String::new(), cure: String::new(), nodes: vec![3], effect_of: None };
+        let verdict = Verdict::new(&cluster(&["", "", ""]), &[finding]);
+        assert_eq!(verdict.is_healthy(), kind.urgency != Urgency::Critical, "{}", kind.name);
+    }
+}
+
+#[test]
+fn a_fault_that_fails_clients_forbids_the_stop_of_other_nodes() {
+    let check = |reason: &str, change: fn(&mut Survey)| {
+        let mut survey = cluster(&["", "", "", "", ""]);
+        change(&mut survey);
+        let verdict = Verdict::of(survey, 0);
+        assert_eq!(verdict.reasons(), [reason]);
+        assert_eq!(verdict.node_losses[&1].other_faults, [reason]);
+        assert!(verdict.node_losses[&5].is_harmless(), "its restart may be the cure: {verdict:?}");
+    };
+    check("disk full on node 5", |survey| report(survey, 5).disk.health = DiskHealth::Full);
+    check("certificate expired on node 5", |survey| expire(survey, 5));
+    check("certificate expired on nodes 4 and 5", |survey| (4..=5).for_each(|id| expire(survey, id)));
+    check("advertised address wrong on nodes 4 and 5", |survey| {
+        (1..=5).for_each(|id| advertise(survey, id, id.min(4)));
+    });
+}
+
+#[test]
+fn the_node_to_which_a_shared_address_leads_is_not_blamed() {
+    let verdict = judged(|survey| {
+        for id in ALL {
+            advertise(survey, id, id.min(2));
+            let found = Introduction::Listener { node: id.min(2), name: "KAFKA".to_owned() };
+            survey.addresses.insert((id, "KAFKA".to_owned()), Answer::Node(found));
+        }
+    });
+    assert_eq!(verdict.reasons(), ["advertised address wrong on node 3"]);
+    assert_eq!(ALL.map(|id| verdict.node_losses[&id].is_harmless()), [false, false, true]);
+}
+
+#[test]
+fn each_machine_may_have_the_same_listener_on_its_loopback_interface() {
+    let verdict = judged(|survey| {
+        for id in ALL {
+            advertise(survey, id, 9);
+            report(survey, id).listeners[0].bound = "127.0.0.1:9".to_owned();
+        }
+    });
+    assert!(verdict.is_healthy(), "{verdict:?}");
+}
+
+#[test]
+fn a_replaced_node_counts_for_nothing() {
+    let with_fourth = |state| {
+        let mut survey = cluster(&["a", "b", "c", "d"]);
+        survey.status.brokers[3].kafka = "h4:9092".to_owned();
+        take_away(&mut survey, 4, state);
+        Verdict::of(survey, 0)
+    };
+    let verdict = with_fourth(NodeState::Replaced);
+    assert!(verdict.is_healthy() && verdict.unserved.is_empty(), "{verdict:?}");
+    assert!(verdict.node_losses[&4].is_harmless() && !verdict.rack_losses.contains_key("d"));
+    for state in [NodeState::Away, NodeState::Awaited, NodeState::Lost] {
+        assert_eq!(with_fourth(state).reasons(), ["node 4 is down"]);
+    }
+    let returned = judged(|survey| survey.nodes[0].state = Some(NodeState::Replaced));
+    assert_eq!(returned.state(1), Some(NodeState::Up), "the status is newer");
+}
+
+#[test]
+fn a_node_without_a_rack_may_be_in_any_rack() {
+    let mut survey = cluster(&["a", "b", "c", ""]);
+    survey.status.voters = ALL.to_vec();
+    survey.topics = vec![topic(&[1, 2, 4], &[1, 2, 4])];
+    let verdict = Verdict::of(survey, 0);
+    assert_eq!(verdict.rack_losses["a"].refuse_writes, partition());
+    assert!(verdict.rack_losses["c"].is_harmless() && verdict.is_healthy(), "{verdict:?}");
+}
+
+#[test]
+fn each_shortfall_has_a_sentence_and_a_cure_and_leaves_the_cluster_healthy() {
+    let cures = [
+        ("records-away", "elect-leader TOPIC --unclean`"),
+        ("mass-failure", "replace-node 2 3`"),
+        ("suspended", "resume-replacement`"),
+        ("drained", "drain 2 --undo` and `strandline cluster drain 3 --undo`"),
+        ("cordoned", "uncordon 2` and `strandline cluster uncordon 3`"),
+        ("pinned", "rebalance`"),
+        ("not-balancing", "rebalance`"),
+        ("racks-unknown", "Set broker.rack on nodes 2 and 3"),
+        ("of-a-newer-release", "release"),
+    ];
+    for (reason, cure) in cures {
+        let reason = reason.to_owned();
+        let wire = v1::Shortfall { reason, nodes: vec![2, 3], partition_count: 7, ..Default::default() };
+        let verdict = judged(|survey| survey.shortfalls.push(Shortfall::parse(wire)));
+        let shortfall = &verdict.shortfalls[0];
+        assert!(shortfall.what.contains("7 partitions") && shortfall.cure.contains(cure), "{shortfall:?}");
+        assert!(verdict.is_healthy());
+    }
 }

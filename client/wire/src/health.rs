@@ -5,6 +5,9 @@
 //!
 //! A node about which only the metadata is known counts as well. It does not count as a survivor of a loss, because the
 //! cluster takes seconds to give up a node that hangs.
+//!
+//! A node that has been replaced counts for nothing, and is no part of a [`Cluster`]. A node without a rack may be in any
+//! rack.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -180,7 +183,7 @@ pub struct Cluster<'a> {
 }
 
 impl<'a> Cluster<'a> {
-    /// Creates a cluster from its registered nodes and its voters.
+    /// Creates a cluster from its voters and the nodes that have not been replaced.
     pub fn new(nodes: BTreeMap<u64, Node<'a>>, voters: &'a [u64]) -> Self {
         let mut racks: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (id, node) in &nodes {
@@ -195,6 +198,24 @@ impl<'a> Cluster<'a> {
     /// Returns the nodes of each rack.
     pub fn racks(&self) -> &BTreeMap<&'a str, Vec<u64>> {
         &self.racks
+    }
+
+    /// Returns the nodes without a rack, if other nodes have one.
+    pub fn nodes_lacking_rack(&self) -> Vec<u64> {
+        if self.racks.is_empty() {
+            return Vec::new();
+        }
+        self.nodes.iter().filter(|(_, node)| node.rack.is_none()).map(|(id, _)| *id).collect()
+    }
+
+    /// Whether the loss of a rack may include a node: the node is in that rack, or has none.
+    pub fn may_be_in(&self, id: u64, rack: &str) -> bool {
+        self.rack(id).is_none_or(|own| own == rack)
+    }
+
+    /// Returns the nodes that the loss of a rack may include.
+    pub fn possible_members(&self, rack: &str) -> Vec<u64> {
+        self.nodes.keys().copied().filter(|id| self.may_be_in(*id, rack)).collect()
     }
 
     /// Returns the reason why a node does not serve the clients of every protocol that the cluster offers.
@@ -298,9 +319,9 @@ impl<'a> Cluster<'a> {
         if self.racks.len() < 2 || members.len() <= minimum {
             return needed;
         }
-        for rack in members.iter().filter_map(|id| self.rack(*id)) {
-            if members.iter().filter(|id| self.rack(**id) != Some(rack)).count() < minimum {
-                needed.insert(rack);
+        for rack in self.racks.keys() {
+            if members.iter().filter(|id| !self.may_be_in(**id, rack)).count() < minimum {
+                needed.insert(*rack);
             }
         }
         needed

@@ -10,6 +10,16 @@
 groups:
   - name: strandline
     rules:
+      # The node id of each target. A target that is down keeps the id that it had last.
+      - record: instance:strandline_node_info:last
+        expr: >-
+          strandline_node_info
+          or (instance:strandline_node_info:last and on (namespace, strandline_cluster, instance) up{job="strandline"} == 0)
+
+      # The targets whose node the cluster has replaced. They may stay down for good.
+      - record: instance:strandline_node_info:replaced
+        expr: instance:strandline_node_info:last and on (namespace, strandline_cluster, node) strandline_node_state{state="replaced"}
+
       - alert: StrandlineClusterDown
         expr: count by (namespace, strandline_cluster) (up{job="strandline"}) unless count by (namespace, strandline_cluster) (strandline_raft_has_leader)
         for: 1m
@@ -47,7 +57,8 @@ groups:
           or (sum by (namespace, strandline_cluster) (strandline_unserved_partitions) > 0
           and sum by (namespace, strandline_cluster) (strandline_node_cut_off)
           > (max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})
-          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}) >= 0
+          - sum by (namespace, strandline_cluster) (1 - up{job="strandline"}
+          unless on (namespace, strandline_cluster, instance) instance:strandline_node_info:replaced) >= 0
           or max by (namespace, strandline_cluster) (strandline_brokers{state="fenced"})))
         for: 2m
         labels: {severity: critical}
@@ -89,14 +100,32 @@ groups:
           summary: "Certificate expired: {{ $labels.listener }} of {{ $labels.instance }}"
           description: "Clients and other nodes refuse the connection. Issue a new certificate and replace the file."
 
+      - alert: StrandlineAddressShared
+        expr: strandline_advertised_address_shared == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          finding: advertised-address-wrong
+          summary: "Advertised address wrong: {{ $labels.instance }} advertises the same address as another node"
+          description: "Clients reach only one of these nodes. `strandline cluster doctor` names the listener and the key to correct."
+
       - alert: StrandlineNodeDown
-        expr: up{job="strandline"} == 0
+        expr: up{job="strandline"} == 0 unless on (namespace, strandline_cluster, instance) instance:strandline_node_info:replaced
         for: 1m
         labels: {severity: warning}
         annotations:
           finding: node-down
           summary: "Node down: {{ $labels.instance }} does not respond"
           description: "Other nodes take over its partitions. Start it. If it stops again, the last line of its log says why. If its disk or machine is lost, run `strandline cluster replace-node`."
+
+      - alert: StrandlineHalfOfNodesAway
+        expr: count by (namespace, strandline_cluster) (strandline_node_state{state="awaited"}) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          finding: half-of-the-nodes-away
+          summary: "Half of the nodes away: the cluster replaces none of them"
+          description: "Start them, or repair their network or power. If they are lost, `strandline cluster doctor` names the command that gives them up."
 
       - alert: StrandlineNodeNotRegistered
         expr: strandline_node_registered == 0

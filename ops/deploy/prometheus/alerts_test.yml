@@ -752,3 +752,58 @@ tests:
       - expr: ALERTS{alertname=~"StrandlinePartitionsNotServed|StrandlineOfflinePartitions",alertstate="firing"}
         eval_time: 10m
         exp_samples: [{labels: 'ALERTS{alertname="StrandlinePartitionsNotServed",alertstate="firing",severity="critical"}', value: 1}]
+
+  - name: a node that has been replaced fires no alert, although its target stays down
+    interval: 15s
+    input_series:
+      - {series: 'up{instance="c",job="strandline"}', values: "1x4 0x236"}
+      - {series: 'strandline_node_info{instance="c",job="strandline",node="3"}', values: "1x4 stale"}
+      - {series: 'strandline_raft_has_leader{instance="b"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="b",node="3",state="away"}', values: "_x5 1x59 stale"}
+      - {series: 'strandline_node_state{instance="b",node="3",state="replaced"}', values: "_x65 1x175"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples: [{labels: 'ALERTS{alertname="StrandlineNodeDown",alertstate="firing",instance="c",job="strandline",severity="warning"}', value: 1}]
+      - expr: ALERTS
+        eval_time: 59m
+        exp_samples: []
+
+  - name: a replaced node does not make one that is cut off look as if it still led
+    interval: 15s
+    input_series:
+      - {series: 'up{instance="c",job="strandline"}', values: "1x4 0x236"}
+      - {series: 'strandline_node_info{instance="c",job="strandline",node="3"}', values: "1x4 stale"}
+      - {series: 'strandline_node_state{instance="b",node="3",state="replaced"}', values: "1x240"}
+      - {series: 'up{instance="b",job="strandline"}', values: "1x240"}
+      - {series: 'strandline_unserved_partitions{instance="a"}', values: "2x240"}
+      - {series: 'strandline_node_cut_off{instance="a"}', values: "1x240"}
+      - {series: 'strandline_brokers{instance="b",state="fenced"}', values: "1x240"}
+    promql_expr_test:
+      - expr: ALERTS{alertname="StrandlinePartitionsNotServed"}
+        eval_time: 59m
+        exp_samples: []
+
+  - name: a new node at the address of a replaced one is missed when it stops
+    interval: 15s
+    input_series:
+      - {series: 'up{instance="c",job="strandline"}', values: "1x4 0x40 1x4 0x190"}
+      - {series: 'strandline_node_info{instance="c",job="strandline",node="3"}', values: "1x4 stale"}
+      - {series: 'strandline_node_info{instance="c",job="strandline",node="4"}', values: "_x46 1x4 stale"}
+      - {series: 'strandline_node_state{instance="b",node="3",state="replaced"}', values: "1x240"}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="StrandlineNodeDown",alertstate="firing"})
+        eval_time: 59m
+        exp_samples: [{labels: '{}', value: 1}]
+
+  - name: a shared address, and nodes that are awaited
+    interval: 15s
+    input_series:
+      - {series: 'strandline_advertised_address_shared{instance="a"}', values: "1x240"}
+      - {series: 'strandline_node_state{instance="a",node="3",state="awaited"}', values: "1x240"}
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing"}
+        eval_time: 10m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="StrandlineAddressShared",alertstate="firing",instance="a",severity="critical"}', value: 1}
+          - {labels: 'ALERTS{alertname="StrandlineHalfOfNodesAway",alertstate="firing",severity="warning"}', value: 1}

@@ -78,6 +78,13 @@ pub fn racks(views: &BTreeMap<u64, NodeView>) -> BTreeMap<Arc<str>, BTreeSet<u64
     racks
 }
 
+/// Whether a node counts for nothing in this view: it is recorded as replaced, and really has no replica and no vote.
+pub fn is_replaced(view: &NodeView, id: u64) -> bool {
+    view.image.replaced.contains(&id)
+        && view.raft.voters & (1 << id) == 0
+        && view.image.partitions.values().all(|partition| !partition.replicas.contains(&id))
+}
+
 /// A call of `can-stop` that is under way.
 #[derive(Debug)]
 pub struct StopRequest {

@@ -6,7 +6,7 @@
 //! A kind of finding that this file does not know counts as false, so a new one needs a rule here if a recovered
 //! cluster can have it. Findings about the clients' behaviour and the operator's settings are not judged.
 
-use super::i57_safe_stop::{Harm, harms, minimum, racks};
+use super::i57_safe_stop::{Harm, harms, is_replaced, minimum, racks};
 use super::{Check, named};
 use crate::observe::{ImageView, NodeView};
 use std::collections::{BTreeMap, BTreeSet};
@@ -80,6 +80,12 @@ impl Knowledge<'_> {
             |kinds: &[&str], id| findings.iter().any(|it| kinds.contains(&it.kind) && it.nodes.contains(id));
         let mut is_complete = true;
         for id in image.brokers.keys().filter(|id| !self.views.contains_key(id)) {
+            if self.is_replaced(*id) {
+                if !names(&["node-replaced"], id) || names(&["node-down", "rack-down"], id) {
+                    return violated(format!("the findings do not say that node {id} is replaced"));
+                }
+                continue;
+            }
             is_complete = false;
             if !names(&["node-down", "rack-down"], id) {
                 return violated(format!("no finding says that node {id} is down"));
@@ -88,6 +94,11 @@ impl Knowledge<'_> {
         for id in image.brokers.keys().filter(|id| lacks_kafka(self.views, **id)) {
             if !names(&["listener-missing"], id) {
                 return violated(format!("no finding says that node {id} has no Kafka listener"));
+            }
+        }
+        for id in image.brokers.keys().filter(|id| self.lacks_rack(**id)) {
+            if !names(&["rack-missing"], id) {
+                return violated(format!("no finding says that node {id} has no rack"));
             }
         }
         if is_complete
@@ -103,6 +114,15 @@ impl Knowledge<'_> {
         self.views.values().max_by_key(|view| view.image.index).map(|view| &*view.image)
     }
 
+    fn is_replaced(&self, id: u64) -> bool {
+        self.views.values().max_by_key(|view| view.image.index).is_some_and(|newest| is_replaced(newest, id))
+    }
+
+    /// Whether this node runs without a rack, although another one has one.
+    fn lacks_rack(&self, id: u64) -> bool {
+        self.views.get(&id).is_some_and(|view| view.setup.rack.is_none()) && !racks(self.views).is_empty()
+    }
+
     fn confirms(&self, image: &ImageView, finding: &Finding) -> bool {
         let all_nodes = |is: &dyn Fn(&u64) -> bool| !finding.nodes.is_empty() && finding.nodes.iter().all(is);
         let all_machines =
@@ -112,7 +132,8 @@ impl Knowledge<'_> {
             "clock-wrong" => self.do_clocks_differ(),
             "disk-full" | "disk-nearly-full" => all_machines(|machine| machine.is_filling),
             "listener-missing" => all_nodes(&|id| lacks_kafka(self.views, *id)),
-            "no-spare-voter" => image.brokers.len() - image.draining.len() < 3,
+            "no-spare-voter" => image.brokers.len() - (&image.draining | &image.replaced).len() < 3,
+            "node-replaced" => all_nodes(&|id| self.is_replaced(*id) && !self.views.contains_key(id)),
             // A node lists a wrong clock, and for an hour the records that damage may have cost.
             "node-reports-a-problem" => {
                 self.do_clocks_differ() || self.views.values().any(|view| view.rotten)
@@ -125,6 +146,7 @@ impl Knowledge<'_> {
             "partitions-at-minimum" | "partitions-under-replicated" => {
                 intended.any(|(tp, wanted)| image.partitions[tp].isr.len() < *wanted)
             }
+            "rack-missing" => all_nodes(&|id| self.lacks_rack(*id)),
             "topics-with-one-replica" => intended.any(|(_, wanted)| *wanted == 1),
             "topics-without-spare-replica" => {
                 intended.any(|(tp, wanted)| minimum(image, tp) >= (*wanted).max(2))
@@ -154,7 +176,7 @@ pub struct RackRisk {
     pub harm: Harm,
 }
 
-/// The risks of a cluster with several racks.
+/// The risks of a cluster with several racks. A node without a rack may be in any of them.
 pub fn rack_risks(views: &BTreeMap<u64, NodeView>) -> Vec<RackRisk> {
     let racks = racks(views);
     let mut risks = Vec::new();
@@ -162,7 +184,8 @@ pub fn rack_risks(views: &BTreeMap<u64, NodeView>) -> Vec<RackRisk> {
         return risks;
     }
     let of_nodes = Vec::from_iter(views.keys().flat_map(|id| harms(views, &BTreeSet::from([*id]))));
-    for (rack, nodes) in racks {
+    for (rack, mut nodes) in racks {
+        nodes.extend(views.values().filter(|view| view.setup.rack.is_none()).map(|view| view.node));
         for harm in harms(views, &nodes).into_iter().filter(|harm| !of_nodes.contains(harm)) {
             risks.push(RackRisk { rack: rack.to_string(), harm });
         }
@@ -228,6 +251,33 @@ mod tests {
         put_into_racks(&mut bench, ["a", "a", "b"]);
         assert_violation(knowledge(&bench).check_none_is_missing(&[]), "without a, no majority");
         let findings = finding("too-few-racks", 1);
+        knowledge(&bench).check_none_is_missing(&findings).unwrap();
+        knowledge(&bench).check_none_is_false(&findings).unwrap();
+    }
+
+    #[test]
+    fn a_node_without_a_rack_needs_a_finding_if_others_have_one() {
+        let mut bench = bench();
+        put_into_racks(&mut bench, ["a", "a", "a"]);
+        bench.nodes.get_mut(&3).unwrap().setup.rack = None;
+        assert_violation(knowledge(&bench).check_none_is_missing(&[]), "node 3 has no rack");
+        let findings = finding("rack-missing", 3);
+        knowledge(&bench).check_none_is_missing(&findings).unwrap();
+        knowledge(&bench).check_none_is_false(&findings).unwrap();
+    }
+
+    #[test]
+    fn a_replaced_node_is_not_called_down() {
+        let mut bench = bench();
+        let broker = bench.image.brokers[&3].clone();
+        bench.image.brokers.insert(4, broker);
+        bench.image.replaced.insert(4);
+        bench.publish();
+        assert_violation(
+            knowledge(&bench).check_none_is_missing(&finding("node-down", 4)),
+            "node 4 is replaced",
+        );
+        let findings = finding("node-replaced", 4);
         knowledge(&bench).check_none_is_missing(&findings).unwrap();
         knowledge(&bench).check_none_is_false(&findings).unwrap();
     }

@@ -4,8 +4,10 @@
 //! It holds under all faults, because a cluster that cannot tell must not say "healthy" either.
 //!
 //! * A drained node may be down, and a partition that is moving may have replicas that lack records.
+//! * A replaced node may be down, if it really has no replica and no vote.
 //! * Damage counts once its replica has found it. I54 checks that it does.
 
+use super::i57_safe_stop::is_replaced;
 use super::i58_true_findings::lacks_kafka;
 use super::{Check, Invariant, Observation, named};
 use crate::history::{Event, EventKind, Tp};
@@ -76,7 +78,7 @@ fn defects(seen: &Observation<'_>) -> Vec<Defect> {
     let Some(newest) = seen.nodes.values().max_by_key(|view| view.image.index) else { return defects };
     let image = &newest.image;
     for id in image.brokers.keys().filter(|id| !image.draining.contains(id) && !image.standby.contains(id)) {
-        if !seen.nodes.contains_key(id) {
+        if !seen.nodes.contains_key(id) && !is_replaced(newest, *id) {
             defects.push(Defect::Down(*id));
         } else if lacks_kafka(seen.nodes, *id) && image.partitions.values().any(|it| it.leader == Some(*id)) {
             defects.push(Defect::NoKafkaListener(*id));
@@ -142,6 +144,18 @@ mod tests {
             bench.replica(2).damaged = is_damaged;
             verdict_after(&mut bench, 4, None).unwrap();
         }
+    }
+
+    #[test]
+    fn a_replaced_node_may_be_down_only_if_it_holds_nothing() {
+        let mut bench = bench();
+        let broker = bench.image.brokers[&3].clone();
+        bench.image.brokers.insert(4, broker);
+        bench.image.replaced.extend([3, 4]);
+        bench.publish();
+        verdict_after(&mut bench, 60, None).unwrap();
+        bench.nodes.remove(&3);
+        assert_violation(verdict_after(&mut bench, 60, None), "node 3 is down");
     }
 
     #[test]

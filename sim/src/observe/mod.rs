@@ -209,6 +209,8 @@ pub struct ImageView {
     pub draining: BTreeSet<u64>,
     /// Brokers that are drained of their leaderships only.
     pub standby: BTreeSet<u64>,
+    /// Brokers whose recorded state is `Replaced`.
+    pub replaced: BTreeSet<u64>,
     pub access: Arc<AccessView>,
     pub registry: Arc<RegistryView>,
     pub transactions: TransactionsView,
@@ -490,6 +492,10 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
     let min_insync = image.topics.values().filter_map(|topic| {
         Some((topic.name.clone(), effective(&topic.configs, MIN_INSYNC_REPLICAS)?.parse().ok()?))
     });
+    let replaced = image
+        .brokers
+        .keys()
+        .filter(|id| image.broker_state(**id) == strandline_metadata::BrokerState::Replaced);
     ImageView {
         index: image.index,
         version: image.metadata_version.0,
@@ -507,6 +513,7 @@ fn view_of(image: &Image, before: Option<&(Arc<Image>, Arc<ImageView>)>) -> Imag
         cordoned,
         draining,
         standby: image.standby.iter().map(|id| id.0).collect(),
+        replaced: replaced.map(|id| id.0).collect(),
         access: access_of(image, before),
         transactions: transactions::view_of(image),
         links: links::view_of(image),

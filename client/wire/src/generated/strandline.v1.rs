@@ -1605,8 +1605,12 @@ pub struct MetadataMember {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeNodesRequest {
+    /// whether the reports should have figures
     #[prost(bool, tag = "1")]
     pub figures: bool,
+    /// whether the response should have the shortfalls
+    #[prost(bool, tag = "2")]
+    pub shortfalls: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct DescribeNodesResponse {
@@ -1614,6 +1618,32 @@ pub struct DescribeNodesResponse {
     pub error: ::core::option::Option<Error>,
     #[prost(message, repeated, tag = "2")]
     pub nodes: ::prost::alloc::vec::Vec<NodeAnswer>,
+    #[prost(message, repeated, tag = "3")]
+    pub shortfalls: ::prost::alloc::vec::Vec<Shortfall>,
+}
+/// A reason for which the cluster deliberately keeps fewer, or less safely placed, replicas or voters than it could.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Shortfall {
+    /// such as mass-failure or pinned
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    #[prost(uint64, repeated, tag = "2")]
+    pub nodes: ::prost::alloc::vec::Vec<u64>,
+    /// those that the caller may describe; at most 1000
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<ShortfallPartition>,
+    /// all partitions that are concerned
+    #[prost(uint32, tag = "4")]
+    pub partition_count: u32,
+    #[prost(bool, tag = "5")]
+    pub concerns_voters: bool,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ShortfallPartition {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
 }
 /// A registered node's report, or why there is none.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1639,6 +1669,9 @@ pub struct NodeAnswer {
     /// other nodes lead and coordinate in its place
     #[prost(bool, tag = "8")]
     pub lacks_listener: bool,
+    /// up, nearly-full, full, away, awaited, lost or replaced; empty from an older release
+    #[prost(string, tag = "9")]
+    pub state: ::prost::alloc::string::String,
 }
 /// A change of the replicas of one partition. The first node of each list is the preferred leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1678,7 +1711,14 @@ pub struct RebalanceRequest {
     pub dry_run: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct ListMovesRequest {}
+pub struct ListMovesRequest {
+    /// also find out what the work on replicas waits for
+    #[prost(bool, tag = "1")]
+    pub waits: bool,
+    /// only the waits that hold up the drain or the removal of this node
+    #[prost(uint64, optional, tag = "2")]
+    pub drained_node: ::core::option::Option<u64>,
+}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListMovesResponse {
     #[prost(message, optional, tag = "1")]
@@ -1688,6 +1728,28 @@ pub struct ListMovesResponse {
     /// on, off, paused or upgrading
     #[prost(string, tag = "3")]
     pub balancing: ::prost::alloc::string::String,
+    /// the most urgent first; only on request
+    #[prost(message, repeated, tag = "4")]
+    pub waits: ::prost::alloc::vec::Vec<Wait>,
+}
+/// A reason why work on the replicas of some partitions stands still.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Wait {
+    /// in words
+    #[prost(string, tag = "1")]
+    pub reason: ::prost::alloc::string::String,
+    /// what ends the wait, with the command if there is one
+    #[prost(string, tag = "2")]
+    pub advice: ::prost::alloc::string::String,
+    #[prost(message, repeated, tag = "3")]
+    pub partitions: ::prost::alloc::vec::Vec<WaitingPartition>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct WaitingPartition {
+    #[prost(string, tag = "1")]
+    pub topic: ::prost::alloc::string::String,
+    #[prost(int32, tag = "2")]
+    pub partition: i32,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct MoveProgress {
@@ -1783,6 +1845,9 @@ pub struct ElectRequest {
     /// elect a living replica although records may be lost
     #[prost(bool, tag = "4")]
     pub unclean: bool,
+    /// with `unclean`: no replica is running, so elect a new one and give up all records
+    #[prost(bool, tag = "5")]
+    pub empty: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DescribeElectionRequest {

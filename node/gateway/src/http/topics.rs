@@ -6,6 +6,7 @@ use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::preview::{self, Preview};
 use super::problem::Problem;
 use crate::app::{AppState, check_topic_name};
+use crate::live::Shortfall;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -13,8 +14,8 @@ use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use strandline_client::{
-    AclResource, Broker, Isolation, NewTopic, NodeFault, OffsetSpec, PartitionDescription, StopCheck,
-    TopicDescription, TopicPartition,
+    AclResource, Broker, Isolation, NewTopic, NodeFault, NodeState, OffsetSpec, PartitionDescription,
+    StopCheck, TopicDescription, TopicPartition,
 };
 use utoipa::{IntoParams, ToSchema};
 
@@ -271,10 +272,13 @@ pub(crate) struct Cluster {
     leaderless: u32,
     /// Whether a majority of the voters confirmed this status.
     confirmed: bool,
-    /// Whether every node works, every client is served, and every partition has all its replicas whole.
+    /// Whether every node works, every client is served, every partition has all its replicas whole, and the doctor has
+    /// no critical finding.
     healthy: bool,
     /// Reasons why the cluster is not healthy, in words.
     reasons: Vec<String>,
+    /// Reasons for which the cluster falls short on purpose. They do not make it unhealthy.
+    shortfalls: Vec<Shortfall>,
     racks: Vec<Rack>,
 }
 
@@ -299,6 +303,9 @@ struct Node {
     rack: Option<String>,
     /// Whether the node is excluded from service: it is down, or has not caught up since its start.
     fenced: bool,
+    /// `up`, `nearly-full`, `full`, `away`, `awaited`, `lost` or `replaced`; null if it is not known.
+    #[schema(required = true)]
+    node_state: Option<&'static str>,
     /// Number of partitions that the node leads, and number of replicas that it holds.
     leads: u32,
     replicas: u32,
@@ -331,6 +338,7 @@ pub(crate) async fn cluster(State(app): State<AppState>, _: ReadRequest) -> Resu
             http: some(&broker.http),
             rack: some(&broker.rack),
             fenced: broker.fenced,
+            node_state: verdict.state(broker.id).map(NodeState::name),
             leads: share.map_or(0, |share| share.leads),
             replicas: share.map_or(0, |share| share.replicas),
             fault: verdict.fault(broker.id).map(NodeFault::name),
@@ -351,6 +359,7 @@ pub(crate) async fn cluster(State(app): State<AppState>, _: ReadRequest) -> Resu
         confirmed: status.confirmed,
         healthy: verdict.is_healthy(),
         reasons: verdict.reasons(),
+        shortfalls: verdict.shortfalls.iter().map(Shortfall::from).collect(),
         racks: racks.collect(),
     }))
 }

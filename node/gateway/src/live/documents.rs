@@ -64,6 +64,10 @@ pub(super) struct Cluster {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     pub(super) reasons: Option<Vec<String>>,
+    /// Reasons for which the cluster falls short on purpose. Missing if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[schema(required = false)]
+    pub(super) shortfalls: Vec<Shortfall>,
     /// Findings, most urgent first and each followed by its effects, as in `strandline cluster doctor`. Missing until it is known.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
@@ -91,6 +95,35 @@ pub(super) struct Finding {
     pub(super) cure: String,
     /// Whether this is an effect of the nearest earlier finding that is none.
     pub(super) effect: bool,
+}
+
+/// A reason for which the cluster deliberately keeps fewer, or less safely placed, replicas or voters than it could.
+#[derive(Clone, Debug, PartialEq, Serialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Shortfall {
+    /// `records-away`, `mass-failure`, `suspended`, `drained`, `cordoned`, `pinned`, `not-balancing` or `racks-unknown`.
+    reason: String,
+    /// The nodes that are the reason.
+    nodes: Vec<u64>,
+    /// Number of partitions that fall short.
+    partition_count: usize,
+    concerns_voters: bool,
+    /// The shortfall in words, and the way to end it.
+    what: String,
+    cure: String,
+}
+
+impl From<&strandline_client::Shortfall> for Shortfall {
+    fn from(shortfall: &strandline_client::Shortfall) -> Shortfall {
+        Shortfall {
+            reason: shortfall.reason.clone(),
+            nodes: shortfall.nodes.clone(),
+            partition_count: shortfall.partition_count,
+            concerns_voters: shortfall.concerns_voters,
+            what: shortfall.what.clone(),
+            cure: shortfall.cure.clone(),
+        }
+    }
 }
 
 /// Moves of replicas under way.
@@ -147,6 +180,10 @@ pub(super) struct Node {
     pub(super) rack: String,
     /// State according to the cluster: `serving`, `fenced` (down, or not caught up) or `draining`.
     pub(super) state: &'static str,
+    /// `up`, `nearly-full`, `full`, `away`, `awaited`, `lost` or `replaced`; missing until it is known.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(nullable = false)]
+    pub(super) node_state: Option<&'static str>,
     /// Whether the node answers this gateway. If not, since when, and the error.
     pub(super) answers: bool,
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -1,7 +1,7 @@
 //! Reports of the nodes and findings of the doctor, in the form of the live documents. Pure.
 
 use super::documents::{Finding, Move, Moves, Node, NodeDisk};
-use strandline_client::{Diagnosis, NodeFault, StopCheck};
+use strandline_client::{Diagnosis, NodeFault, NodeState, StopCheck};
 
 /// Maximum number of findings and of moves in a document.
 const MAX_FINDINGS: usize = 20;
@@ -12,6 +12,7 @@ pub(super) fn complete(node: &mut Node, diagnosis: &Diagnosis) {
     let Some(status) = diagnosis.nodes.iter().find(|status| status.id == node.id) else { return };
     (node.cordoned, node.standby) = (status.cordoned, status.standby);
     node.slow.clone_from(&status.slow);
+    node.node_state = diagnosis.verdict.state(node.id).map(NodeState::name);
     node.fault = diagnosis.verdict.fault(node.id).map(NodeFault::name);
     node.loss_would_stop = diagnosis.verdict.node_losses.get(&node.id).map(StopCheck::reasons);
     let Some(report) = &status.report else { return };

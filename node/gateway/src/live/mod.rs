@@ -32,7 +32,9 @@ mod traffic;
 mod writes;
 
 pub(crate) use cluster_view::{ClusterView, PartitionFilter};
-pub(crate) use documents::{GroupPoint, GroupSummary, Messages, PartitionRow, TopicPoint, TopicSummary};
+pub(crate) use documents::{
+    GroupPoint, GroupSummary, Messages, PartitionRow, Shortfall, TopicPoint, TopicSummary,
+};
 pub(crate) use meters::Meters;
 
 use crate::extension::GatewayExtension;

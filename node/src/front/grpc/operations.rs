@@ -6,14 +6,15 @@ use super::{Answer, Out, configs, convert, metadata};
 use crate::access::Resource;
 use crate::context::Context;
 use crate::controller::settings::{Settings, SettingsChange};
-use crate::controller::{Controller, Move, awaited, removal_cancelled};
+use crate::controller::{Controller, Move, removal_cancelled};
 use crate::error::ServeError;
 use crate::health::report;
 use crate::partition::repair;
-use crate::service::Service;
+use crate::service::{Caller, Service};
 use prost::Message;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_metadata::broker_state::BrokerState;
 use strandline_metadata::{AclOperation, Image, Rejection, Topic, TopicSettings};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 use strandline_wire::peer::ReportRequest;
@@ -108,6 +109,11 @@ fn intended(image: &Image, topic: &Topic) -> TopicReplication {
     }
 }
 
+/// Returns the reasons for which the cluster falls short on purpose, with the partitions that the caller may describe.
+fn shortfalls(_: &Caller, _: &Image) -> Vec<Shortfall> {
+    Vec::new()
+}
+
 /// Asks a node for its report. The error says in words why there is none.
 async fn report_of(
     context: &Context,
@@ -129,7 +135,7 @@ async fn report_of(
 
 impl Operations for OperationsFront {
     async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
-        let figures = request.get_ref().figures;
+        let (caller, DescribeNodesRequest { figures, shortfalls: wants_shortfalls }) = split(request);
         let image = match self.image() {
             Ok(image) => image,
             Err(error) => return self.answer(Err(error)),
@@ -141,10 +147,15 @@ impl Operations for OperationsFront {
             let slow = image.slowness(broker.id).filter(|_| !broker.fenced).map(|why| why.to_string());
             let lacks_listener = image.lacking_listener.contains(&broker.id);
             let replacement_suspended = Settings::of(&image, broker.id).is_replacement_suspended();
+            let state = image.broker_state(broker.id);
             async move {
-                let report = match broker.id == context.id {
-                    true => Ok(report::own(&self.service.broker, figures)),
-                    false => report_of(context, broker.id, &broker.endpoints.peer, figures).await,
+                let report = if broker.id == context.id {
+                    Ok(report::own(&self.service.broker, figures))
+                } else if state == BrokerState::Replaced {
+                    // A machine that is gone would delay every status until the deadline.
+                    Err("it has been replaced, and is not asked".to_owned())
+                } else {
+                    report_of(context, broker.id, &broker.endpoints.peer, figures).await
                 };
                 let unreachable = report.as_ref().err().cloned().unwrap_or_default();
                 NodeAnswer {
@@ -156,11 +167,13 @@ impl Operations for OperationsFront {
                     replacement_suspended,
                     lacks_listener,
                     slow: slow.unwrap_or_default(),
+                    state: state.name().to_owned(),
                 }
             }
         });
         let nodes = futures::future::join_all(asked).await;
-        Ok(Response::new(DescribeNodesResponse { error: None, nodes }))
+        let shortfalls = if wants_shortfalls { shortfalls(&caller, &image) } else { Vec::new() };
+        Ok(Response::new(DescribeNodesResponse { error: None, nodes, shortfalls }))
     }
 
     async fn set_replication(&self, request: Request<SetReplicationRequest>) -> Answer<MovesResponse> {
@@ -190,7 +203,7 @@ impl Operations for OperationsFront {
         self.moves(self.service.controller.rebalance(request.into_inner().dry_run).await)
     }
 
-    async fn list_moves(&self, _: Request<ListMovesRequest>) -> Answer<ListMovesResponse> {
+    async fn list_moves(&self, request: Request<ListMovesRequest>) -> Answer<ListMovesResponse> {
         if let Err(error) = self.service.ready() {
             return self.answer(Err(error));
         }
@@ -202,7 +215,9 @@ impl Operations for OperationsFront {
         });
         let context = self.service.context();
         let balancing = context.image().balancing(context.config.auto_balance_enable).name().to_owned();
-        Ok(Response::new(ListMovesResponse { error: None, moves: moves.collect(), balancing }))
+        let moves = moves.collect();
+        let waits = self.service.controller.waits(request.into_inner()).await;
+        self.answer(waits.map(|waits| ListMovesResponse { error: None, moves, balancing, waits }))
     }
 
     async fn cancel_moves(&self, request: Request<CancelMovesRequest>) -> Answer<CancelMovesResponse> {
@@ -212,13 +227,14 @@ impl Operations for OperationsFront {
     }
 
     async fn elect(&self, request: Request<ElectRequest>) -> Answer<AdminResponse> {
-        let ElectRequest { topic, partition, to, unclean } = request.into_inner();
+        let ElectRequest { topic, partition, to, unclean, empty } = request.into_inner();
         let to = (to != 0).then_some(BrokerId(to));
         let tp = match self.partition(&topic, partition).await {
             Ok(tp) => tp,
             Err(error) => return self.done(Err(error)),
         };
         self.done(match unclean {
+            true if empty => self.service.controller.elect_empty(tp, to).await,
             true => self.service.controller.elect_unclean(tp, to).await,
             false => self.service.controller.elect(tp, to).await,
         })
@@ -369,20 +385,7 @@ async fn remove(
         if progress.replicas_left == 0 {
             break;
         }
-        let step = match (progress.orphaned, progress.stuck) {
-            (0, 0) => "moving replicas away".to_owned(),
-            (0, _) if progress.without_room > 0 => {
-                format!("no disk has room for {} replicas: free space or add a node", progress.without_room)
-            }
-            (0, stuck) => format!("{stuck} replicas cannot move until another node is started"),
-            (orphaned, _) => format!(
-                "{orphaned} partitions have no leader and wait for node {id}: start it. If its data is lost, accept the \
-                 loss of records that no other node has (strandline topic elect-leader TOPIC --unclean, for each topic \
-                 that still has no leader after crash.election.wait.ms)"
-            ),
-        };
-        let awaited = awaited(&context.image(), id).filter(|_| progress.orphaned == 0);
-        say(&awaited.unwrap_or(step), progress.replicas_left, false, None).await;
+        say(&controller.removal_step(id).await, progress.replicas_left, false, None).await;
     }
     say("leaving the cluster", 0, false, None).await;
     let error = match tokio::time::timeout(LEAVE_DEADLINE, controller.finish_removal(id)).await {

@@ -42,9 +42,14 @@ fn node(context: &Context, broker: &Broker, page: &mut Page) {
     }
     page.add(&CLOCK_TRUSTED, &[], context.clock.trusted_ms().is_some());
     let image = context.image();
-    let fenced = image.brokers.iter().filter(|(_, broker)| broker.fenced).count();
+    let counted = image.counted_brokers().count();
+    let fenced = image.counted_brokers().filter(|broker| broker.fenced).count();
     page.add(&BROKERS, &[&"fenced"], fenced);
-    page.add(&BROKERS, &[&"active"], image.brokers.size() - fenced);
+    page.add(&BROKERS, &[&"active"], counted - fenced);
+    page.add(&BROKERS, &[&"replaced"], image.brokers.size() - counted);
+    for id in image.brokers.keys() {
+        page.add(&NODE_STATE, &[id, &image.broker_state(*id).name()], 1_u64);
+    }
     for cause in SlowCause::ALL {
         page.add(
             &NODE_SLOW,

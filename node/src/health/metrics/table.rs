@@ -202,7 +202,9 @@ table! {
     NODE_CUT_OFF = gauge("strandline_node_cut_off", &[], "1 while this node is cut off from the cluster and refuses writes");
     KAFKA_LISTENER_MISSING = gauge("strandline_kafka_listener_missing", &[],
         "1 if this node is in service without a Kafka listener, although another node has one");
-    RACKS = gauge("strandline_racks", &[], "Racks of the registered nodes");
+    ADDRESS_SHARED = gauge("strandline_advertised_address_shared", &[],
+        "1 if this node advertises a gRPC or Kafka address that another node in service advertises too");
+    RACKS = gauge("strandline_racks", &[], "Racks of the nodes that have not been replaced");
     PROBLEMS = gauge("strandline_problems", &[],
         "Lasting problems that this node reports; `strandline cluster doctor` shows them with what to do");
     OPEN_TO_STRANGERS = gauge("strandline_open_to_strangers", &[],
@@ -214,7 +216,9 @@ table! {
     CLOCK_TRUSTED = gauge("strandline_clock_trusted", &[],
         "1 while this node's clock agrees with those of most brokers. While it is 0, retention deletes nothing by age");
     BROKERS = gauge("strandline_brokers", &["state"],
-        "Nodes of the cluster by state, according to the metadata of this node");
+        "Nodes of the cluster that are `active`, `fenced` or `replaced`, according to the metadata of this node");
+    NODE_STATE = gauge("strandline_node_state", &["node", "state"],
+        "Always 1; the labels are a registered node and its state, such as `up`, `awaited` or `replaced`");
     MOVING = gauge("strandline_moving_partitions", &[],
         "Partitions in the whole cluster whose replicas are being moved, according to the metadata of this node");
     METADATA_VERSION = gauge("strandline_metadata_version", &[], "Metadata version that the cluster uses");

@@ -3,6 +3,7 @@
 //! Each partition is counted by the node that knows of its trouble, so the sums over all nodes are the verdict's figures.
 
 use super::table::*;
+use crate::config::{Listener, ListenerProtocol};
 use crate::context::Context;
 use crate::partition::PartitionMetrics;
 use crate::partition::broker::Broker;
@@ -62,6 +63,27 @@ pub(super) fn gather(broker: &Broker, partitions: &[PartitionMetrics], page: &mu
     page.add(&RAFT_NEEDS_ONE_RACK, &[], !cluster.racks_needed_by_voters().is_empty());
     page.add(&RAFT_SPARE_VOTERS, &[], cluster.spare_voters());
     page.add(&KAFKA_LISTENER_MISSING, &[], cluster.fault(context.id.0) == Some(NodeFault::NoKafkaListener));
+    let listeners = context.config.client_listeners();
+    page.add(&ADDRESS_SHARED, &[], listeners.iter().any(|listener| is_shared(context.id, listener, &image)));
+}
+
+/// Whether another node in service advertises the address of one of this node's listeners.
+fn is_shared(id: BrokerId, listener: &Listener, image: &Image) -> bool {
+    let Listener { bound, advertised, protocol, .. } = listener;
+    // Gateways may stand behind one load balancer, and each machine may have the same listener on its loopback interface.
+    let is_own_host = advertised.host == bound.host || advertised.host.eq_ignore_ascii_case("localhost");
+    let is_private = bound.is_loopback() && is_own_host && advertised.port == bound.port;
+    if *protocol == ListenerProtocol::Http || is_private {
+        return false;
+    }
+    let address = advertised.to_string();
+    let mut others = image.brokers.values().filter(|broker| broker.id != id && !broker.fenced);
+    others.any(|broker| match image.listeners.get(&broker.id) {
+        Some(published) => published
+            .iter()
+            .any(|other| other.name == listener.name && other.address.eq_ignore_ascii_case(&address)),
+        None => broker.endpoints.of(*protocol).is_some_and(|other| other.eq_ignore_ascii_case(&address)),
+    })
 }
 
 fn nodes<'a>(context: &Context, image: &'a Image) -> BTreeMap<u64, Node<'a>> {
@@ -72,7 +94,7 @@ fn nodes<'a>(context: &Context, image: &'a Image) -> BTreeMap<u64, Node<'a>> {
         is_full: disk == DiskHealth::DiskFull,
         has_unlisted_damage: false,
     };
-    let nodes = image.brokers.values().map(|broker| {
+    let nodes = image.counted_brokers().map(|broker| {
         let node = Node {
             rack: broker.rack.as_deref(),
             is_fenced: broker.fenced,

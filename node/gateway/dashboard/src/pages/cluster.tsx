@@ -5,7 +5,7 @@ import { query, useLoad } from "../api";
 import type * as Api from "../openapi";
 import { Events } from "./events";
 import { Figures } from "./figures";
-import { Findings } from "./findings";
+import { Findings, Shortfalls } from "./findings";
 import { MoveList } from "./moves";
 import { Partitions } from "./partitions";
 import { TransactionsStat } from "./transactions";
@@ -25,6 +25,11 @@ export function isSilent(node: ClusterNode): boolean {
   return !node.answers && !node.slow;
 }
 
+/// Whether the cluster has replaced a node, which then counts for nothing. `state` shows a return sooner.
+export function isReplaced(node: ClusterNode): boolean {
+  return node.state === "fenced" && node.nodeState === "replaced";
+}
+
 const FAULTS: Record<string, string> = {
   "silent": "Not responding to other nodes",
   "cut-off": "Cut off",
@@ -35,6 +40,8 @@ const FAULTS: Record<string, string> = {
 
 /// The state of a node in words, the worst first.
 function nodeStatus(node: ClusterNode, now: number): [Tone, string] {
+  if (isReplaced(node)) return ["plain", "Replaced: down, and not needed"];
+  if (node.state === "fenced" && node.nodeState === "awaited") return ["bad", "Down: not replaced while half of the nodes are away"];
   if (node.state === "fenced") return ["bad", node.answers ? "Fenced: catching up" : "Down: fenced by the controller"];
   if (isSilent(node)) return ["bad", `Not responding for ${elapsed(node.silentSince ?? now, now)}`];
   const states: string[] = [];
@@ -114,7 +121,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
                 {cluster.controller === node.id && <Badge tone="info" title="This node leads the metadata Raft group and runs the controller">controller</Badge>}
               </header>
               <p className={`verdict ${tone}`}>{words}</p>
-              {node.error !== undefined && <p className="why" title={node.error}>{node.error}</p>}
+              {node.error !== undefined && !isReplaced(node) && <p className="why" title={node.error}>{node.error}</p>}
               {node.slow && <p className="disk-trouble">Writes may be acknowledged without this node: {node.slow}.</p>}
               {node.disk !== undefined && node.disk.health !== "healthy" && (
                 <p className="disk-trouble">{node.disk.reason || `${node.disk.path} has ${space(node.disk)}`}</p>
@@ -181,6 +188,7 @@ export function ClusterPage({ live }: { live: Live }) {
         <TransactionsStat />
       </div>
       <Findings cluster={cluster} />
+      <Shortfalls cluster={cluster} />
       <Panel title="Nodes and replicas">
         <NodeMap live={live} now={now} />
       </Panel>

@@ -39,3 +39,24 @@ export function Findings({ cluster, brief = false }: { cluster: Cluster | null; 
     </Panel>
   );
 }
+
+/// The reasons for which the cluster falls short on purpose, as in `strandline cluster status`; nothing if there are none.
+export function Shortfalls({ cluster }: { cluster: Cluster | null }) {
+  const shortfalls = cluster?.shortfalls ?? [];
+  if (shortfalls.length === 0) return null;
+  return (
+    <Panel title="Shortfalls" aside={<code>strandline cluster status</code>}>
+      <ol className="findings">
+        {shortfalls.map((shortfall) => (
+          <li key={shortfall.reason} data-shortfall={shortfall.reason}>
+            <Badge tone="info">on purpose</Badge>
+            <div>
+              <p><Prose text={shortfall.what} /></p>
+              <p className="cure"><Prose text={shortfall.cure} /></p>
+            </div>
+          </li>
+        ))}
+      </ol>
+    </Panel>
+  );
+}

@@ -12,7 +12,7 @@ import type * as Api from "../openapi";
 import { Plot, type Series } from "../plot";
 import { link } from "../route";
 import { Badge, Empty, Meter, Panel, Stat, groupTone } from "../ui";
-import { isSilent } from "./cluster";
+import { isReplaced, isSilent } from "./cluster";
 
 const QUEUES_RELOAD_MS = 5_000;
 
@@ -69,8 +69,9 @@ function QueuedJobs() {
 
 export function Overview({ live, theme }: { live: Live; theme: string }) {
   const { tick, cluster, history } = live;
-  const unavailable = cluster?.nodes.filter((node) => isSilent(node) || node.state !== "serving").length ?? 0;
-  const nodes = cluster?.nodes.length ?? 0;
+  const counted = cluster?.nodes.filter((node) => !isReplaced(node)) ?? [];
+  const unavailable = counted.filter((node) => isSilent(node) || node.state !== "serving").length;
+  const nodes = counted.length;
   const { underReplicated = 0, leaderless = 0, reasons = [] } = cluster ?? {};
   const pending = tick?.groupsPending ? `${plural(tick.groupsPending, "group")} not counted yet` : undefined;
   // Nodes of earlier releases report no latency.

@@ -7,14 +7,14 @@
 //!
 //! Invariant: metadata never becomes older ([`NodeView::metadata_index`]).
 
-use super::documents::{Change, Cluster, Node, PartitionRow, Snapshot, Tick, TopicSummary};
+use super::documents::{Change, Cluster, Node, PartitionRow, Shortfall, Snapshot, Tick, TopicSummary};
 use super::events::{Event, EventKind, of_topics};
 use super::health;
 use super::traffic::Traffic;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use strandline_client::{
-    Broker, Diagnosis, NodeView, PartitionDescription, TopicDescription, TopicPartition,
+    Broker, Diagnosis, NodeState, NodeView, PartitionDescription, TopicDescription, TopicPartition,
 };
 
 /// Number of events kept for new viewers.
@@ -77,9 +77,17 @@ impl ClusterView {
         ClusterView { traffic, ..ClusterView::default() }
     }
 
-    /// Addresses of the known nodes.
+    /// The known nodes that have not been replaced. The metadata shows a return sooner than the diagnosis.
+    fn counted_brokers(&self) -> impl Iterator<Item = &Broker> {
+        self.brokers.values().filter(|broker| {
+            let state = self.diagnosis.as_ref().and_then(|diagnosis| diagnosis.verdict.state(broker.id));
+            !broker.fenced || state != Some(NodeState::Replaced)
+        })
+    }
+
+    /// Addresses of the known nodes that have not been replaced.
     pub(super) fn addresses(&self) -> BTreeMap<u64, String> {
-        let reachable = self.brokers.values().filter(|broker| !broker.grpc.is_empty());
+        let reachable = self.counted_brokers().filter(|broker| !broker.grpc.is_empty());
         reachable.map(|broker| (broker.id, broker.grpc.clone())).collect()
     }
 
@@ -264,6 +272,7 @@ impl ClusterView {
                 kafka: broker.kafka.clone(),
                 rack: broker.rack.clone(),
                 state: state(broker),
+                node_state: None,
                 answers: silent_since.is_none(),
                 silent_since,
                 error,
@@ -284,6 +293,7 @@ impl ClusterView {
             node
         };
         let (findings, more) = self.diagnosis.as_ref().map(health::findings).unzip();
+        let shortfalls = self.diagnosis.iter().flat_map(|diagnosis| &diagnosis.verdict.shortfalls);
         Cluster {
             cluster_id: self.cluster_id.clone(),
             version: self.version,
@@ -295,6 +305,7 @@ impl ClusterView {
             leaderless: self.leaderless,
             reachable: self.reachable,
             reasons: self.reasons(),
+            shortfalls: shortfalls.map(Shortfall::from).collect(),
             findings,
             more_findings: more.unwrap_or(0),
             moves: self.diagnosis.as_ref().map(health::moves),
@@ -304,7 +315,7 @@ impl ClusterView {
     /// The reasons of the last verdict. A diagnosis is slow while nodes hang, so "healthy" is withheld once a node is silent.
     fn reasons(&self) -> Option<Vec<String>> {
         let reasons = self.diagnosis.as_ref()?.verdict.reasons();
-        let mut contacts = self.brokers.keys().filter_map(|id| self.contacts.get(id));
+        let mut contacts = self.counted_brokers().filter_map(|broker| self.contacts.get(&broker.id));
         if reasons.is_empty() && contacts.any(|contact| contact.silent.is_some()) {
             return None;
         }

@@ -8,8 +8,9 @@ use strandline_client::{Admin, TopicPartition};
 
 /// Say whether a node or a rack can be stopped now without interrupting anything
 ///
-/// Names the partitions that would refuse writes, lose their leader or have too few whole copies. For a rolling
-/// restart, ask before each node. The response reserves nothing, so only one script may stop nodes at a time.
+/// Names the partitions that would refuse writes, lose their leader or have too few whole copies. It also refuses while
+/// another node has a full disk, an expired certificate or a wrong advertised address. For a rolling restart, ask before
+/// each node. The response reserves nothing, so only one script may stop nodes at a time.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,7 +28,7 @@ pub struct CanStopArgs {
     /// Id of the node
     #[arg(value_parser = parse_node, required_unless_present = "rack")]
     node: Option<u64>,
-    /// Ask about all nodes with this broker.rack together
+    /// Ask about all nodes with this broker.rack together, and those without a rack
     #[arg(long, value_name = "RACK", conflicts_with = "node")]
     rack: Option<String>,
     /// Accept that partitions without another replica have no leader while the node is down
@@ -52,6 +53,7 @@ pub async fn run(args: &CanStopArgs, admin: &Admin, out: Output) -> Result<(), F
         "node": args.node, "rack": args.rack, "can_stop": found.is_harmless(), "lose_leader": list(&found.lose_leader),
         "refuse_writes": list(&found.refuse_writes), "only_replica": list(&found.only_replica),
         "too_few_whole": list(&found.too_few_whole), "loses_majority": found.loses_majority,
+        "other_faults": found.other_faults,
     });
     let mut reasons = found.reasons();
     if !found.only_replica.is_empty() {
@@ -68,6 +70,16 @@ pub async fn run(args: &CanStopArgs, admin: &Admin, out: Output) -> Result<(), F
                     other.id
                 ));
             }
+        }
+    }
+    if args.rack.is_some() && !reasons.is_empty() {
+        let status = admin.cluster_status().await;
+        let brokers = status.iter().flat_map(|status| &status.brokers);
+        for broker in brokers.filter(|broker| broker.rack.is_empty() && !broker.fenced) {
+            reasons.push(format!(
+                "node {} counts as a member of the rack, because it does not set broker.rack",
+                broker.id
+            ));
         }
     }
     if reasons.is_empty() {

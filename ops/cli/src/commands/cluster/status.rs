@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    Admin, Broker, ClusterStatus, DiskHealth, DiskReport, ListenerReport, MoveProgress, NodeFault,
-    NodeStatus, StopCheck, Unserved, Verdict,
+    Admin, Broker, ClusterStatus, DiskHealth, DiskReport, ListenerReport, MoveProgress, NodeFault, NodeState,
+    NodeStatus, Shortfall, StopCheck, Unserved, Verdict,
 };
 use tokio::time::Instant;
 
@@ -18,6 +18,8 @@ use tokio::time::Instant;
 const MOVES_TIMEOUT: Duration = Duration::from_secs(3);
 /// Least time for one verdict while waiting. A node that hangs delays it by seconds.
 const VERDICT_TIME: Duration = Duration::from_secs(5);
+/// Number of partitions that the text names for a shortfall.
+const NAMED_PARTITIONS: usize = 5;
 
 /// Show the nodes, the metadata leader and the health of the partitions
 #[derive(Debug, clap::Args)]
@@ -28,8 +30,12 @@ Examples:
     strandline cluster status --wait                    until the cluster is healthy, for at most 5 minutes
     strandline cluster status --wait=30s
 
-The cluster is healthy if every node works, every client is served, and no partition is under-replicated. A partition
-is under-replicated if fewer replicas are in sync and have all records than it should have.
+The cluster is healthy if every node works, every client is served, no partition is under-replicated, and `cluster
+doctor` has no critical finding. A partition is under-replicated if fewer replicas are in sync and have all records
+than it should have. A node that has been replaced does not count.
+
+If the cluster deliberately keeps fewer or less safely placed replicas than it could, as for a cordon, the status names
+that shortfall and the command that ends it.
 
 Exits with 0 whenever a node responds, even if the cluster is not healthy: check the output. With --wait, exits
 with 1 if the cluster is not healthy in time.")]
@@ -44,11 +50,22 @@ pub struct StatusArgs {
         value_parser = parse_time
     )]
     wait: Option<Duration>,
+    /// Do not judge the advertised addresses, for a machine that cannot reach them as clients do
+    #[arg(long)]
+    ignore_addresses: bool,
 }
 
 impl StatusArgs {
     pub fn waits(&self) -> bool {
         self.wait.is_some()
+    }
+
+    async fn verdict(&self, admin: &Admin) -> strandline_client::Result<Verdict> {
+        let mut verdict = admin.verdict().await?;
+        if self.ignore_addresses {
+            verdict.critical.retain(|finding| finding.kind.name != "advertised-address-wrong");
+        }
+        Ok(verdict)
     }
 }
 
@@ -60,6 +77,8 @@ struct Details {
     /// Reasons why the cluster is not healthy.
     reasons: Vec<String>,
     faults: BTreeMap<u64, NodeFault>,
+    states: BTreeMap<u64, NodeState>,
+    shortfalls: Vec<Shortfall>,
     unserved: Vec<Unserved>,
     node_losses: BTreeMap<u64, StopCheck>,
     rack_losses: BTreeMap<String, StopCheck>,
@@ -71,7 +90,9 @@ impl Details {
         Details {
             moves,
             reasons: verdict.reasons(),
-            faults: ids.filter_map(|id| Some((id, verdict.fault(id)?))).collect(),
+            faults: ids.clone().filter_map(|id| Some((id, verdict.fault(id)?))).collect(),
+            states: ids.filter_map(|id| Some((id, verdict.state(id)?))).collect(),
+            shortfalls: verdict.shortfalls,
             nodes: verdict.nodes,
             unserved: verdict.unserved,
             node_losses: verdict.node_losses,
@@ -96,9 +117,9 @@ pub async fn run(args: &StatusArgs, admin: &Admin, out: Output) -> Result<(), Fa
     // Nodes of an older release do not list their moves.
     let moves = async { tokio::time::timeout(MOVES_TIMEOUT, admin.moves()).await.ok()?.ok() };
     let (verdict, moves) = match args.wait {
-        Some(limit) => (wait(limit, admin, out).await?, moves.await),
+        Some(limit) => (wait(args, limit, admin, out).await?, moves.await),
         None => {
-            let (verdict, moves) = futures::join!(admin.verdict(), moves);
+            let (verdict, moves) = futures::join!(args.verdict(admin), moves);
             (verdict?, moves)
         }
     };
@@ -119,14 +140,14 @@ pub async fn run(args: &StatusArgs, admin: &Admin, out: Output) -> Result<(), Fa
 ///
 /// # Errors
 /// No node responds, so there is no status to show.
-async fn wait(limit: Duration, admin: &Admin, out: Output) -> Result<Verdict, Failure> {
+async fn wait(args: &StatusArgs, limit: Duration, admin: &Admin, out: Output) -> Result<Verdict, Failure> {
     let deadline = Instant::now() + limit;
     let mut steps = Steps::new(out);
     let mut last = None;
     loop {
         // While nodes restart, the one that is asked may be the one that is down.
         let left = deadline.saturating_duration_since(Instant::now()).max(VERDICT_TIME);
-        let response = tokio::time::timeout(left, admin.verdict()).await;
+        let response = tokio::time::timeout(left, args.verdict(admin)).await;
         let is_late = Instant::now() >= deadline;
         let wrong = match response {
             Ok(Ok(verdict)) if verdict.is_healthy() => {
@@ -155,11 +176,18 @@ fn not_healthy(limit: Duration, why: &str) -> Failure {
 
 /// The state of a node in words.
 fn state(broker: &Broker, details: &Details) -> String {
+    let recorded = details.states.get(&broker.id);
+    if recorded == Some(&NodeState::Replaced) {
+        return "replaced".to_owned();
+    }
     let mut words = vec![match (broker.fenced, broker.draining) {
         (true, _) => "down",
         (false, true) => "draining",
         (false, false) => "up",
     }];
+    if recorded == Some(&NodeState::Awaited) {
+        words.push("awaited");
+    }
     match details.faults.get(&broker.id) {
         Some(NodeFault::Silent) => words.push("not responding"),
         Some(NodeFault::CutOff) => words.push("cut off"),
@@ -217,6 +245,7 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
                 "state": state(broker, details), "cordoned": node.map(|node| node.cordoned),
                 "standby": node.map(|node| node.standby), "slow": node.and_then(|node| node.slow.as_ref()),
                 "replacement_suspended": node.map(|node| node.replacement_suspended),
+                "node_state": details.states.get(&broker.id).map(|state| state.name()),
                 "fault": details.faults.get(&broker.id).map(|fault| fault.name()),
                 "loss_would_stop": details.node_losses.get(&broker.id).map(StopCheck::reasons),
                 "disk": disk(broker.id), "listeners": listeners.collect::<Vec<_>>(),
@@ -227,6 +256,14 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
         let partitions: Vec<String> = unserved.partitions.iter().map(ToString::to_string).collect();
         json!({
             "node": unserved.node, "cause": unserved.cause.name(), "partitions": partitions, "groups": unserved.groups,
+        })
+    });
+    let shortfalls = details.shortfalls.iter().map(|shortfall| {
+        let partitions: Vec<String> = shortfall.partitions.iter().map(ToString::to_string).collect();
+        json!({
+            "reason": shortfall.reason, "nodes": shortfall.nodes, "partitions": partitions,
+            "partition_count": shortfall.partition_count, "concerns_voters": shortfall.concerns_voters,
+            "what": shortfall.what, "cure": shortfall.cure,
         })
     });
     let racks = details.rack_losses.iter();
@@ -242,6 +279,7 @@ fn document(status: &ClusterStatus, details: &Details) -> Value {
         "brokers": brokers,
         "healthy": details.reasons.is_empty(), "reasons": details.reasons,
         "unserved": unserved.collect::<Vec<_>>(), "racks": racks.collect::<Vec<_>>(),
+        "shortfalls": shortfalls.collect::<Vec<_>>(),
         "moves": details.moves.len(),
         "move_bytes_left": bytes_left(&details.moves),
     })
@@ -304,7 +342,7 @@ fn page(status: &ClusterStatus, details: &Details) -> String {
         "{summary}{warning}\n{}{}{}",
         table(["node", "state", "leads", "replicas", "grpc", "peer", "rack", "kafka"], rows),
         listeners(status, details),
-        slow_nodes(status, details) + &disks(status, details)
+        slow_nodes(status, details) + &disks(status, details) + &shortfalls(details)
     )
 }
 
@@ -339,6 +377,24 @@ fn listeners(status: &ClusterStatus, details: &Details) -> String {
         [id.to_string(), name, protocol, security_protocol, bound, advertised]
     });
     format!("\n\n{}", table(["node", "listener", "protocol", "security", "bound", "advertised"], rows))
+}
+
+/// A paragraph for each reason for which the cluster falls short on purpose, with its cure.
+fn shortfalls(details: &Details) -> String {
+    let mut text = String::new();
+    for shortfall in &details.shortfalls {
+        text += &format!("\n\nshortfall ({}): {}", shortfall.reason, shortfall.what);
+        let named: Vec<String> =
+            shortfall.partitions.iter().take(NAMED_PARTITIONS).map(ToString::to_string).collect();
+        if !named.is_empty() {
+            text += &format!("\n  {}", named.join(", "));
+            if shortfall.partition_count > named.len() {
+                text += &format!(" and {} more", shortfall.partition_count - named.len());
+            }
+        }
+        text += &format!("\n  → {}", shortfall.cure);
+    }
+    text
 }
 
 /// One line for each slow node, with the reason.

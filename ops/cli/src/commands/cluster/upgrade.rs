@@ -23,6 +23,16 @@ pub async fn run(admin: &Admin, dry_run: bool, out: Output) -> Result<(), Failur
     }
     let used = versions.used;
     let possible = versions.possible;
+    if used < possible {
+        // The upgrade has not waited for them, so their release is unknown.
+        let status = admin.cluster_status().await;
+        for broker in status.iter().flat_map(|status| &status.brokers).filter(|broker| broker.fenced) {
+            out.remark(&format!(
+                "node {} is down; after the upgrade, it can return only with the new release",
+                broker.id
+            ));
+        }
+    }
     let mut document = json!({ "used": if dry_run { used } else { possible }, "possible": possible });
     if !activated.is_empty() {
         document["activated_settings"] = json!(activated);
