@@ -8,17 +8,23 @@
 //! printed step by step. Walks use no files, sockets, clocks or tasks, so thousands of them take a second,
 //! and they reach orders of events that a whole simulated cluster hardly ever does.
 //!
-//! [`years`] is a walk of another kind: a large cluster under its controller, without records.
+//! [`histories`] and [`years`] are walks of another kind: clusters under their controller, without records.
 
 mod checks;
+mod cluster;
 mod committed;
+mod dice;
+mod findings;
+pub mod histories;
 mod log;
+mod outcomes;
 mod outside;
 mod profile;
 mod steps;
 mod world;
 pub mod years;
 
+pub use findings::{Finding, Rule};
 pub use profile::{PROFILES, Profile};
 use std::any::Any;
 use std::fmt;

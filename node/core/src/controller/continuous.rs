@@ -19,8 +19,9 @@ use super::restoration::Fitness;
 use super::space::Space;
 use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 use strandline_metadata::balancing::Balancing;
-use strandline_metadata::{Command, Image};
+use strandline_metadata::{Command, Image, Partition};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 
 /// Time that leaders have to report their sizes. Without all of them, the plan is postponed.
@@ -33,7 +34,7 @@ const DRIFT_SHARE: u64 = 20;
 const LOOK_AHEAD: usize = 500;
 
 /// The state of balancing.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Balancer {
     /// Time of the next plan; `None` if nothing has changed since the last.
     due_ms: Option<u64>,
@@ -52,7 +53,7 @@ pub(super) struct Balancer {
 }
 
 /// A question to all leaders about the sizes of their partitions.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Survey {
     awaited: BTreeSet<BrokerId>,
     until_ms: u64,
@@ -71,7 +72,7 @@ impl Balancer {
     pub fn admit_nodes(&mut self, nodes: &[NodeState]) -> bool {
         let earlier = std::mem::take(&mut self.admitted);
         for node in nodes.iter().filter(|node| !node.is_leaving && !node.is_cordoned) {
-            // A node that is down stops being lost while half of all nodes are down. That is no return.
+            // A node that is down stops being lost when its replacement is suspended. That is no return.
             if node.is_up || earlier.contains(&node.id) {
                 self.admitted.insert(node.id);
             }
@@ -122,7 +123,7 @@ impl Controller {
             .nodes
             .iter()
             .any(|node| !node.is_leaving && (!node.is_up || self.sessions.is_shutting_down(node.id)));
-        let is_ordered = self.index.reassigning.iter().any(|tp| image.is_ordered(*tp));
+        let is_ordered = self.running_moves(image).any(|tp| image.is_ordered(tp));
         if is_ordered || !self.index.awaiting_restoration.is_empty() {
             if self.balancer.surveyed.is_none() {
                 // Restoration ranks nodes by their bytes too, which a new controller does not know.
@@ -153,11 +154,17 @@ impl Controller {
         }
     }
 
+    /// The reassignments that do not wait for a node that is down. Such a node may never return.
+    fn running_moves<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = TopicPartition> + 'a {
+        let with_leader = self.index.reassigning.iter().filter(|tp| !self.index.leaderless.contains_key(tp));
+        with_leader.copied().filter(|tp| reassignment::awaited(image, *tp).is_empty())
+    }
+
     /// Whether partitions have grown or shrunk enough for another look at their sizes.
     fn has_room_drifted(&self, now_ms: u64) -> bool {
         let Some((at_ms, before)) = &self.balancer.surveyed else { return false };
-        let limit =
-            usual_bytes(self.index.loads.values().copied(), self.conditions.nodes.len()) / DRIFT_SHARE;
+        let lasting = self.conditions.nodes.iter().filter(|node| !node.is_leaving).count();
+        let limit = usual_bytes(self.index.loads.values().copied(), lasting) / DRIFT_SHARE;
         now_ms >= at_ms + SURVEY_PAUSE_MS
             && self.room.iter().any(|(id, room)| before.get(id).is_none_or(|old| old.abs_diff(*room) > limit))
     }
@@ -185,8 +192,12 @@ impl Controller {
         self.balancer.moves = rebalance::plan_after(image, &fitness, scope, &self.index.moved_from).into();
         if self.balancer.moves.is_empty() {
             self.index.moved_from.clear();
-            // A plan leaves out partitions that have no leader or are moving.
-            if self.index.leaderless.is_empty() && image.new_replicas.is_empty() {
+            // A plan leaves out partitions that have no leader or are moving. Those that wait for a lost node change only
+            // with that node.
+            let mut left_out = self.index.leaderless.keys().chain(image.new_replicas.keys());
+            let waits =
+                |partition: &Arc<Partition>| partition.replicas.iter().any(|id| fitness.lost.contains(id));
+            if left_out.all(|tp| image.partition(*tp).is_none_or(waits)) {
                 self.balancer.balanced_nodes = Some(lasting_states(&self.conditions.nodes));
             }
         }
@@ -202,7 +213,7 @@ impl Controller {
         now_ms: u64,
         commands: &mut Vec<Command>,
     ) -> bool {
-        let under_way = self.index.reassigning.iter().filter(|tp| image.move_rule(**tp).is_some()).count();
+        let under_way = self.running_moves(image).filter(|tp| image.move_rule(*tp).is_some()).count();
         // The other half is for restoration, which is more urgent.
         let mut slots = self.config.max_moves.div_ceil(2).saturating_sub(copying.max(under_way));
         let mut ready = Vec::new();
@@ -218,7 +229,8 @@ impl Controller {
                 self.balancer.moves.push_front(change);
                 break;
             }
-            if copies && partition.isr.len() < partition.replicas.len() {
+            let mut staying = change.from.iter().filter(|id| change.to.contains(id));
+            if copies && !staying.all(|id| partition.isr.contains(id)) {
                 self.balancer.moves.push_back(change);
                 continue;
             }

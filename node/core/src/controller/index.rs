@@ -2,14 +2,15 @@
 //! partitions.
 
 use super::ranking::{Load, target_replicas};
+use super::stalls;
 use super::table::PartitionTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::version::INTENDED_REPLICAS_SINCE;
-use strandline_metadata::{Broker, Delta, Image, Partition};
+use strandline_metadata::{BrokerState, Delta, Image, Partition};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Index {
     known: PartitionTable<KnownPartition>,
     led_by: BTreeMap<BrokerId, BTreeSet<TopicPartition>>,
@@ -22,8 +23,12 @@ pub(super) struct Index {
     pub moved_from: BTreeMap<TopicPartition, Vec<BrokerId>>,
     /// Partitions with a reassignment in progress.
     pub reassigning: BTreeSet<TopicPartition>,
-    /// Partitions that may need other replicas: they have too few or too many, or one on a broker that is
-    /// draining or away.
+    /// Partitions with a replica that is out of sync although it could fetch.
+    pub lagging: BTreeSet<TopicPartition>,
+    /// The brokers that run, and whose replicas are replaced all the same.
+    failed_disks: BTreeSet<BrokerId>,
+    /// Partitions that may need other replicas: they have too few or too many, or one that is out of sync or on a broker
+    /// that is draining or has failed.
     misplaced_replicas: BTreeSet<TopicPartition>,
     /// Those of them for which restoration has not yet found that nothing can be done.
     pub awaiting_restoration: BTreeSet<TopicPartition>,
@@ -34,7 +39,7 @@ pub(super) struct Index {
 }
 
 /// A partition as it was last classified.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct KnownPartition {
     partition: Arc<Partition>,
     /// The size that a leader reported last; 0 if none has.
@@ -85,6 +90,20 @@ impl Index {
         self.led_by.get(&id).into_iter().flatten().copied()
     }
 
+    /// Whether a broker has a replica, or is about to get one.
+    pub fn has_replicas(&self, id: BrokerId, image: &Image) -> bool {
+        let mut moving = self.reassigning.iter().filter_map(|tp| image.partition(*tp));
+        self.loads.contains_key(&id) || moving.any(|partition| partition.replicas.contains(&id))
+    }
+
+    /// Sets the brokers whose disks have taken no records for so long that even their in-sync replicas are replaced.
+    pub fn set_failed_disks(&mut self, brokers: BTreeSet<BrokerId>, image: &Image, now_ms: u64) {
+        if brokers != self.failed_disks {
+            self.failed_disks = brokers;
+            self.rebuild(image, now_ms);
+        }
+    }
+
     /// Lets restoration look at all misplaced partitions again.
     pub fn retry_restorations(&mut self) {
         self.awaiting_restoration = self.misplaced_replicas.clone();
@@ -120,6 +139,7 @@ impl Index {
         // The loads have changed, which is a new cause for moves.
         self.moved_from.clear();
         self.reassigning.remove(&tp);
+        self.lagging.remove(&tp);
         self.misplaced_replicas.remove(&tp);
         self.awaiting_restoration.remove(&tp);
         self.leaderless.remove(&tp);
@@ -128,12 +148,26 @@ impl Index {
 
     fn classify(&mut self, image: &Image, tp: TopicPartition, partition: &Arc<Partition>, now_ms: u64) {
         self.remember(tp, partition);
-        let is_misplaced = may_need_others(image, tp, partition);
+        let is_misplaced = self.may_need_others(image, tp, partition);
+        set(&mut self.lagging, tp, stalls::lagging(image, partition).next().is_some());
         set(&mut self.reassigning, tp, partition.reassignment.is_some());
         set(&mut self.misplaced_replicas, tp, is_misplaced);
         set(&mut self.awaiting_restoration, tp, is_misplaced);
         set_since(&mut self.leaderless, tp, partition.leader.is_none(), now_ms);
         set_since(&mut self.misplaced_leaders, tp, better_leader(image, partition).is_some(), now_ms);
+    }
+
+    /// A reassignment towards a draining broker counts too: the broker may be dead, and the reassignment would wait
+    /// for it.
+    fn may_need_others(&self, image: &Image, tp: TopicPartition, partition: &Partition) -> bool {
+        let held = target_replicas(partition);
+        if held.iter().any(|id| image.broker(*id).is_some_and(|broker| broker.draining)) {
+            return true;
+        }
+        let may_have_failed =
+            held.iter().any(|id| !partition.isr.contains(id) || self.failed_disks.contains(id));
+        image.metadata_version >= INTENDED_REPLICAS_SINCE
+            && (may_have_failed || held.len() != image.intended_replicas(tp))
     }
 
     fn remember(&mut self, tp: TopicPartition, partition: &Arc<Partition>) {
@@ -192,30 +226,20 @@ fn remove_load(loads: &mut BTreeMap<BrokerId, Load>, known: &KnownPartition) {
     }
 }
 
-/// A reassignment towards a draining broker counts too: the broker may be dead, and the reassignment would wait
-/// for it.
-fn may_need_others(image: &Image, tp: TopicPartition, partition: &Partition) -> bool {
-    let held = target_replicas(partition);
-    let is = |state: fn(&Broker) -> bool| held.iter().any(|&id| image.broker(id).is_some_and(|b| state(b)));
-    let restores = image.metadata_version >= INTENDED_REPLICAS_SINCE;
-    is(|broker| broker.draining)
-        || restores
-            && (held.len() != image.intended_replicas(tp)
-                || image.new_replicas.contains_key(&tp)
-                || is(|broker| broker.fenced))
-}
-
 /// The broker that should replace the present leader, if any: the first replica in assignment order that is
 /// in the ISR, unfenced and may lead, provided that it is the preferred replica or the present leader is to give
-/// up its leadership. Replicas on brokers that are down or give up their leadership are never the preferred one.
+/// up its leadership. Replicas on brokers that are down, take no records or give up their leadership are never the
+/// preferred one.
 pub(super) fn better_leader(image: &Image, partition: &Partition) -> Option<BrokerId> {
     let leader = partition.leader?;
     if image.gives_up_leadership(leader) {
         return successors(image, partition, leader).next();
     }
-    let preferred = partition.replicas.iter().copied().find(|id| {
-        image.broker(*id).is_some_and(|broker| !broker.fenced) && !image.gives_up_leadership(*id)
-    })?;
+    let preferred = partition
+        .replicas
+        .iter()
+        .copied()
+        .find(|id| image.broker_state(*id) < BrokerState::Full && !image.gives_up_leadership(*id))?;
     // While replicas move, the preferred one may be about to leave.
     let is_ready = partition.isr.contains(&preferred) && partition.reassignment.is_none();
     (preferred != leader && is_ready).then_some(preferred)

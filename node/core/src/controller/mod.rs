@@ -4,8 +4,10 @@
 //!   heartbeats, closed streams, probe results ─▶ sessions ──▶ FenceBroker / UnfenceBroker, probes
 //!   heartbeats that announce a shutdown ───────▶ shutdown ──▶ ElectLeader::To, FenceBroker, "may shut down"
 //!   delays in heartbeats ──────────────────────▶ slowness ──▶ SetSlow
+//!   fencing, disks in heartbeats, tick ────────▶ broker_states ▶ SetBrokerState: up, full, away, lost or replaced
 //!   image, tick ─▶ index ─┬─▶ balance ───▶ ElectLeader (preferred, or away from a draining broker)
-//!                         ├─▶ restoration ▶ SetReassignment, to have the intended replicas on fit brokers
+//!                         ├─▶ stalls ────▶ the replicas that do not work although their brokers run
+//!                         ├─▶ restoration ▶ SetReassignment, to have the intended replicas, and only ones that work
 //!                         ├─▶ continuous ─▶ Rebalance, SetReplicas: towards the best placement of the `ranking`
 //!                         ├─▶ reassignment ▶ SetReplicas, ElectLeader::To
 //!                         └─▶ unclean ───▶ asks for log ends; ElectCompared after a crash, or RecoverPartition
@@ -22,18 +24,22 @@
 //! looks only at its own class, a bounded number at a time.
 
 mod balance;
+mod broker_states;
 mod comparison;
 mod continuous;
 mod index;
+pub mod orders;
 pub mod placement;
 mod ranking;
 pub mod reassignment;
 pub mod rebalance;
 pub mod restoration;
 mod sessions;
+pub mod shortfall;
 mod shutdown;
 mod slowness;
 pub mod space;
+mod stalls;
 mod succession;
 mod table;
 mod unclean;
@@ -45,15 +51,17 @@ pub use table::PartitionTable;
 pub use unclean::{LogEnd, LogEndReport, most_complete_replica, unclean_election_command};
 pub use voters::Membership;
 
+use broker_states::BrokerStates;
 use continuous::Balancer;
 use index::Index;
-use restoration::{Absences, Conditions, Shortage};
+use restoration::{Conditions, Shortage};
 use sessions::Sessions;
 use slowness::SlowWatch;
 use space::LogSizes;
+use stalls::Stalls;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_metadata::{Command, Delta, Image};
+use strandline_metadata::{BrokerState, Command, Delta, Image};
 use strandline_record::{BrokerId, TopicPartition};
 use unclean::LogEndReports;
 use voters::Voters;
@@ -83,7 +91,8 @@ pub struct ControllerConfig {
     pub hand_over_batch: usize,
     /// Most partitions that copy data for a reassignment at the same time.
     pub max_moves: usize,
-    /// `replica.replace.after.ms`: the replicas of a broker that has been down for this long are replaced.
+    /// `replica.replace.after.ms`: a replica that has not worked for this long is replaced, and so is the vote of a
+    /// broker that has been down for this long.
     pub replace_after_ms: u64,
     /// A new replica that has not been in sync yet is given up if its broker is down for this long.
     pub abandon_copy_after_ms: u64,
@@ -171,6 +180,7 @@ pub fn concerns_replicas(delta: &Delta) -> bool {
 }
 
 /// The controller's state. See the module's documentation.
+#[derive(Clone)]
 pub struct Controller {
     me: BrokerId,
     config: ControllerConfig,
@@ -182,7 +192,8 @@ pub struct Controller {
     /// Log ends reported for partitions without a leader.
     reports: LogEndReports,
     next_balance_ms: u64,
-    absences: Absences,
+    states: BrokerStates,
+    stalls: Stalls,
     /// See [`Controller::set_replace_after`].
     replace_after_ms: BTreeMap<BrokerId, u64>,
     /// Bytes that new replicas may take up on each broker, as far as it reports them.
@@ -213,7 +224,8 @@ impl Controller {
             proposals: Proposals::new(config.retry_ms),
             reports: LogEndReports::new(),
             next_balance_ms: now_ms + config.balance_interval_ms,
-            absences: Absences::default(),
+            states: BrokerStates::default(),
+            stalls: Stalls::default(),
             replace_after_ms: BTreeMap::new(),
             room: BTreeMap::new(),
             sizes: LogSizes::default(),
@@ -225,7 +237,7 @@ impl Controller {
             handed_over_ms: None,
             doubts_until_ms: 0,
         };
-        controller.absences.update(image, now_ms);
+        controller.states.update(image, now_ms);
         controller.index.rebuild(image, now_ms);
         controller
     }
@@ -332,7 +344,7 @@ impl Controller {
         // Most changes are commits of offsets, whose cost must not grow with the number of brokers.
         if delta.full || !delta.brokers.is_empty() {
             self.sessions.image(image, now_ms);
-            self.absences.update(image, now_ms);
+            self.states.update(image, now_ms);
             self.room.retain(|id, _| image.broker(*id).is_some());
         }
         self.index.update(image, delta, now_ms);
@@ -355,6 +367,7 @@ impl Controller {
         let mut effects = Vec::new();
         let is_deaf = self.hand_over_metadata(image, membership, now_ms, &mut effects);
         effects.extend(self.sessions.tick(image, is_deaf, &mut self.proposals, now_ms));
+        self.decide_states(image, membership, now_ms, &mut effects);
         let plans = now_ms >= self.next_plan_ms;
         if plans {
             self.planned_ms = now_ms;
@@ -370,7 +383,7 @@ impl Controller {
             self.next_balance_ms = now_ms + self.config.balance_interval_ms;
             self.balance(image, now_ms, &mut effects);
         }
-        let lost = self.lost_brokers(image, now_ms);
+        let lost = self.states.matching(BrokerState::is_given_up);
         self.voters.tick(image, membership, &self.sessions, &lost, now_ms, &mut effects);
         self.proposals.forget_old(now_ms);
         effects
@@ -404,6 +417,7 @@ enum Subject {
     Fence(BrokerId),
     Unfence(BrokerId),
     Slow(BrokerId),
+    State(BrokerId),
     /// Leadership of a partition.
     Leader(TopicPartition),
     /// The election of a partition without a leader, under one partition epoch.
@@ -418,7 +432,7 @@ enum Subject {
 }
 
 /// The time of the last proposal for each subject.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Proposals {
     retry_ms: u64,
     at: BTreeMap<Subject, u64>,

@@ -1,8 +1,8 @@
 //! Placement of the replicas of new partitions.
 //!
-//! Replicas are placed one at a time, each on the best node of the `ranking` that is neither draining nor cordoned. Nodes
-//! that are down come last, and never first in a list: they join the ISR when they return. So a topic that is created
-//! while a node restarts has as many replicas as any other.
+//! Replicas are placed one at a time, each on the best node of the `ranking` that is neither draining nor cordoned, and
+//! has not been replaced. Full disks come late. Nodes that are down come last, and never first in a list: they join the ISR
+//! when they return. So a topic that is created while a node restarts has as many replicas as any other.
 
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, mix};
 use super::restoration::Fitness;
@@ -48,13 +48,14 @@ pub fn place_after(
     if !image.brokers.keys().any(|id| image.takes_replicas(*id)) {
         return Err(PlacementError::NoLiveBroker);
     }
-    let fitness = Fitness::default();
+    let fitness = Fitness::of(image);
     let mut states = NodeState::of_all(image, &fitness);
     // A node on standby gets its share of preferred leaders, for the time after it.
     states.iter_mut().for_each(|state| state.may_lead = true);
-    let candidates: Vec<NodeIndex> =
-        (0..states.len()).filter(|index| !states[*index].is_leaving && !states[*index].is_cordoned).collect();
     let mut ranking = Ranking::new(image, states, &fitness.space);
+    let allowed =
+        image.counted_brokers().filter(|broker| !broker.draining && !image.cordoned.contains(&broker.id));
+    let candidates: Vec<NodeIndex> = allowed.filter_map(|broker| ranking.index(broker.id)).collect();
     for replicas in pending {
         let replicas = ranking.indexes(replicas);
         ranking.add_to_nodes(0, &replicas);
@@ -66,7 +67,9 @@ pub fn place_after(
         let seed = seed ^ mix(number);
         let mut replicas = Vec::with_capacity(replication);
         while replicas.len() < replication {
-            let replica = NewReplica { topic, bytes: 0, others: &replicas, leads: replicas.is_empty(), seed };
+            let leads = replicas.is_empty();
+            let replica =
+                NewReplica { topic, bytes: 0, others: &replicas, replicas: replication, leads, seed };
             let Some(next) = ranking.best(replica, candidates.iter().copied()) else { break };
             replicas.push(next);
         }

@@ -2,10 +2,10 @@
 //! it which node should get a replica.
 //!
 //! ```text
-//!   1. nodes     a partition has its replicas, on nodes that are fit
+//!   1. nodes     a partition has its replicas, on nodes that are up and have room
 //!   2. racks     its replicas share racks as little as possible
 //!   3. disks     no disk is close to full
-//!   4. leaders   the preferred leaders of each topic are even
+//!   4. leaders   one of its nodes may lead, and the preferred leaders of each topic are even
 //!   5. load      bytes and replicas are even
 //! ```
 //!
@@ -70,12 +70,16 @@ pub(super) struct NodeState {
     pub is_cordoned: bool,
     /// Some clients cannot reach it ([`Image::lacking_listener`]).
     pub lacks_listener: bool,
+    /// It is drained of its leaders.
+    pub is_on_standby: bool,
     /// It is neither leaving nor on standby, and lacks no listener. A passing trouble does not change this.
     pub may_lead: bool,
     /// It is up, is not marked as slow, and has a good disk.
     pub is_well: bool,
     /// Its disk has no room for new replicas.
     pub is_full: bool,
+    /// Its disk takes no records either.
+    pub refuses_records: bool,
 }
 
 impl NodeState {
@@ -85,6 +89,7 @@ impl NodeState {
             let id = broker.id;
             let is_leaving = broker.draining || fitness.lost.contains(&id);
             let lacks_listener = image.lacking_listener.contains(&id);
+            let is_on_standby = image.standby.contains(&id);
             NodeState {
                 id,
                 epoch: broker.epoch,
@@ -93,9 +98,11 @@ impl NodeState {
                 is_leaving,
                 is_cordoned: image.cordoned.contains(&id),
                 lacks_listener,
-                may_lead: !is_leaving && !image.standby.contains(&id) && !lacks_listener,
+                is_on_standby,
+                may_lead: !is_leaving && !is_on_standby && !lacks_listener,
                 is_well: !broker.fenced && !fitness.unfit.contains(&id) && !image.is_relieved(id),
                 is_full: fitness.space.room(id) == Some(0),
+                refuses_records: fitness.refusing.contains(&id),
             }
         });
         states.collect()
@@ -111,7 +118,7 @@ impl NodeState {
 #[derive(Clone, Debug)]
 pub(super) struct Node {
     pub state: NodeState,
-    /// Nodes of one rack have the same number. A node without a rack shares none.
+    /// Nodes of one rack have the same number.
     pub rack: Option<usize>,
     pub load: Load,
     /// Bytes that it holds or has room for; `u64::MAX` if unknown. Other files on the disk make it smaller.
@@ -128,6 +135,8 @@ pub(super) struct NewReplica<'a> {
     pub bytes: u64,
     /// The nodes of the partition's other replicas.
     pub others: &'a [NodeIndex],
+    /// Number of replicas that the partition will have.
+    pub replicas: usize,
     /// It will be the preferred leader.
     pub leads: bool,
     /// Breaks ties.
@@ -154,6 +163,9 @@ pub(super) struct Ranking<'a> {
     topics: BTreeMap<TopicId, Vec<TopicLoad>>,
     usual_replicas: f64,
     usual_bytes: f64,
+    /// Whether nodes without a rack are avoided. They are if at least half of the nodes have one, and these are in several
+    /// racks. Otherwise the first nodes that get a rack would have to hold everything.
+    avoids_unknown_racks: bool,
 }
 
 impl<'a> Ranking<'a> {
@@ -200,7 +212,8 @@ impl<'a> Ranking<'a> {
         ranking
     }
 
-    fn without_loads(image: &'a Image, states: Vec<NodeState>) -> Self {
+    /// Counts no replicas. This suffices for questions about racks.
+    pub fn without_loads(image: &'a Image, states: Vec<NodeState>) -> Self {
         let mut racks = BTreeMap::new();
         let mut nodes = Vec::with_capacity(states.len());
         for state in states {
@@ -209,7 +222,12 @@ impl<'a> Ranking<'a> {
             nodes.push(Node { state, rack, load: Load::default(), capacity: u64::MAX, weight: 1.0 });
         }
         let ids = nodes.iter().map(|node| node.state.id).collect();
-        Ranking { image, nodes, ids, topics: BTreeMap::new(), usual_replicas: 1.0, usual_bytes: 1.0 }
+        let counted = nodes.iter().filter(|node| node.state.is_up || !node.state.is_leaving);
+        let known: Vec<usize> = counted.clone().filter_map(|node| node.rack).collect();
+        let avoids_unknown_racks =
+            known.len() * 2 >= counted.count() && known.iter().any(|rack| *rack != known[0]);
+        let topics = BTreeMap::new();
+        Ranking { image, nodes, ids, topics, usual_replicas: 1.0, usual_bytes: 1.0, avoids_unknown_racks }
     }
 
     /// Computes the averages and the sizes of the disks. Moves change neither.
@@ -233,8 +251,8 @@ impl<'a> Ranking<'a> {
         }
     }
 
-    /// Returns the best of `candidates` for a replica: one that is up, in the rack that the partition uses least, with
-    /// ample room, with the fewest leaders of the topic if the replica will lead, with a clearly lower level, with the smallest
+    /// Returns the best of `candidates` for a replica: one that is up and has room, in the rack that is safest for the
+    /// partition, with ample room, with the fewest leaders of the topic if the replica will lead, with a clearly lower level, with the smallest
     /// share of the topic, and with the lowest level.
     ///
     /// An empty replica skips the clearly lower level. It will grow with its topic, so a topic that is spread evenly
@@ -247,6 +265,8 @@ impl<'a> Ranking<'a> {
         self.topic(replica.topic);
         let shares = &self.topics[&replica.topic];
         let needs_listener = replica.others.iter().all(|index| self.nodes[*index].state.lacks_listener);
+        let is_last = replica.others.len() + 1 >= replica.replicas;
+        let must_lead = is_last && replica.others.iter().all(|index| self.nodes[*index].state.is_on_standby);
         candidates.filter(|index| !replica.others.contains(index)).min_by_key(|&index| {
             let node = &self.nodes[index];
             let level = self.level(index, replica.bytes, Direction::Arrives);
@@ -254,9 +274,10 @@ impl<'a> Ranking<'a> {
             let topic_leads = if replica.leads { shares[index].leads } else { 0 };
             let all_leads = if replica.leads { node.load.leads } else { 0 };
             (
-                !node.state.is_up,
+                (!node.state.is_up, node.state.is_leaving, node.state.refuses_records, node.state.is_full),
                 needs_listener && node.state.lacks_listener,
-                self.in_rack(node.rack, replica.others),
+                self.rack_risk(node.rack, replica.others, replica.replicas),
+                must_lead && node.state.is_on_standby,
                 !self.keeps_reserve(index, replica.bytes, REPAIR_RESERVE),
                 !self.keeps_reserve(index, replica.bytes, SPREAD_RESERVE),
                 topic_leads,
@@ -269,8 +290,8 @@ impl<'a> Ranking<'a> {
         })
     }
 
-    /// Returns the one of `candidates` that a partition with these replicas misses least: in the rack that it uses most,
-    /// and with the highest level.
+    /// Returns the one of `candidates` that a partition with these replicas misses least: in the rack that is least safe
+    /// for it, and with the highest level.
     pub fn worst(
         &self,
         replicas: &[NodeIndex],
@@ -278,7 +299,7 @@ impl<'a> Ranking<'a> {
         candidates: impl Iterator<Item = NodeIndex>,
     ) -> Option<NodeIndex> {
         candidates.max_by_key(|&index| {
-            (self.rack_mates(index, replicas), self.level(index, bytes, Direction::Leaves).to_bits())
+            (self.risk_of(index, replicas), self.level(index, bytes, Direction::Leaves).to_bits())
         })
     }
 
@@ -327,19 +348,40 @@ impl<'a> Ranking<'a> {
         node.load.bytes.saturating_add(bytes) <= node.capacity - node.capacity / 100 * percent
     }
 
-    /// Number of `replicas` in this rack.
-    pub fn in_rack(&self, rack: Option<usize>, replicas: &[NodeIndex]) -> usize {
-        replicas.iter().filter(|other| rack.is_some() && self.nodes[**other].rack == rack).count()
+    /// The [`rack_risk`] of a further replica in `rack`, beside the `others` of a partition that will have `replicas`.
+    pub fn rack_risk(&self, rack: Option<usize>, others: &[NodeIndex], replicas: usize) -> usize {
+        self.risk_beside(rack, others.iter(), replicas)
     }
 
-    /// Number of the other `replicas` in the rack of one of them.
-    pub fn rack_mates(&self, index: NodeIndex, replicas: &[NodeIndex]) -> usize {
-        self.in_rack(self.nodes[index].rack, replicas).saturating_sub(1)
+    fn risk_beside<'b>(
+        &self,
+        rack: Option<usize>,
+        others: impl Iterator<Item = &'b NodeIndex>,
+        replicas: usize,
+    ) -> usize {
+        if rack.is_none() && !self.avoids_unknown_racks {
+            return 0;
+        }
+        let mates = others.filter(|other| self.nodes[**other].rack == rack).count();
+        rack_risk(rack.map(|_| mates), replicas)
     }
 
-    /// Whether `replicas` share racks no more than before when the one on `from` goes to `rack`.
+    /// The [`rack_risk`] of one of a partition's `replicas`.
+    pub fn risk_of(&self, index: NodeIndex, replicas: &[NodeIndex]) -> usize {
+        let rack = self.nodes[index].rack;
+        let others = replicas.iter().filter(|other| **other != index);
+        self.risk_beside(rack, others, replicas.len())
+    }
+
+    /// Whether `replicas` are spread over the racks better than before when the one on `from` goes to `rack`.
+    pub fn is_safer(&self, replicas: &[NodeIndex], from: NodeIndex, rack: Option<usize>) -> bool {
+        self.rack_risk(rack, replicas, replicas.len()) < self.risk_of(from, replicas)
+    }
+
+    /// Whether `replicas` are spread over the racks no worse than before when the one on `from` goes to `rack`.
     pub fn keeps_racks(&self, replicas: &[NodeIndex], from: NodeIndex, rack: Option<usize>) -> bool {
-        rack == self.nodes[from].rack || self.in_rack(rack, replicas) <= self.rack_mates(from, replicas)
+        rack == self.nodes[from].rack
+            || self.rack_risk(rack, replicas, replicas.len()) <= self.risk_of(from, replicas)
     }
 
     /// The replica that leads while all nodes are well: the first whose node may lead.
@@ -457,6 +499,18 @@ impl Slope {
 pub(super) enum Direction {
     Arrives,
     Leaves,
+}
+
+/// Returns how much one of `members` replicas or voters adds to the danger that one rack takes several of them. `mates` are
+/// the others in its rack; `None` if its rack is unknown.
+///
+/// A pair in one rack counts 2. A member without a rack may share that of any other, which counts 1 for each. So of three
+/// replicas, one without a rack is as bad as two in one rack, which is its worst case.
+pub(super) fn rack_risk(mates: Option<usize>, members: usize) -> usize {
+    match mates {
+        Some(mates) => 2 * mates,
+        None => members.saturating_sub(1),
+    }
 }
 
 /// The bytes to which the loads of `nodes` nodes are relative.

@@ -10,7 +10,7 @@
 //!     SetReplicas [2 3 4]          `apply` ends the reassignment
 //! ```
 //!
-//! No replica is removed before its replacement is in sync; a staying replica whose broker is down is not
+//! No replica is removed before its replacement is in sync; a staying replica that is out of sync is not
 //! waited for, and another order of the same replicas waits for nothing. Only partitions that copy take one of the
 //! [`ControllerConfig::max_moves`](super::ControllerConfig::max_moves) places, so moves that cannot continue
 //! do not delay others. Each step names the partition epoch on which it was decided, so a step decided on an
@@ -52,7 +52,7 @@ pub struct DrainProgress {
 
 /// Progress of draining broker `id`. When nothing is left, the broker may be fenced and unregistered.
 pub fn drain_progress(image: &Image, id: BrokerId) -> DrainProgress {
-    drain_progress_on(image, &Fitness::default(), id)
+    drain_progress_on(image, &Fitness::of(image), id)
 }
 
 /// Like [`drain_progress`], with what is known of the brokers' disks.
@@ -69,7 +69,8 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
             let mut others = partition.isr.iter().chain(&partition.elr).filter(|other| **other != id);
             let is_awaited = others.all(|other| is_down && image.needs_comparison(tp, *other));
             progress.orphaned += usize::from(partition.leader.is_none() && is_awaited);
-            let stays = target_replicas(partition).contains(&id) && placer.target(tp, partition).is_none();
+            let planned = placer.target(tp, partition);
+            let stays = planned.as_deref().unwrap_or(target_replicas(partition)).contains(&id);
             progress.stuck += usize::from(drains && stays);
             let others: Vec<BrokerId> =
                 target_replicas(partition).iter().copied().filter(|other| *other != id).collect();
@@ -176,9 +177,12 @@ impl Controller {
         }
         let ready = is_in_sync(image, tp, partition, target);
         let (true, Some(leader)) = (ready, partition.leader) else { return Step::Wait };
-        if !target.contains(&leader) {
+        // Brokers on standby take no leadership from a replica that stays, but are elected when it is removed.
+        let is_on_standby = |id: &BrokerId| image.standby.contains(id) || !partition.isr.contains(id);
+        if !target.contains(&leader) && !target.iter().all(is_on_standby) {
             let able = target
                 .iter()
+                .filter(|id| partition.isr.contains(id))
                 .filter(|&&id| self.is_able_to_lead(id, image) && !self.is_unready(id, tp, image));
             return match able.min_by_key(|&&id| !self.may_lead(id, image)) {
                 Some(&to) => Step::Propose(Command::ElectLeader { tp, kind: Election::To(to) }),
@@ -199,8 +203,8 @@ fn abandoned_copies(image: &Image, tp: TopicPartition, partition: &Partition) ->
 }
 
 /// Whether the replica list, which contains all of `target`, may shrink to it: every target replica is in
-/// sync. If replicas are being replaced, only the new ones must be (KIP-455), provided that enough replicas
-/// are in sync: a replica that was there before and whose broker is fenced is not waited for.
+/// sync. Only the new ones must be (KIP-455) if enough replicas are in sync, and if each in-sync replica that goes has
+/// been replaced.
 fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: &[BrokerId]) -> bool {
     let in_sync = target.iter().filter(|id| partition.isr.contains(id)).count();
     if in_sync == target.len() {
@@ -209,10 +213,12 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     // New replicas are at the end. A list that only shrinks has none.
     let new = partition.replicas.get(target.len()..).unwrap_or_default();
     let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id));
-    let waits = |id: &BrokerId| !partition.isr.contains(id) && (new.contains(id) || is_alive(image, *id));
+    let drops_one_in_sync = partition.isr.iter().any(|id| !target.contains(id));
+    let mut copies = image.new_replicas(tp).chain(new.iter().copied().filter(|_| replaces));
+    let is_copying = copies.any(|id| target.contains(&id) && !partition.isr.contains(&id));
     let Some(topic) = image.topics.get(&tp.topic) else { return false };
     let needed = TopicSettings::from_configs(&image.agreed_configs(topic), target.len()).min_insync_replicas;
-    replaces && !target.iter().any(waits) && in_sync >= needed.min(target.len())
+    (replaces || !drops_one_in_sync) && !is_copying && in_sync >= needed.min(target.len())
 }
 
 /// Returns the brokers that are down and for which a reassignment that has begun waits.

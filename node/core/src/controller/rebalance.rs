@@ -2,8 +2,9 @@
 //! `cluster rebalance`.
 //!
 //! ```text
-//!   racks     a replica that shares its rack goes to a rack that the partition uses less
-//!   disk      a disk that is more than nine tenths full gives away a tenth of its bytes
+//!   racks     a replica that shares its rack, or may share it, goes to a rack that the partition uses less
+//!   disk      a disk that is more than nine tenths full gives away a tenth of its bytes, and one that takes no
+//!             records gives away all replicas
 //!   leaders   the order of replicas changes until the leaders of each topic differ by at most one; a replica is
 //!             copied only if no order achieves that
 //!   load      replicas go from the fullest node to one whose level is lower by the margin
@@ -241,11 +242,10 @@ impl<'a> Plan<'a> {
         let Entry { replicas, bytes, .. } = &self.entries[entry];
         let ranking = &self.ranking;
         let sharing = replicas.iter().copied().filter(|index| {
-            ranking.rack_mates(*index, replicas) > 0 && !ranking.nodes()[*index].state.is_cordoned
+            ranking.risk_of(*index, replicas) > 0 && !ranking.nodes()[*index].state.is_cordoned
         });
         let Some(from) = ranking.worst(replicas, *bytes, sharing) else { return false };
-        let mates = ranking.rack_mates(from, replicas);
-        let rarer = self.takers.iter().filter(|(rack, _)| ranking.in_rack(**rack, replicas) < mates);
+        let rarer = self.takers.iter().filter(|(rack, _)| ranking.is_safer(replicas, from, **rack));
         let candidates = rarer.flat_map(|(_, nodes)| nodes).copied().collect();
         self.repair(entry, from, candidates, PlacementRule::Racks)
     }
@@ -256,11 +256,17 @@ impl<'a> Plan<'a> {
             if !node.state.is_full && self.ranking.keeps_reserve(from, 0, REPAIR_RESERVE) {
                 continue;
             }
-            let goal = (node.load.bytes / 100 * RELIEF).max(1);
             let mut held = self.held[from].clone();
-            held.retain(|entry| {
-                self.entries[*entry].bytes > 0 && self.entries[*entry].replicas.contains(&from)
-            });
+            held.retain(|entry| self.entries[*entry].replicas.contains(&from));
+            // None of its replicas works. The controller drops the rest of this plan once the disk takes records again.
+            if node.state.refuses_records {
+                for entry in held {
+                    self.move_off_disk(entry, from);
+                }
+                continue;
+            }
+            let goal = (node.load.bytes / 100 * RELIEF).max(1);
+            held.retain(|entry| self.entries[*entry].bytes > 0);
             held.sort_by_key(|entry| Reverse(self.entries[*entry].bytes));
             let mut moved = 0;
             let mut too_large = Vec::new();
@@ -311,8 +317,15 @@ impl<'a> Plan<'a> {
         let Entry { tp, bytes, replicas, .. } = &self.entries[entry];
         let others: Vec<NodeIndex> = replicas.iter().copied().filter(|index| *index != from).collect();
         let leads = self.leader(entry) == Some(from);
-        let replica =
-            NewReplica { topic: tp.topic, bytes: *bytes, others: &others, leads, seed: entry as u64 };
+        let seed = entry as u64;
+        let replica = NewReplica {
+            topic: tp.topic,
+            bytes: *bytes,
+            others: &others,
+            replicas: replicas.len(),
+            leads,
+            seed,
+        };
         let Some(to) = self.ranking.best(replica, candidates.into_iter()) else { return false };
         self.replace(entry, from, to, rule);
         true
@@ -449,10 +462,11 @@ impl<'a> Plan<'a> {
 
     fn offer(&self, entry: &Entry) -> Offer {
         let replicas = &entry.replicas;
-        let most_mates =
-            replicas.iter().map(|index| self.ranking.rack_mates(*index, replicas)).max().unwrap_or(0);
+        let most_risk =
+            replicas.iter().map(|index| self.ranking.risk_of(*index, replicas)).max().unwrap_or(0);
+        let mut racks = self.takers.keys();
         let may_change_racks =
-            self.takers.keys().any(|rack| self.ranking.in_rack(*rack, replicas) <= most_mates);
+            racks.any(|rack| self.ranking.rack_risk(*rack, replicas, replicas.len()) <= most_risk);
         Offer { bytes: entry.bytes, may_change_racks }
     }
 

@@ -1,12 +1,11 @@
-//! The replicas that each partition should have: as many as intended, on brokers that can hold them.
+//! The replicas that each partition should have: as many as intended, and only ones that work.
+//!
+//! A replica *must go* if its broker is draining, or if it has not worked for too long, whatever the cause. Then:
 //!
 //! ```text
-//!   a replica is on a draining broker ───────────▶ another broker takes it over; if there is none, the list
-//!                                                  becomes shorter, unless min.insync.replicas forbids it
-//!   … on a broker that has been down too long ───▶ another broker takes it over; if there is none, it stays
-//!   there are fewer replicas than intended ──────▶ one is added where a broker can take it
-//!   there are more than intended ────────────────▶ the least useful one is removed
-//!   a new replica copies to a disk without room ─▶ the copy is given up, even if no other broker can take it
+//!   1. the others stay ───────────────────▶ if they are too many, the least useful ones are removed
+//!   2. the `ranking` adds replicas ───────▶ until there are as many as intended, or no broker can take one
+//!   3. replicas that must go fill the rest ▶ except on a draining broker, where the list may become shorter
 //! ```
 //!
 //! A replica is placed only where it fits ([`Space`]). An order of a person is carried out as it stands: if the disk of
@@ -24,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
 use strandline_metadata::version::INTENDED_REPLICAS_SINCE;
-use strandline_metadata::{Command, Image, MetadataVersion, Partition, TopicSettings};
+use strandline_metadata::{BrokerState, Command, Image, MetadataVersion, Partition, TopicSettings};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// Partitions for which no disk had room are tried again when the room on one has grown by this fraction.
@@ -37,8 +36,10 @@ const SIZES_AHEAD: usize = 64;
 /// The state of brokers, as far as it decides about their replicas.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Fitness {
-    /// Brokers that have been down for so long that their replicas are replaced.
+    /// Brokers that have been down, or whose disks have taken no records, for so long that their replicas are replaced.
     pub lost: BTreeSet<BrokerId>,
+    /// Replicas on other brokers that have not worked for as long.
+    pub stalled: BTreeSet<(TopicPartition, BrokerId)>,
     /// Brokers that are no place for a new replica at the moment.
     pub unfit: BTreeSet<BrokerId>,
     /// Brokers that have been down for so long that copies to them are begun again elsewhere.
@@ -46,11 +47,34 @@ pub struct Fitness {
     /// Brokers whose disks have no room for copies that have begun. A slow disk does not belong here: often the copying
     /// itself makes it slow.
     pub full: BTreeSet<BrokerId>,
+    /// Those of them whose disks take no records at all.
+    pub refusing: BTreeSet<BrokerId>,
     pub space: Space,
 }
 
+impl Fitness {
+    /// Returns the facts that the metadata has on every node: the recorded states of the brokers.
+    pub fn of(image: &Image) -> Self {
+        let mut fitness = Fitness::default();
+        for (&id, recorded) in &image.broker_states {
+            if recorded.state.is_given_up() {
+                fitness.lost.insert(id);
+            }
+            if matches!(recorded.state, BrokerState::NearlyFull | BrokerState::Full) {
+                fitness.unfit.insert(id);
+                fitness.full.insert(id);
+            }
+            if recorded.state == BrokerState::Full {
+                fitness.refusing.insert(id);
+            }
+        }
+        fitness.space = Space::with_sizes(fitness.full.iter().map(|id| (*id, 0)).collect(), BTreeMap::new());
+        fitness
+    }
+}
+
 /// The facts, other than partitions and sizes, on which plans depend. When they change, plans are made again.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Conditions {
     pub nodes: Vec<NodeState>,
     pub balancing: Balancing,
@@ -60,7 +84,7 @@ pub(super) struct Conditions {
 }
 
 /// Some replica is missing because no disk had room for it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Shortage {
     since_ms: u64,
     /// The least room that each disk has had since.
@@ -78,44 +102,16 @@ impl Shortage {
     }
 }
 
-/// When each fenced broker was first seen fenced. A new controller counts from its own beginning.
-#[derive(Debug, Default)]
-pub(super) struct Absences(BTreeMap<BrokerId, u64>);
-
-impl Absences {
-    pub fn update(&mut self, image: &Image, now_ms: u64) {
-        self.0.retain(|id, _| image.broker(*id).is_some_and(|broker| broker.fenced));
-        for broker in image.brokers.values().filter(|broker| broker.fenced) {
-            self.0.entry(broker.id).or_insert(now_ms);
-        }
-    }
-
-    fn longer_than(&self, ms: impl Fn(BrokerId) -> u64, now_ms: u64) -> BTreeSet<BrokerId> {
-        let is_long = |id: BrokerId, since: u64| now_ms.saturating_sub(since) >= ms(id);
-        self.0.iter().filter(|(id, since)| is_long(**id, **since)).map(|(id, _)| *id).collect()
-    }
-
-    /// Brokers whose replicas should be replaced. If half of all brokers or more are down, the cause is probably a
-    /// network or a power supply, and copying everything to the others would make it worse.
-    fn lost(&self, after_ms: impl Fn(BrokerId) -> u64, brokers: usize, now_ms: u64) -> BTreeSet<BrokerId> {
-        match self.0.len() * 2 < brokers {
-            true => self.longer_than(after_ms, now_ms),
-            false => BTreeSet::new(),
-        }
-    }
-}
-
 impl Controller {
-    /// Brokers that have been down for so long that others take their replicas and their votes.
-    pub(super) fn lost_brokers(&self, image: &Image, now_ms: u64) -> BTreeSet<BrokerId> {
-        let after_ms =
-            |id: BrokerId| self.replace_after_ms.get(&id).copied().unwrap_or(self.config.replace_after_ms);
-        self.absences.lost(after_ms, image.brokers.size(), now_ms)
-    }
-
-    fn fitness(&self, image: &Image, now_ms: u64) -> Fitness {
-        let lost = self.lost_brokers(image, now_ms);
-        let silent = self.absences.longer_than(|_| self.config.abandon_copy_after_ms, now_ms);
+    fn fitness(&mut self, image: &Image, now_ms: u64) -> Fitness {
+        let refusing = self.states.matching(|state| state == BrokerState::Full);
+        let mut failed_disks = refusing.clone();
+        failed_disks.retain(|id| self.is_overdue(*id, now_ms));
+        let lost = &self.states.matching(BrokerState::is_given_up) | &failed_disks;
+        self.index.set_failed_disks(failed_disks, image, now_ms);
+        let stalled = self.find_stalls(image, now_ms);
+        let mut silent = self.states.matching(BrokerState::is_fenced);
+        silent.retain(|id| self.states.outage_ms(*id, now_ms) >= self.config.abandon_copy_after_ms);
         let poor = self.sessions.with_poor_disk();
         // Of two troubles, a disk reports the worse one.
         let has_no_room =
@@ -126,7 +122,7 @@ impl Controller {
         let moving = self.index.reassigning.iter().chain(image.new_replicas.keys()).copied();
         let moving: BTreeSet<TopicPartition> = moving.collect();
         let space = Space::new(image, self.room.clone(), self.sizes.logs(), moving);
-        Fitness { lost, unfit, silent, full, space }
+        Fitness { lost, stalled, unfit, silent, full, refusing, space }
     }
 
     /// Begins reassignments: those that restore replicas, and then those of balancing. `copying` partitions copy data
@@ -164,12 +160,14 @@ impl Controller {
         self.follow_ranking(image, &fitness, copying, now_ms, commands, effects);
     }
 
-    /// Asks for the sizes of partitions that will be copied.
+    /// Asks for the sizes of partitions that will be copied, or have a replica out of sync.
     fn ask_sizes(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let awaiting = &self.index.awaiting_restoration;
         let reassigning = &self.index.reassigning;
+        let lagging = &self.index.lagging;
         self.sizes.keep(|tp| {
-            awaiting.contains(tp) || reassigning.contains(tp) || image.new_replicas.contains_key(tp)
+            let is_moving = reassigning.contains(tp) || image.new_replicas.contains_key(tp);
+            is_moving || awaiting.contains(tp) || lagging.contains(tp)
         });
         for (id, partitions) in self.sizes.questions(image, now_ms) {
             let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { continue };
@@ -280,30 +278,39 @@ impl<'a> Placer<'a> {
         Placer { image, fitness, ranking, candidates, space: fitness.space.clone(), has_lacked_room: false }
     }
 
-    /// The broker that should get a replica of a partition whose other replicas are `staying`; `None` if no broker can
-    /// take one. The replica `leads` if it will be the first in the list.
-    fn next(&mut self, tp: TopicPartition, staying: &[BrokerId], leads: bool) -> Option<BrokerId> {
+    /// The broker that should get a replica of a partition that has `staying` and should have `wanted`; `None` if no broker
+    /// can take one. The replica `leads` if it will be the first in the list.
+    fn next(
+        &mut self,
+        tp: TopicPartition,
+        staying: &[BrokerId],
+        wanted: usize,
+        leads: bool,
+    ) -> Option<BrokerId> {
         let others = self.ranking.indexes(staying);
         let nodes = self.ranking.nodes();
-        let mut free: Vec<NodeIndex> =
-            self.candidates.iter().copied().filter(|it| !others.contains(it)).collect();
+        let mut free = self.candidates.clone();
+        free.retain(|index| {
+            !others.contains(index) && !self.fitness.stalled.contains(&(tp, nodes[*index].state.id))
+        });
         let able = free.len();
         free.retain(|index| self.space.fits(tp, nodes[*index].state.id));
-        let Some(rarest) = free.iter().map(|index| self.ranking.in_rack(nodes[*index].rack, &others)).min()
-        else {
+        let risk = |index: &NodeIndex| self.ranking.rack_risk(nodes[*index].rack, &others, wanted);
+        let Some(least_risk) = free.iter().map(risk).min() else {
             self.has_lacked_room |= able > 0;
             return None;
         };
         // When a move is given up, the replica that was to leave needs no copy.
         let partition = self.image.partition(tp)?;
-        let present = free.iter().map(|index| &nodes[*index]).find(|node| {
-            partition.isr.contains(&node.state.id) && self.ranking.in_rack(node.rack, &others) == rarest
-        });
-        if let Some(node) = present {
-            return Some(node.state.id);
+        let safest = free.iter().filter(|index| risk(index) == least_risk);
+        if let Some(present) =
+            safest.map(|index| nodes[*index].state.id).find(|id| partition.isr.contains(id))
+        {
+            return Some(present);
         }
+        let bytes = self.space.size(tp);
         let replica =
-            NewReplica { topic: tp.topic, bytes: self.space.size(tp), others: &others, leads, seed: 0 };
+            NewReplica { topic: tp.topic, bytes, others: &others, replicas: wanted, leads, seed: 0 };
         let best = self.ranking.best(replica, free.into_iter())?;
         Some(self.ranking.nodes()[best].state.id)
     }
@@ -313,7 +320,7 @@ impl<'a> Placer<'a> {
         let mut takers =
             self.image.brokers.keys().filter(|id| self.image.takes_replicas(**id) && !holders.contains(id));
         let is_any_full = takers.any(|id| self.fitness.full.contains(id) || !self.space.fits(tp, *id));
-        is_any_full && self.next(tp, holders, false).is_none()
+        is_any_full && self.next(tp, holders, holders.len() + 1, false).is_none()
     }
 
     /// Counts a planned change from `held` to `target`.
@@ -327,80 +334,91 @@ impl<'a> Placer<'a> {
     /// Returns the replicas that this partition should have; `None` if it should keep what it has or is getting,
     /// or if nothing can be done now.
     pub fn target(&mut self, tp: TopicPartition, partition: &Partition) -> Option<Vec<BrokerId>> {
-        let image = self.image;
-        let fitness = self.fitness;
         let held = target_replicas(partition);
-        let restores = image.metadata_version >= INTENDED_REPLICAS_SINCE && partition.leader.is_some();
-        let wanted = if restores { image.intended_replicas(tp) } else { held.len() };
-
-        let leaves = |id: &BrokerId| image.broker(*id).is_none_or(|broker| broker.draining);
-        let is_new =
-            |id: &BrokerId| !partition.replicas.contains(id) || image.new_replicas(tp).any(|new| new == *id);
-        // A replica that has copied nothing worth keeping is given up earlier than others.
-        let has_no_room = |id: &BrokerId| restores && is_new(id) && fitness.full.contains(id);
-        let is_given_up = |id: &BrokerId| is_new(id) && fitness.silent.contains(id) && !image.is_ordered(tp);
-        let is_lost =
-            |id: &BrokerId| restores && (fitness.lost.contains(id) || is_given_up(id)) || has_no_room(id);
-        let mut staying: Vec<BrokerId> =
-            held.iter().copied().filter(|id| !leaves(id) && !is_lost(id)).collect();
-        if staying.len() == held.len() && held.len() == wanted {
+        let wanted = if self.restores(partition) { self.image.intended_replicas(tp) } else { held.len() };
+        let mut members = held.to_vec();
+        members.retain(|id| !self.must_go(tp, partition, *id));
+        if members.len() == held.len() && held.len() == wanted {
             return None;
         }
-        while staying.len() > wanted {
-            let least = self.least_useful(tp, partition, &staying);
-            staying.retain(|id| *id != least);
+        while members.len() > wanted {
+            let least = self.least_useful(tp, partition, &members);
+            members.retain(|id| *id != least);
         }
 
-        let mut target = Vec::with_capacity(wanted);
-        let mut missing = wanted - staying.len();
-        for id in held {
-            if staying.contains(id) {
-                target.push(*id);
-            } else if missing > 0 && (leaves(id) || is_lost(id)) {
-                // Without another place, what is there stays; in the place of a copy without room, what it was to
-                // replace, even on a draining broker.
-                let present =
-                    |&&id: &&BrokerId| !is_new(&id) && !staying.contains(&id) && !held.contains(&id);
-                let new = self.next(tp, &staying, target.is_empty()).or_else(|| match has_no_room(id) {
-                    true => partition.replicas.iter().find(present).copied(),
-                    // Giving up one copy must not cost the replica that has taken the place of another.
-                    false => (!leaves(id) || !is_new(id) && held.iter().any(has_no_room)).then_some(*id),
-                });
-                let Some(new) = new else { continue };
-                staying.push(new);
-                target.push(new);
-                missing -= 1;
+        let mut leads = !members.contains(&held[0]);
+        while members.len() < wanted
+            && let Some(new) = self.next(tp, &members, wanted, leads)
+        {
+            members.push(new);
+            leads = false;
+        }
+
+        for id in self.fallbacks(tp, partition) {
+            if members.len() >= wanted.min(held.len()) {
+                break;
+            }
+            let is_dispensable = self.is_draining(id) && self.may_shorten(tp, held, &members);
+            if !members.contains(&id) && !is_dispensable {
+                members.push(id);
             }
         }
-        while missing > 0 {
-            let Some(new) = self.next(tp, &staying, false) else { break };
-            staying.push(new);
-            target.push(new);
-            missing -= 1;
-        }
-        let kept = held.iter().filter(|&id| !has_no_room(id)).count();
-        if target.len() < kept.min(wanted) && !self.may_shorten(tp, held, &target) {
-            // If a broker is down, it gets the only free place, and a replica in sync waits on its draining broker.
-            let is_any_down = held.iter().any(|id| image.broker(*id).is_some_and(|broker| broker.fenced));
-            let adds = target.iter().any(|id| !held.contains(id));
-            for id in held.iter().filter(|id| leaves(id) && partition.isr.contains(id)) {
-                if target.len() < kept.min(wanted) && !target.contains(id) {
-                    target.push(*id);
-                }
-            }
-            if !is_any_down || !adds || target.len() < kept.min(wanted) {
-                return None;
-            }
-        }
+        let target = in_order_of(held, &members);
         (target != held && !target.is_empty()).then_some(target)
+    }
+
+    /// Whether replicas can be restored, and not only drained.
+    fn restores(&self, partition: &Partition) -> bool {
+        self.image.metadata_version >= INTENDED_REPLICAS_SINCE && partition.leader.is_some()
+    }
+
+    fn is_draining(&self, id: BrokerId) -> bool {
+        self.image.broker(id).is_none_or(|broker| broker.draining)
+    }
+
+    /// Whether a replica has not been in sync yet, or has not even been added.
+    fn is_new(&self, tp: TopicPartition, partition: &Partition, id: BrokerId) -> bool {
+        !partition.replicas.contains(&id) || self.image.new_replicas(tp).any(|new| new == id)
+    }
+
+    /// Whether another broker should take this replica over.
+    fn must_go(&self, tp: TopicPartition, partition: &Partition, id: BrokerId) -> bool {
+        let fitness = self.fitness;
+        let has_failed = fitness.lost.contains(&id) || fitness.stalled.contains(&(tp, id));
+        // A replica that has copied nothing worth keeping is given up earlier than others.
+        let is_held_up =
+            fitness.full.contains(&id) || fitness.silent.contains(&id) && !self.image.is_ordered(tp);
+        let is_given_up = is_held_up && self.is_new(tp, partition, id);
+        self.is_draining(id) || self.restores(partition) && (has_failed || is_given_up)
+    }
+
+    /// Returns the replicas that are better than none, the most useful first. A copy that cannot end is not among them.
+    fn fallbacks(&self, tp: TopicPartition, partition: &Partition) -> Vec<BrokerId> {
+        let held = target_replicas(partition);
+        let is_leaving = |id: &BrokerId| self.is_draining(*id) || self.fitness.lost.contains(id);
+        let mut fallbacks = held.to_vec();
+        fallbacks.extend(partition.replicas.iter().filter(|id| !held.contains(id)));
+        fallbacks.retain(|id| {
+            let cannot_end = is_leaving(id) || self.fitness.full.contains(id);
+            !(cannot_end && self.is_new(tp, partition, *id))
+        });
+        fallbacks.sort_by_key(|id| {
+            let works = partition.isr.contains(id) && !self.fitness.refusing.contains(id);
+            let has_stalled = self.fitness.stalled.contains(&(tp, *id));
+            (is_leaving(id) || has_stalled, !works, self.is_draining(*id))
+        });
+        fallbacks
     }
 
     /// Whether a partition may have fewer replicas than before, because no broker can take over from one that
     /// leaves.
     fn may_shorten(&self, tp: TopicPartition, held: &[BrokerId], target: &[BrokerId]) -> bool {
-        // A fenced broker may come back and take the replica, so there is no reason to give up a copy.
-        let takes_none = |id| self.image.cordoned.contains(&id) || target.contains(&id);
-        let all_taken = self.image.brokers.values().all(|b| b.draining || takes_none(b.id));
+        // A broker that is away may come back and take the replica, so there is no reason to give up a copy.
+        let all_taken = self.image.brokers.values().all(|broker| {
+            let is_lost = broker.fenced && self.fitness.lost.contains(&broker.id);
+            let is_barred = broker.draining || self.image.cordoned.contains(&broker.id);
+            is_lost || is_barred || target.contains(&broker.id)
+        });
         let Some(topic) = self.image.topics.get(&tp.topic) else { return false };
         // The default minimum shrinks with the number of replicas; a configured one prevents the list from
         // becoming shorter than it.
@@ -424,6 +442,21 @@ impl<'a> Placer<'a> {
         let worst = self.ranking.worst(&replicas, self.space.size(tp), candidates);
         self.ranking.nodes()[worst.expect("the list is longer than a number")].state.id
     }
+}
+
+/// Orders `members` like `before`, with each new one in the place of one that has left.
+fn in_order_of(before: &[BrokerId], members: &[BrokerId]) -> Vec<BrokerId> {
+    let mut new = members.iter().copied().filter(|id| !before.contains(id));
+    let mut ordered = Vec::with_capacity(members.len());
+    for id in before {
+        if members.contains(id) {
+            ordered.push(*id);
+        } else {
+            ordered.extend(new.next());
+        }
+    }
+    ordered.extend(new);
+    ordered
 }
 
 /// Returns the replicas that partitions should get, as the controller would plan them now.
@@ -461,7 +494,7 @@ pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
         if !held.contains(&id) && !partition.replicas.contains(&id) {
             continue;
         }
-        match placer.target(tp, partition) {
+        match placer.target(tp, partition).filter(|target| !target.contains(&id)) {
             Some(target) => {
                 placer.add_load(tp, held, &target);
                 plan.moves.push((tp, target));

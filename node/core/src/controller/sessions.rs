@@ -77,7 +77,7 @@ pub enum ProbeOutcome {
     Unreachable,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Session {
     /// Broker epoch of the registration to which the session belongs.
     epoch: BrokerEpoch,
@@ -118,7 +118,7 @@ pub struct ReportedDisk {
 }
 
 /// The sessions of all brokers.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Sessions {
     /// Kept while a broker is down, so that it does not lead before it has reported again.
     disks: BTreeMap<BrokerId, ReportedDisk>,
@@ -374,6 +374,13 @@ impl Sessions {
         let health = self.disks.get(&id).map_or(DiskHealth::Healthy, |disk| disk.health);
         let full = self.sessions.get(&id).is_some_and(|session| session.disk_full);
         if full { health.max(DiskHealth::Full) } else { health }
+    }
+
+    /// Like [`Sessions::disk`]; `None` if the broker has not reported to this controller yet.
+    pub fn reported_disk(&self, id: BrokerId) -> Option<DiskHealth> {
+        let has_reported =
+            self.disks.contains_key(&id) || self.sessions.get(&id).is_some_and(|it| !it.never_heard);
+        has_reported.then(|| self.disk(id))
     }
 
     /// Whether a broker has reported a disk that is neither failing nor full nor stalled.

@@ -41,7 +41,7 @@ const OVERLOAD_CALM_MS: u64 = 30_000;
 const COMPARE_MS: u64 = 200;
 
 /// The brokers' latest reports, and how long marked ones have been well.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct SlowWatch {
     /// Each with the time of its arrival.
     reports: BTreeMap<BrokerId, (DelayReport, u64)>,

@@ -81,7 +81,7 @@ impl Space {
 }
 
 /// Time after which the size of a log is asked for again.
-const FRESH_MS: u64 = 30_000;
+pub(super) const FRESH_MS: u64 = 30_000;
 /// Time after which a partition whose size nobody reports is copied all the same: brokers of earlier releases report
 /// none.
 const PATIENCE_MS: u64 = 5_000;
@@ -89,14 +89,14 @@ const PATIENCE_MS: u64 = 5_000;
 const ASKED_AT_ONCE: usize = 500;
 
 /// Sizes of logs, as brokers report them to the controller.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct LogSizes {
     logs: BTreeMap<(TopicPartition, BrokerId), u64>,
     asked: BTreeMap<TopicPartition, Inquiry>,
 }
 
 /// The state of the questions about one partition.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Inquiry {
     /// Time at which the last answer arrived, or reached the plan that waited for it.
     arrived_ms: Option<u64>,
@@ -146,8 +146,9 @@ impl LogSizes {
             if inquiry.is_fresh(now_ms) {
                 continue;
             }
-            let leader = image.partition(tp).and_then(|partition| partition.leader);
-            for id in image.new_replicas(tp).chain(leader) {
+            let Some(partition) = image.partition(tp) else { continue };
+            let behind = partition.replicas.iter().copied().filter(|id| !partition.isr.contains(id));
+            for id in behind.chain(partition.leader) {
                 let asked = questions.entry(id).or_default();
                 if asked.len() < ASKED_AT_ONCE {
                     asked.push(tp);
@@ -162,6 +163,11 @@ impl LogSizes {
         self.asked.retain(|tp, _| wanted(tp));
         let asked = &self.asked;
         self.logs.retain(|(tp, _), _| asked.contains_key(tp));
+    }
+
+    /// Bytes of one log; 0 if unknown.
+    pub fn of(&self, tp: TopicPartition, id: BrokerId) -> u64 {
+        self.logs.get(&(tp, id)).copied().unwrap_or(0)
     }
 
     pub fn logs(&self) -> &BTreeMap<(TopicPartition, BrokerId), u64> {

@@ -5,7 +5,7 @@ use strandline_record::{PartitionId, TopicId, TopicPartition};
 
 /// A map for all partitions, with one array for each topic. In a tree of 100 000 partitions, each lookup would miss the
 /// processor's cache several times.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct PartitionTable<T> {
     /// Values by the number of their partition. Each array ends with a value.
     topics: BTreeMap<TopicId, Vec<Option<T>>>,

@@ -1,13 +1,15 @@
 //! Raft's voters: up to five brokers, and an odd number from three on (a fourth voter makes agreement slower
 //! and tolerates no more failures). Every other broker is a learner.
 //!
-//! One ranking ([`choose`]) fills vacancies, drops a surplus and spreads the voters over the racks. It prefers the
+//! One ranking ([`choose`]) fills vacancies, drops a surplus and spreads the voters over the racks. Of the best three and
+//! the best five, the set that survives more failures votes. The ranking prefers the
 //! present voters, also those that are down, so a restart of a node or of a whole rack changes nothing. A voter is
 //! exchanged only for a learner that responds, so an exchange never leaves fewer live voters.
 //!
 //! One change is made at a time. It is decided on Raft's own membership, and repeated until the membership
 //! shows it.
 
+use super::ranking::rack_risk;
 use super::sessions::Sessions;
 use super::{ControllerConfig, Effect};
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,6 +17,8 @@ use std::sync::Arc;
 use strandline_metadata::{Broker, Image};
 use strandline_record::BrokerId;
 
+/// The fewest voters that survive the loss of one.
+const FEW_VOTERS: usize = 3;
 const MAX_VOTERS: usize = 5;
 
 /// Raft's membership and the state of its members, as Raft's leader knows them.
@@ -41,7 +45,7 @@ impl Membership {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Voters {
     me: BrokerId,
     config: ControllerConfig,
@@ -171,7 +175,10 @@ impl Voters {
         lost: &BTreeSet<BrokerId>,
         now_ms: u64,
     ) -> BTreeSet<BrokerId> {
-        let mut lasting = image.brokers.values().filter(|broker| !broker.draining).count();
+        // A lost voter counts where no other broker is left, because it may return.
+        let is_wanted = |id: BrokerId| !lost.contains(&id) || membership.voters.contains(&id);
+        let mut lasting =
+            image.brokers.values().filter(|broker| !broker.draining && is_wanted(broker.id)).count();
         let mut candidates = Vec::new();
         for &id in membership.voters.union(&membership.learners) {
             let broker = image.broker(id);
@@ -199,17 +206,9 @@ impl Voters {
             let is_leader = id == self.me;
             candidates.push(Candidate { id, rack, suitability, is_voter, is_leader, is_up, is_reached });
         }
-        let size = voter_count(lasting);
-        let mut chosen = choose(&candidates, size);
-        // With racks of 3, 1 and 1 brokers, or with four brokers and a lost one, only three voters survive the loss of any
-        // rack.
-        if size == MAX_VOTERS && !survives_any_rack(&chosen) {
-            let fewer = choose(&candidates, 3);
-            if survives_any_rack(&fewer) {
-                chosen = fewer;
-            }
-        }
-        if chosen.is_empty() {
+        let chosen = best_voters(&candidates, lasting);
+        // With a drained voter and a dead one, the smaller set would stop the cluster.
+        if chosen.iter().filter(|voter| voter.is_up || voter.is_reached).count() * 2 <= chosen.len() {
             return membership.voters.clone();
         }
         chosen.iter().map(|candidate| candidate.id).collect()
@@ -241,10 +240,65 @@ struct Candidate<'a> {
 }
 
 impl Candidate<'_> {
-    /// Number of `members` in this candidate's rack. A broker without a rack shares none.
-    fn rack_members(&self, members: &[Candidate<'_>]) -> usize {
-        members.iter().filter(|member| member.rack.is_some() && member.rack == self.rack).count()
+    /// Number of `members` in this candidate's rack; `None` if it has none.
+    fn rack_members(&self, members: &[Candidate<'_>]) -> Option<usize> {
+        self.rack.map(|_| members.iter().filter(|member| member.rack == self.rack).count())
     }
+}
+
+/// The failures that a set of voters survives. The greater one is the better one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Tolerance {
+    /// Whether a majority is left without any one rack, even if all voters without a rack are in it.
+    survives_any_rack: bool,
+    /// Number of voters that may fail.
+    spare_voters: usize,
+}
+
+impl Tolerance {
+    fn of(voters: &[Candidate<'_>]) -> Self {
+        let mut lasting = voters.to_vec();
+        lasting.retain(|voter| voter.suitability < Suitability::Lost);
+        let largest_rack = lasting.iter().filter_map(|voter| voter.rack_members(&lasting)).max().unwrap_or(0);
+        let without_rack = lasting.iter().filter(|voter| voter.rack.is_none()).count();
+        let spare_voters = lasting.len().saturating_sub(voters.len() / 2 + 1);
+        Tolerance { survives_any_rack: spare_voters >= (largest_rack + without_rack).max(1), spare_voters }
+    }
+}
+
+/// Returns the best three or five candidates, or fewer if the cluster has fewer `lasting` members.
+fn best_voters<'a>(candidates: &[Candidate<'a>], lasting: usize) -> Vec<Candidate<'a>> {
+    let few = choose(candidates, lasting.min(FEW_VOTERS));
+    let many = choose(candidates, MAX_VOTERS);
+    if many.len() == MAX_VOTERS && Tolerance::of(&many) > Tolerance::of(&few) { many } else { few }
+}
+
+/// Returns the drained brokers with whose votes the cluster would survive more failures.
+pub(super) fn missed_for_drains(image: &Image, voters: &BTreeSet<BrokerId>) -> Vec<BrokerId> {
+    let mut candidates = Vec::new();
+    for broker in image.brokers.values() {
+        let is_voter = voters.contains(&broker.id);
+        if is_voter || !broker.fenced {
+            let is_lost = image.broker_state(broker.id).is_given_up();
+            candidates.push(Candidate {
+                id: broker.id,
+                rack: broker.rack.as_deref(),
+                suitability: if is_lost { Suitability::Lost } else { Suitability::Fit },
+                is_voter,
+                is_leader: false,
+                is_up: !broker.fenced,
+                is_reached: true,
+            });
+        }
+    }
+    let mut best = best_voters(&candidates, candidates.len());
+    let possible = Tolerance::of(&best);
+    candidates.retain(|candidate| candidate.is_voter);
+    if possible <= Tolerance::of(&candidates) {
+        return Vec::new();
+    }
+    best.retain(|candidate| image.broker(candidate.id).is_some_and(|broker| broker.draining));
+    best.iter().map(|candidate| candidate.id).collect()
 }
 
 /// Returns the best `size` candidates: the most suitable, then those in the racks with the fewest voters, then the present
@@ -262,7 +316,7 @@ fn choose<'a>(candidates: &[Candidate<'a>], size: usize) -> Vec<Candidate<'a>> {
     while chosen.len() < size {
         let best = left.iter().copied().min_by_key(|it| {
             let preference = (!it.is_voter, !it.is_leader, !it.is_up, !it.is_reached, it.id);
-            (it.suitability, it.rack_members(&chosen), preference)
+            (it.suitability, rack_risk(it.rack_members(&chosen), size), preference)
         });
         let Some(best) = best else { break };
         left.retain(|candidate| candidate.id != best.id);
@@ -274,20 +328,4 @@ fn choose<'a>(candidates: &[Candidate<'a>], size: usize) -> Vec<Candidate<'a>> {
         chosen.remove(newest);
     }
     chosen
-}
-
-/// Whether the voters that are not lost keep a majority without any one rack.
-fn survives_any_rack(voters: &[Candidate<'_>]) -> bool {
-    let mut present = voters.to_vec();
-    present.retain(|voter| voter.suitability != Suitability::Lost);
-    present.iter().all(|voter| (present.len() - voter.rack_members(&present)) * 2 > voters.len())
-}
-
-/// Number of voters among `brokers` brokers.
-fn voter_count(brokers: usize) -> usize {
-    match brokers {
-        0..=2 => brokers,
-        3 | 4 => 3,
-        _ => MAX_VOTERS,
-    }
 }

@@ -3,18 +3,16 @@
 //! Each year is a shuffled deck with one card for each day, so that every seed has the same mix. Some events have
 //! sequels, such as the return of a zone. A quarter of all events is disturbed by a second, small one.
 
-use super::cluster::{Cluster, Process, rack_name};
-use super::dice::Dice;
-use super::{DAY_MS, HOUR_MS, MINUTE_MS, SECOND_MS, Shape};
+use super::{DAY_MS, Shape};
+use crate::cluster::{Cluster, HOUR_MS, MINUTE_MS, Process, SECOND_MS, partition_name, rack_name};
+use crate::dice::Dice;
 use crate::world::mix;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use strandline_core::controller::placement;
 use strandline_metadata::Command;
 use strandline_metadata::command::tp;
-use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
-use strandline_record::{BrokerId, TopicId};
-use uuid::Uuid;
+use strandline_record::{BrokerId, TopicId, TopicPartition};
 
 /// Size of a disk. One node in ten has half of it.
 const DISK_BYTES: u64 = 2_000_000_000_000;
@@ -30,7 +28,7 @@ const GROWTH_PERCENT_MAX: u64 = 60;
 const RACK_WEIGHTS: [usize; 5] = [3, 5, 4, 6, 4];
 
 /// The events of one year, and how often each occurs.
-const DECK: [(Event, usize); 12] = [
+const DECK: [(Event, usize); 18] = [
     (Event::TopicCreated, 50),
     (Event::PartitionsAdded, 20),
     (Event::TopicResized, 70),
@@ -38,11 +36,30 @@ const DECK: [(Event, usize); 12] = [
     (Event::NodeJoins, 24),
     (Event::NodeLeaves, 12),
     (Event::NodeDies, 12),
-    (Event::NodeRestarts, 70),
-    (Event::ControllerChanges, 47),
+    (Event::DiskFills, 6),
+    (Event::DiskIsLost, 6),
+    (Event::NodeIsDrained, 4),
+    (Event::LeadersAreDrained, 4),
+    (Event::PartitionIsPinned, 6),
+    (Event::LeaderIsChosen, 6),
+    (Event::NodeRestarts, 50),
+    (Event::ControllerChanges, 35),
     (Event::ZoneFailsForMinutes, 6),
     (Event::ZoneFailsForHours, 2),
     (Event::ZoneFailsForDays, 2),
+];
+
+/// The small events, in the ratio of their occurrence.
+const DISTURBANCES: [Timer; 9] = [
+    Timer::RestartNode,
+    Timer::RestartNode,
+    Timer::ChangeController,
+    Timer::ChangeController,
+    Timer::DeleteTopic,
+    Timer::DeleteTopic,
+    Timer::Pin,
+    Timer::Elect,
+    Timer::Cancel,
 ];
 
 /// Something that happens to the cluster.
@@ -61,14 +78,30 @@ pub enum Event {
     TopicResized,
     /// A topic is deleted.
     TopicDeleted,
-    /// An empty node joins.
+    /// An empty node joins. One in six has no rack.
     NodeJoins,
     /// An operator removes a node that runs.
     NodeLeaves,
-    /// A node fails for good.
+    /// A node fails for good. Three of four are never removed.
     NodeDies,
     /// An operator removes the node that has died.
     DeadNodeRemoved,
+    /// Another program fills a disk, for some days.
+    DiskFills,
+    /// That program's files are deleted.
+    DiskIsFreed,
+    /// A disk is lost. An operator runs `cluster replace-node`, and starts the node again.
+    DiskIsLost,
+    /// An operator drains a node, for some days.
+    NodeIsDrained,
+    /// An operator drains a node of its leaders, for some days.
+    LeadersAreDrained,
+    /// An operator cancels all drains and ordered moves.
+    OrdersAreCancelled,
+    /// An operator moves a partition to any nodes.
+    PartitionIsPinned,
+    /// An operator chooses the leader of a partition.
+    LeaderIsChosen,
     /// A node is stopped, is killed or loses power, and is back within five minutes.
     NodeRestarts,
     /// Another voter becomes Raft's leader.
@@ -103,6 +136,14 @@ impl fmt::Display for Event {
             Event::NodeLeaves => "a node leaves",
             Event::NodeDies => "a node dies",
             Event::DeadNodeRemoved => "a dead node is removed",
+            Event::DiskFills => "a disk fills",
+            Event::DiskIsFreed => "a full disk is freed",
+            Event::DiskIsLost => "a disk is lost",
+            Event::NodeIsDrained => "a node is drained",
+            Event::LeadersAreDrained => "leaders are drained",
+            Event::OrdersAreCancelled => "orders are cancelled",
+            Event::PartitionIsPinned => "a partition is pinned",
+            Event::LeaderIsChosen => "a leader is chosen",
             Event::NodeRestarts => "a node restarts",
             Event::ControllerChanges => "the controller changes",
             Event::ZoneFailsForMinutes => "a zone fails for minutes",
@@ -127,6 +168,9 @@ enum Timer {
     RestartNode,
     ChangeController,
     DeleteTopic,
+    Pin,
+    Elect,
+    Cancel,
 }
 
 #[derive(Debug)]
@@ -158,7 +202,8 @@ pub(super) struct Calendar {
     timers: BTreeSet<(u64, Timer)>,
     interrupts_at_ms: Option<u64>,
     topics: Vec<Topic>,
-    topics_created: u64,
+    /// The nodes that the last death, full disk or failure of a zone has hit.
+    victims: Vec<BrokerId>,
     /// Size of a partition of weight 1. It is chosen when topics fill in a cluster that holds little.
     unit_bytes: u64,
 }
@@ -185,7 +230,7 @@ impl Calendar {
             timers: BTreeSet::new(),
             interrupts_at_ms: None,
             topics: Vec::new(),
-            topics_created: 0,
+            victims: Vec::new(),
             unit_bytes: 0,
         }
     }
@@ -259,7 +304,7 @@ impl Calendar {
         cluster.disks.traffic.excused = cluster.image().new_replicas.keys().copied().collect();
         if event != Event::ClusterForms && self.dice.one_in(4) {
             let at_ms = cluster.now_ms() + self.dice.magnitude(2 * HOUR_MS / SECOND_MS) * SECOND_MS;
-            let timer = self.dice.pick(&[Timer::RestartNode, Timer::ChangeController, Timer::DeleteTopic]);
+            let timer = self.dice.pick(&DISTURBANCES);
             self.timers.insert((at_ms, timer));
         }
         match event {
@@ -277,19 +322,47 @@ impl Calendar {
             }
             Event::NodeDies => self.kill_node(cluster),
             Event::DeadNodeRemoved => {
-                let dead = cluster.nodes.iter().filter(|(_, node)| !node.is_up() && !node.is_leaving);
-                let id = dead.map(|(id, _)| *id).next().expect("a node has died");
-                cluster.remove(id);
+                cluster.remove(self.victims[0]);
+                node_name(self.victims[0], cluster)
+            }
+            Event::DiskFills => {
+                let id = self.victim(cluster);
+                cluster.set_foreign_files(id, true);
+                self.victims = vec![id];
+                self.lasts_for_days(Event::DiskIsFreed);
                 node_name(id, cluster)
             }
+            Event::DiskIsFreed => {
+                cluster.set_foreign_files(self.victims[0], false);
+                node_name(self.victims[0], cluster)
+            }
+            Event::DiskIsLost => {
+                let id = self.victim(cluster);
+                cluster.lose_disk(id);
+                node_name(id, cluster)
+            }
+            Event::NodeIsDrained | Event::LeadersAreDrained => {
+                let id = self.victim(cluster);
+                let is_accepted =
+                    if event == Event::NodeIsDrained { cluster.drain(id) } else { cluster.drain_leaders(id) };
+                if is_accepted {
+                    self.lasts_for_days(Event::OrdersAreCancelled);
+                }
+                node_name(id, cluster)
+            }
+            Event::OrdersAreCancelled => {
+                cluster.cancel_orders();
+                "all".to_owned()
+            }
+            Event::PartitionIsPinned => self.pin(cluster),
+            Event::LeaderIsChosen => self.elect(cluster),
             Event::NodeRestarts => self.restart_node(cluster),
             Event::ControllerChanges => self.change_controller(cluster),
             Event::ZoneFailsForMinutes | Event::ZoneFailsForHours | Event::ZoneFailsForDays => {
                 self.fail_zone(event, cluster)
             }
             Event::ZoneReturns => {
-                let away = cluster.nodes.iter().filter(|(_, node)| !node.is_up() && !node.is_leaving);
-                let away: Vec<BrokerId> = away.map(|(id, _)| *id).collect();
+                let away = std::mem::take(&mut self.victims);
                 for id in &away {
                     // The nodes of a zone do not all need the same time to start.
                     self.start_later(*id, 2 * MINUTE_MS, cluster);
@@ -313,15 +386,56 @@ impl Calendar {
                 Timer::ChangeController => drop(self.change_controller(cluster)),
                 Timer::DeleteTopic if self.topics.len() > 1 => drop(self.delete_topic(cluster)),
                 Timer::DeleteTopic => {}
+                Timer::Pin => drop(self.pin(cluster)),
+                Timer::Elect => drop(self.elect(cluster)),
+                Timer::Cancel => {
+                    cluster.cancel_orders();
+                    cluster.disks.excuse_moves();
+                }
             }
         }
         has_run
     }
 
+    /// Lets a topic be created while the present trouble lasts, and ends the trouble days later.
+    fn lasts_for_days(&mut self, end: Event) {
+        self.sequels.push_back((Event::TopicCreated, HOUR_MS));
+        self.sequels.push_back((end, self.dice.within(DAY_MS..=3 * DAY_MS)));
+    }
+
+    /// Picks a partition that is moving, or else any.
+    fn partition(&mut self, cluster: &Cluster) -> Option<TopicPartition> {
+        if let Some(moving) = cluster.image().new_replicas.keys().next() {
+            return Some(*moving);
+        }
+        let topic = self.topics.get(self.dice.index(self.topics.len().max(1)))?;
+        Some(tp(topic.id, self.dice.index(topic.partitions as usize) as i32))
+    }
+
+    fn pin(&mut self, cluster: &mut Cluster) -> String {
+        let Some(tp) = self.partition(cluster) else { return "nothing".to_owned() };
+        let mut nodes = fit_nodes(cluster);
+        nodes.retain(|id| cluster.image().takes_replicas(*id));
+        let replicas = cluster.image().intended_replicas(tp);
+        if nodes.len() >= replicas {
+            let target = (0..replicas).map(|_| nodes.swap_remove(self.dice.index(nodes.len()))).collect();
+            cluster.reassign(tp, target);
+            cluster.disks.excuse_order(tp);
+        }
+        partition_name(cluster.image(), tp)
+    }
+
+    fn elect(&mut self, cluster: &mut Cluster) -> String {
+        let Some(tp) = self.partition(cluster) else { return "nothing".to_owned() };
+        cluster.elect_follower(tp, self.dice.index(60));
+        cluster.disks.excuse_order(tp);
+        partition_name(cluster.image(), tp)
+    }
+
     fn form(&mut self, cluster: &mut Cluster) -> String {
         for (rack, size) in self.rack_sizes().into_iter().enumerate() {
             for _ in 0..size {
-                cluster.join(rack, self.disk_bytes());
+                cluster.join(Some(rack), self.disk_bytes());
             }
         }
         format!("{} nodes", self.shape.nodes)
@@ -334,12 +448,13 @@ impl Calendar {
     /// Adds a node to the rack that lacks most, or to any.
     fn add_node(&mut self, cluster: &mut Cluster) -> String {
         let mut missing: Vec<i64> = self.rack_sizes.iter().map(|size| *size as i64).collect();
-        for node in cluster.nodes.values().filter(|node| node.is_fit()) {
-            missing[node.rack] -= 1;
+        for rack in cluster.nodes.values().filter(|node| node.is_fit()).filter_map(|node| node.rack) {
+            missing[rack] -= 1;
         }
         let any = self.dice.index(missing.len());
         let neediest = (0..missing.len()).filter(|rack| missing[*rack] > 0).max_by_key(|rack| missing[*rack]);
-        let id = cluster.join(neediest.unwrap_or(any), self.disk_bytes());
+        let rack = Some(neediest.unwrap_or(any)).filter(|_| !self.dice.one_in(6));
+        let id = cluster.join(rack, self.disk_bytes());
         node_name(id, cluster)
     }
 
@@ -355,8 +470,11 @@ impl Calendar {
         if fit_nodes(cluster).len() <= self.nodes_min() {
             self.sequels.push_back((Event::NodeJoins, HOUR_MS));
         }
-        self.sequels.push_back((Event::DeadNodeRemoved, HOUR_MS));
+        if self.dice.one_in(4) {
+            self.sequels.push_back((Event::DeadNodeRemoved, HOUR_MS));
+        }
         let id = self.victim(cluster);
+        self.victims = vec![id];
         cluster.stop(id, Process::Silent);
         node_name(id, cluster)
     }
@@ -365,7 +483,7 @@ impl Calendar {
         let id = self.victim(cluster);
         let process = self.dice.pick(&[Process::Stopping, Process::Ended, Process::Silent]);
         // A controlled shutdown needs a controller, and the time to hand over.
-        let is_controlled = process == Process::Stopping && cluster.nodes.values().all(|node| node.is_up());
+        let is_controlled = process == Process::Stopping && cluster.has_majority_without(&[id]);
         if is_controlled {
             cluster.stop(id, Process::Stopping);
             self.timers.insert((cluster.now_ms() + 5 * MINUTE_MS, Timer::Start(id)));
@@ -390,12 +508,13 @@ impl Calendar {
     }
 
     fn fail_zone(&mut self, event: Event, cluster: &mut Cluster) -> String {
-        let rack = self.dice.pick(&live_racks(cluster));
+        let rack = Some(self.dice.pick(&live_racks(cluster)));
         let mut nodes = fit_nodes(cluster);
         nodes.retain(|id| cluster.nodes[id].rack == rack);
         for id in &nodes {
             cluster.stop(*id, Process::Silent);
         }
+        self.victims = nodes.clone();
         match event {
             Event::ZoneFailsForMinutes => {
                 for id in nodes {
@@ -406,10 +525,7 @@ impl Calendar {
                 self.interrupts_at_ms = Some(cluster.now_ms() + self.dice.within(HOUR_MS..=6 * HOUR_MS));
                 self.sequels.push_back((Event::ZoneReturns, 0));
             }
-            _ => {
-                self.sequels.push_back((Event::TopicCreated, HOUR_MS));
-                self.sequels.push_back((Event::ZoneReturns, self.dice.within(DAY_MS..=3 * DAY_MS)));
-            }
+            _ => self.lasts_for_days(Event::ZoneReturns),
         }
         rack_name(rack)
     }
@@ -429,7 +545,7 @@ impl Calendar {
     /// Creates a topic, and further ones while the cluster lacks more partitions than a topic may have.
     fn create_topics(&mut self, cluster: &mut Cluster) -> String {
         let known = self.topics.len();
-        let is_start = self.topics_created == 0;
+        let is_start = self.day == 0;
         let slack = if is_start { 0 } else { self.topic_partitions_max() };
         let mut is_wanted = self.free_partitions() > 0;
         while is_wanted && self.create_topic(cluster) {
@@ -447,21 +563,11 @@ impl Calendar {
 
     fn create_topic(&mut self, cluster: &mut Cluster) -> bool {
         let partitions = self.dice.magnitude(self.topic_partitions_max()).min(self.free_partitions());
-        let wanted = self.dice.pick(&[3, 3, 3, 3, 3, 3, 3, 3, 2, 5]);
+        let wanted = self.dice.pick(&[3, 3, 3, 3, 3, 3, 3, 1, 2, 5]);
         let replicas = if wanted > self.nodes_min() { 3 } else { wanted };
         let seed = self.dice.number();
-        let placed = placement::place_all(cluster.image(), None, partitions as usize, replicas, seed);
-        let Ok(assignments) = placed else { return false };
-        self.topics_created += 1;
-        let id = TopicId(Uuid::from_u64_pair(seed, self.topics_created));
-        let name = format!("topic-{}", self.topics_created);
-        let minimum = replicas.div_ceil(2).to_string();
-        let configs = BTreeMap::from([(MIN_INSYNC_REPLICAS.into(), minimum.into())]);
-        let command =
-            Command::CreateTopic { id, name: name.as_str().into(), assignments, configs, now_ms: 0 };
-        if !cluster.order(&command) {
-            return false;
-        }
+        let Some(id) = cluster.create_topic(partitions as usize, replicas, seed) else { return false };
+        let name = cluster.image().topics[&id].name.to_string();
         let replicas = replicas as u64;
         self.topics.push(Topic { id, name, partitions, replicas, partition_bytes: 0, is_filled: false });
         true
@@ -551,7 +657,7 @@ fn fit_nodes(cluster: &Cluster) -> Vec<BrokerId> {
 
 fn live_racks(cluster: &Cluster) -> Vec<usize> {
     let fit = cluster.nodes.values().filter(|node| node.is_fit());
-    let racks: BTreeSet<usize> = fit.map(|node| node.rack).collect();
+    let racks: BTreeSet<usize> = fit.filter_map(|node| node.rack).collect();
     racks.into_iter().collect()
 }
 
@@ -563,7 +669,7 @@ fn node_name(id: BrokerId, cluster: &Cluster) -> String {
 fn usable_bytes(cluster: &Cluster) -> u64 {
     let mut racks = BTreeMap::<usize, u64>::new();
     for node in cluster.nodes.values().filter(|node| node.is_fit()) {
-        *racks.entry(node.rack).or_default() += node.disk_bytes;
+        *racks.entry(node.rack.unwrap_or(0)).or_default() += node.disk_bytes;
     }
     let mut sizes: Vec<u64> = racks.into_values().collect();
     sizes.sort_unstable();

@@ -12,8 +12,8 @@
 //! that were reached if those are further apart. The bound splits partitions at will, and ignores that a node needs
 //! replicas of a topic to lead some of it. So no controller can always reach it.
 
-use super::disks::Traffic;
 use super::rules::{Census, NodeLoad, even_range, rack_limit};
+use crate::cluster::Traffic;
 use std::collections::BTreeMap;
 use strandline_record::BrokerId;
 
@@ -59,7 +59,7 @@ fn fit_among<'a>(census: &'a Census<'_>, ids: &[BrokerId]) -> Vec<&'a NodeLoad> 
     known.map(|position| &census.nodes[position]).filter(|node| node.is_fit).collect()
 }
 
-fn per_rack(nodes: &[&NodeLoad]) -> BTreeMap<usize, usize> {
+fn per_rack(nodes: &[&NodeLoad]) -> BTreeMap<Option<usize>, usize> {
     let mut counts = BTreeMap::new();
     for node in nodes {
         *counts.entry(node.rack).or_default() += 1;

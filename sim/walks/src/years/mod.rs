@@ -10,12 +10,10 @@
 //! The clock jumps: by a second while the controller acts, to the end of copies while it waits for them, and by growing
 //! steps while it is quiet. So a walk costs as much as its events do, however far apart they are.
 //!
-//! `rules` and `least` use nothing of the controller, so that they cannot share its mistakes.
+//! The judge of outcomes is that of the small histories, and `rules` adds those for even loads. They and `least` use
+//! nothing of the controller, so that they cannot share its mistakes.
 
 mod calendar;
-mod cluster;
-mod dice;
-mod disks;
 mod least;
 mod plot;
 mod report;
@@ -23,17 +21,16 @@ mod rules;
 #[cfg(test)]
 mod tests;
 
+pub use crate::findings::{Finding, Rule};
 pub use calendar::Event;
-pub use report::{Episode, Finding, Report, Rule, Spread};
+pub use report::{Episode, Report, Spread};
 
+use crate::cluster::{Cluster, HOUR_MS, SECOND_MS};
+use crate::outcomes::Judge;
 use calendar::{Calendar, Entry};
-use cluster::Cluster;
 use rules::Census;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-const SECOND_MS: u64 = 1_000;
-const MINUTE_MS: u64 = 60 * SECOND_MS;
-const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// Steps without a change after which the cluster is at rest. Each is an eighth longer than the last, so together they
@@ -91,6 +88,7 @@ pub fn walk(shape: Shape, observe: &mut dyn FnMut(&Episode)) -> Report {
 struct Walk {
     calendar: Calendar,
     cluster: Cluster,
+    judge: Judge,
     /// The findings of the present episode.
     findings: Vec<Finding>,
     /// Whether a new controller has looked at the cluster since its nodes or topics last changed. The first one may find a
@@ -115,6 +113,7 @@ impl Walk {
         Walk {
             calendar: Calendar::new(shape),
             cluster: Cluster::new(),
+            judge: Judge::default(),
             findings: Vec::new(),
             is_reviewed: false,
         }
@@ -133,7 +132,11 @@ impl Walk {
         match ending {
             Ending::Rested { busy_ms } => {
                 spent_ms = busy_ms;
-                self.findings.extend(census.broken_rules());
+                // The status names a mass failure, during which nothing is balanced.
+                if !self.judge.is_mass_failure(&self.cluster) {
+                    self.findings.extend(census.broken_rules());
+                }
+                self.findings.extend(self.judge.examine(&self.cluster));
             }
             Ending::Interrupted => {}
             Ending::Restless => {
@@ -145,8 +148,9 @@ impl Walk {
             }
         }
         self.findings.extend(rules::second_moves(&traffic, self.cluster.image()));
-        let is_plain = entry.event.is_passing() && self.cluster.image().topics.size() == topics;
-        if entry.event.is_passing() {
+        let is_passing = entry.event.is_passing() && !traffic.has_order;
+        let is_plain = is_passing && self.cluster.image().topics.size() == topics;
+        if is_passing {
             let may_be_late = !is_plain || traffic.has_new_controller && !self.is_reviewed;
             self.findings.extend(rules::needless_copies(&traffic, may_be_late));
         }
@@ -213,6 +217,9 @@ impl Walk {
                 active_ms = now_ms;
                 quiet_steps = 0;
                 pause_ms = SECOND_MS;
+            } else if self.cluster.has_answer() {
+                self.cluster.advance(SECOND_MS);
+                continue;
             } else {
                 quiet_steps += 1;
                 pause_ms += pause_ms / 8;

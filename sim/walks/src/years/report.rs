@@ -1,6 +1,8 @@
 //! The results of a walk, and their text.
 
-use super::{DAY_MS, Event, HOUR_MS, MINUTE_MS, SECOND_MS, Shape};
+use super::{DAY_MS, Event, Shape};
+use crate::cluster::{HOUR_MS, MINUTE_MS, SECOND_MS};
+use crate::findings::{Finding, Rule};
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -59,71 +61,6 @@ pub struct Spread {
     pub lowest: u64,
     /// The largest value.
     pub highest: u64,
-}
-
-/// A rule that was broken in one episode.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
-    /// The rule.
-    pub rule: Rule,
-    /// Description of the first case.
-    pub what: String,
-    /// Number of cases.
-    pub cases: u64,
-}
-
-impl Finding {
-    pub(super) fn new(rule: Rule, what: String) -> Self {
-        Finding { rule, what, cases: 1 }
-    }
-}
-
-/// A rule that a walk checks, the most important first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rule {
-    /// No assertion fails.
-    NoPanic,
-    /// The cluster comes to rest, and stays so until the next event.
-    Rest,
-    /// Each partition has its replicas, in sync and on fit nodes.
-    Replicas,
-    /// The loss of any rack leaves a majority of the voters.
-    Voters,
-    /// The loss of any rack leaves `min.insync.replicas` of each partition.
-    Racks,
-    /// No disk is close to full.
-    Disks,
-    /// The leaders of each topic are even.
-    TopicLeaders,
-    /// The leaders of all topics together are even.
-    Leaders,
-    /// The nodes of a rack hold even bytes.
-    Bytes,
-    /// The nodes of a rack hold even numbers of replicas.
-    ReplicaCounts,
-    /// No replica moves twice for one event.
-    OneMove,
-    /// A short absence or a new controller causes no copy.
-    NoCopies,
-}
-
-impl fmt::Display for Rule {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(match self {
-            Rule::NoPanic => "no-panic",
-            Rule::Rest => "rest",
-            Rule::Replicas => "replicas",
-            Rule::Voters => "voters",
-            Rule::Racks => "racks",
-            Rule::Disks => "disks",
-            Rule::TopicLeaders => "topic-leaders",
-            Rule::Leaders => "leaders",
-            Rule::Bytes => "bytes",
-            Rule::ReplicaCounts => "replica-counts",
-            Rule::OneMove => "one-move",
-            Rule::NoCopies => "no-copies",
-        })
-    }
 }
 
 impl Report {

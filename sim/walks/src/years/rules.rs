@@ -1,20 +1,18 @@
-//! The rules that a cluster at rest must keep, judged from the metadata and the true sizes of the logs.
+//! The rules for even loads that a cluster at rest must keep, judged from the metadata and the true sizes of the logs.
 //!
 //! A rule binds only where it can be kept. So each finding comes with its proof: a node that could take the replica, or a
 //! replica that could take the leadership.
 
-use super::cluster::{Cluster, rack_name};
-use super::disks::Traffic;
-use super::report::{Finding, Rule, Size, Spread};
+use super::report::{Size, Spread};
+use crate::cluster::{Cluster, Traffic, partition_name};
+use crate::findings::{Finding, Findings, Rule};
+use crate::outcomes::{ROOMY_PERCENT, minimum};
 use std::collections::BTreeMap;
-use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
 use strandline_metadata::{Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// A disk is close to full above this share.
 const FULL_PERCENT: u64 = 90;
-/// A node can certainly take a replica if its disk stays within this share.
-const ROOMY_PERCENT: u64 = 75;
 /// Loads are even within this distance from the mean of their peers.
 pub(super) const TOLERANCE_PERCENT: u64 = 15;
 /// A node may lead this much more than another that could take one of its partitions, and two partitions at least.
@@ -30,10 +28,10 @@ const WORTHWHILE_PERCENT: u64 = 20;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct NodeLoad {
     pub id: BrokerId,
-    pub rack: usize,
+    pub rack: Option<usize>,
     pub disk_bytes: u64,
     pub is_up: bool,
-    /// It is up, and is meant to stay.
+    /// It is up, is not drained, and no other program has filled its disk.
     pub is_fit: bool,
     may_lead: bool,
     /// Bytes of complete logs.
@@ -58,6 +56,8 @@ struct Row<'a> {
     holders: &'a [BrokerId],
     /// The leader; `None` if the preferred one has a full disk, and gets the partition back when it has room.
     own_leader: Option<BrokerId>,
+    /// Whether a person has placed it, so that balancing must leave it alone.
+    is_pinned: bool,
 }
 
 /// The state of all nodes and partitions at one moment.
@@ -70,16 +70,6 @@ pub(super) struct Census<'a> {
     rows: Vec<Row<'a>>,
 }
 
-/// The first case of each broken rule, with the number of cases.
-#[derive(Default)]
-struct Findings(BTreeMap<Rule, Finding>);
-
-impl Findings {
-    fn add(&mut self, rule: Rule, what: impl FnOnce() -> String) {
-        self.0.entry(rule).and_modify(|known| known.cases += 1).or_insert_with(|| Finding::new(rule, what()));
-    }
-}
-
 impl<'a> Census<'a> {
     pub fn take(cluster: &'a Cluster) -> Self {
         let mut nodes = Vec::new();
@@ -87,13 +77,14 @@ impl<'a> Census<'a> {
         for (&id, node) in &cluster.nodes {
             positions.resize(id.0 as usize, usize::MAX);
             positions.push(nodes.len());
+            let is_fit = node.is_fit() && !cluster.is_drained(id) && !node.has_foreign_files;
             nodes.push(NodeLoad {
                 id,
                 rack: node.rack,
                 disk_bytes: node.disk_bytes,
                 is_up: node.is_up(),
-                is_fit: node.is_fit(),
-                may_lead: node.is_fit() && node.has_healthy_disk(),
+                is_fit,
+                may_lead: is_fit && node.has_healthy_disk() && !cluster.image().standby.contains(&id),
                 bytes: 0,
                 replicas: 0,
                 leaders: 0,
@@ -104,7 +95,7 @@ impl<'a> Census<'a> {
         for ((&tp, partition), (_, logs)) in cluster.image().partitions.iter().zip(cluster.disks.logs.iter())
         {
             let mut replicas = partition.replicas.iter().map(|id| &nodes[positions[id.0 as usize]]);
-            let preferred = replicas.find(|node| node.is_fit);
+            let preferred = replicas.find(|node| node.is_fit && !cluster.image().standby.contains(&node.id));
             let own_leader = partition.leader.filter(|_| preferred.is_some_and(|node| node.may_lead));
             for id in &logs.holders {
                 let node = &mut nodes[positions[id.0 as usize]];
@@ -113,7 +104,15 @@ impl<'a> Census<'a> {
                 node.leaders += u64::from(partition.leader == Some(*id));
                 node.own_leaders += u64::from(own_leader == Some(*id));
             }
-            rows.push(Row { tp, partition, bytes: logs.bytes, holders: &logs.holders, own_leader });
+            let is_pinned = cluster.orders.pinned.contains(&tp);
+            rows.push(Row {
+                tp,
+                partition,
+                bytes: logs.bytes,
+                holders: &logs.holders,
+                own_leader,
+                is_pinned,
+            });
         }
         Census { cluster, nodes, positions, rows }
     }
@@ -135,7 +134,7 @@ impl<'a> Census<'a> {
 
     /// The groups of nodes whose loads are comparable: fit nodes of one rack, with disks of one size.
     pub fn peers(&self) -> Vec<Vec<&NodeLoad>> {
-        let mut groups = BTreeMap::<(usize, u64), Vec<&NodeLoad>>::new();
+        let mut groups = BTreeMap::<(Option<usize>, u64), Vec<&NodeLoad>>::new();
         for node in self.nodes.iter().filter(|node| node.is_fit) {
             groups.entry((node.rack, node.disk_bytes)).or_default().push(node);
         }
@@ -143,30 +142,16 @@ impl<'a> Census<'a> {
     }
 
     pub fn broken_rules(&self) -> Vec<Finding> {
-        if !self.cluster.has_majority() {
-            return vec![Finding::new(Rule::Voters, format!("no majority of {} is up", self.voters_text()))];
-        }
         let mut findings = Findings::default();
-        // The controller takes the loss of half of the nodes for a fault of the network, and replaces none.
-        if self.nodes.iter().filter(|node| !node.is_up).count() * 2 < self.nodes.len() {
-            self.check_voters(&mut findings);
-            self.check_replicas(&mut findings);
-            for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
-                self.check_leaders(topic, &mut findings);
-            }
+        for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
+            self.check_leaders(topic, &mut findings);
         }
-        // Nothing is copied for the other rules while a node is away and has not been replaced.
-        if self.nodes.iter().all(|node| node.is_up || node.replicas == 0) {
-            for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
-                self.check_racks(topic, &mut findings);
-            }
-            self.check_disks(&mut findings);
-            for peers in self.peers() {
-                self.check_bytes(&peers, &mut findings);
-                self.check_counts(&peers, &mut findings);
-            }
+        self.check_disks(&mut findings);
+        for peers in self.peers() {
+            self.check_bytes(&peers, &mut findings);
+            self.check_counts(&peers, &mut findings);
         }
-        findings.0.into_values().collect()
+        findings.into_list()
     }
 
     fn name(&self, row: &Row<'_>) -> String {
@@ -174,88 +159,14 @@ impl<'a> Census<'a> {
         format!("{} ({}, on {ids:?})", partition_name(self.cluster.image(), row.tp), Size(row.bytes))
     }
 
-    fn voters_text(&self) -> String {
-        let voters = self.cluster.membership().voters.iter().map(|id| match self.position(*id) {
-            Some(at) if self.nodes[at].is_up => format!("{id} in {}", rack_name(self.nodes[at].rack)),
-            _ => format!("{id} (down)"),
-        });
-        format!("the voters {}", voters.collect::<Vec<_>>().join(", "))
-    }
-
-    /// With fit nodes in three racks, three voters can always survive the loss of any rack.
-    fn check_voters(&self, findings: &mut Findings) {
-        let voters = &self.cluster.membership().voters;
-        let mut votes = BTreeMap::<usize, usize>::new();
-        for node in self.nodes.iter().filter(|node| node.is_fit) {
-            *votes.entry(node.rack).or_default() += usize::from(voters.contains(&node.id));
-        }
-        let live: usize = votes.values().sum();
-        let Some((&rack, &most)) = votes.iter().max_by_key(|(_, votes)| **votes) else { return };
-        if votes.len() >= 3 && live - most <= voters.len() / 2 {
-            let what =
-                format!("the loss of {} leaves no majority of {}", rack_name(rack), self.voters_text());
-            findings.add(Rule::Voters, || what);
-        }
-    }
-
-    fn check_replicas(&self, findings: &mut Findings) {
-        for topic in self.rows.chunk_by(|a, b| a.tp.topic == b.tp.topic) {
-            let intended = self.cluster.image().intended_replicas(topic[0].tp);
-            for row in topic {
-                let fit = row.holders.iter().filter(|id| self.node(**id).is_fit).count();
-                let is_whole = fit == row.partition.replicas.len();
-                if fit >= intended && !(is_whole && fit == intended && row.partition.reassignment.is_none()) {
-                    findings.add(Rule::Replicas, || format!("{} has not finished its move", self.name(row)));
-                }
-                if is_whole && row.partition.isr.len() < fit {
-                    findings.add(Rule::Replicas, || format!("{} has replicas out of sync", self.name(row)));
-                }
-                // Nothing can be copied from a partition whose only eligible replicas are down.
-                if fit >= intended || row.partition.leader.is_none() {
-                    continue;
-                }
-                if let Some(node) = self.takers(row).next() {
-                    findings.add(Rule::Replicas, || {
-                        format!(
-                            "{} has {fit} of {intended} fit replicas, and node {} has room",
-                            self.name(row),
-                            node.id
-                        )
-                    });
-                }
-            }
-        }
-    }
-
     /// The nodes that could get another replica of a partition.
     fn takers(&self, row: &Row<'_>) -> impl Iterator<Item = &NodeLoad> {
         self.nodes.iter().filter(|node| node.has_room_for(row.bytes) && !row.holders.contains(&node.id))
     }
 
-    fn check_racks(&self, topic: &[Row<'_>], findings: &mut Findings) {
-        let limit = rack_limit(self.cluster.image(), topic[0].tp);
-        let racks = self.nodes.iter().map(|node| node.rack + 1).max().unwrap_or(0);
-        let mut places = vec![0; racks];
-        for row in topic {
-            places.fill(0);
-            for id in row.holders {
-                places[self.node(*id).rack] += 1;
-            }
-            if places.iter().all(|count| *count <= limit) {
-                continue;
-            }
-            for node in self.takers(row) {
-                places[node.rack] += 1;
-            }
-            if places.iter().map(|count| limit.min(*count)).sum::<usize>() >= row.holders.len() {
-                findings.add(Rule::Racks, || format!("{} has more than {limit} in one rack", self.name(row)));
-            }
-        }
-    }
-
     fn check_disks(&self, findings: &mut Findings) {
         for full in self.nodes.iter().filter(|node| node.bytes > node.disk_bytes / 100 * FULL_PERCENT) {
-            let held = self.rows.iter().filter(|row| row.holders.contains(&full.id));
+            let held = self.rows.iter().filter(|row| row.holders.contains(&full.id) && !row.is_pinned);
             let movable = held.filter(|row| self.takers(row).any(|node| node.rack == full.rack));
             let movable_bytes: u64 = movable.map(|row| row.bytes).sum();
             if movable_bytes > full.disk_bytes / 100 * NOTABLE_DISK_PERCENT {
@@ -278,14 +189,14 @@ impl<'a> Census<'a> {
         }
         // In each rack, the node that leads least of this topic among those that could get any of its partitions.
         let largest_bytes = topic.iter().map(|row| row.bytes).max().unwrap_or(0);
-        let mut idlest = BTreeMap::<usize, BrokerId>::new();
+        let mut idlest = BTreeMap::<Option<usize>, BrokerId>::new();
         for node in self.nodes.iter().filter(|node| node.has_room_for(largest_bytes)) {
             let known = idlest.entry(node.rack).or_insert(node.id);
             if leaders[node.id.0 as usize] < leaders[known.0 as usize] {
                 *known = node.id;
             }
         }
-        for row in topic {
+        for row in topic.iter().filter(|row| !row.is_pinned) {
             let Some(leader) = row.own_leader.map(|id| self.node(id)) else { continue };
             let led = leaders[leader.id.0 as usize];
             for other in row.holders.iter().chain(idlest.get(&leader.rack)).map(|id| self.node(*id)) {
@@ -370,6 +281,7 @@ impl<'a> Census<'a> {
         self.rows.iter().filter(move |row| {
             let is_follower = row.holders.contains(&from.id) && row.partition.leader != Some(from.id);
             is_follower
+                && !row.is_pinned
                 && row.bytes <= bytes_max
                 && to.has_room_for(row.bytes)
                 && !row.holders.contains(&to.id)
@@ -397,14 +309,7 @@ pub(super) fn even_range(peers: &[&NodeLoad], load: fn(&NodeLoad) -> u64) -> Spr
 
 /// Most replicas of a partition that one rack may hold, so that its loss leaves `min.insync.replicas`.
 pub(super) fn rack_limit(image: &Image, tp: TopicPartition) -> usize {
-    let minimum = image.topics.get(&tp.topic).and_then(|topic| topic.configs.get(MIN_INSYNC_REPLICAS));
-    let minimum: usize = minimum.and_then(|text| text.parse().ok()).expect("each topic sets its minimum");
-    image.intended_replicas(tp) - minimum
-}
-
-fn partition_name(image: &Image, tp: TopicPartition) -> String {
-    let topic = image.topics.get(&tp.topic).map_or("a deleted topic", |topic| &topic.name);
-    format!("{topic}/{}", tp.partition.0)
+    image.intended_replicas(tp) - minimum(image, tp)
 }
 
 /// Finds replicas that have moved twice for one cause.
@@ -415,7 +320,7 @@ pub(super) fn second_moves(traffic: &Traffic, image: &Image) -> Option<Finding> 
             format!("{} has both come to node {id} and left it", partition_name(image, *tp))
         });
     }
-    findings.0.into_values().next()
+    findings.into_list().pop()
 }
 
 /// Finds copies that a passing event has caused. Those after a node's return do not count if they `may_be_late`

@@ -38,7 +38,7 @@ fn the_loss_of_a_node_costs_at_least_the_bytes_that_it_held() {
     let victim = *walk.cluster.nodes.keys().next_back().unwrap();
     let held_bytes = walk.cluster.disks.used_bytes(victim);
     assert!(held_bytes > 0);
-    walk.cluster.stop(victim, cluster::Process::Silent);
+    walk.cluster.stop(victim, crate::cluster::Process::Silent);
     assert!(matches!(walk.settle(), Ending::Rested { .. }));
     let traffic = walk.cluster.take_traffic();
     let least_bytes = least::least_bytes(&Census::take(&walk.cluster), &traffic);

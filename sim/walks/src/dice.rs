@@ -4,7 +4,7 @@ use crate::world::mix;
 use std::ops::RangeInclusive;
 
 #[derive(Debug)]
-pub(super) struct Dice(u64);
+pub(crate) struct Dice(u64);
 
 impl Dice {
     pub fn new(seed: u64) -> Self {

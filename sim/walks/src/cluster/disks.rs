@@ -1,7 +1,8 @@
 //! The logs on all disks, and the copies between them.
 //!
 //! A log is only a size. It appears and disappears as the replica lists in the metadata say. Each node sends and receives
-//! copies at [`COPY_BYTES_PER_SECOND`], in equal shares.
+//! copies at [`COPY_BYTES_PER_SECOND`], in equal shares. A replica on a full disk, or one that is broken, copies nothing and
+//! leaves the ISR.
 
 use super::SECOND_MS;
 use std::collections::btree_map::Entry;
@@ -14,8 +15,8 @@ use strandline_record::{BrokerId, TopicPartition};
 const COPY_BYTES_PER_SECOND: u64 = 32 << 20;
 
 /// The logs of one partition.
-#[derive(Debug, Default)]
-pub(super) struct Logs {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Logs {
     /// Size of a complete log.
     pub bytes: u64,
     /// The nodes that have a complete log.
@@ -24,8 +25,8 @@ pub(super) struct Logs {
 }
 
 /// The work that the cluster has done since the last event.
-#[derive(Debug, Default)]
-pub(super) struct Traffic {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Traffic {
     /// Commands that were applied. Each part of a batch counts.
     pub commands: u64,
     /// The controller's latest proposal, for messages.
@@ -44,6 +45,7 @@ pub(super) struct Traffic {
     /// Copies that began while a node was fenced and not being removed.
     pub copies_during_absence: u64,
     pub has_new_controller: bool,
+    pub has_order: bool,
     /// The partition of each copy, with the index of the metadata at its beginning.
     pub begun: Vec<(u64, TopicPartition)>,
 }
@@ -56,8 +58,8 @@ struct RunningCopy {
     bytes_per_second: u64,
 }
 
-#[derive(Debug, Default)]
-pub(super) struct Disks {
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Disks {
     pub logs: PartitionTable<Logs>,
     pub traffic: Traffic,
     /// Bytes that have arrived, for each unfinished copy and its target.
@@ -67,6 +69,12 @@ pub(super) struct Disks {
     log_counts: BTreeMap<BrokerId, u64>,
     /// Complete logs outside the ISR, by node.
     behind: BTreeMap<BrokerId, BTreeSet<TopicPartition>>,
+    /// The nodes whose disks take no records.
+    full: BTreeSet<BrokerId>,
+    /// Replicas that fail until they are deleted.
+    broken: BTreeSet<(TopicPartition, BrokerId)>,
+    /// Partitions whose ISR may have a member that cannot write.
+    failing: BTreeSet<TopicPartition>,
 }
 
 impl Disks {
@@ -78,11 +86,51 @@ impl Disks {
         self.log_counts.get(&id).is_none_or(|count| *count == 0)
     }
 
+    pub fn is_full(&self, id: BrokerId) -> bool {
+        self.full.contains(&id)
+    }
+
+    pub fn set_full(&mut self, id: BrokerId, is_full: bool, image: &Image) {
+        if !is_full {
+            if self.full.remove(&id) {
+                // Its partitions take writes again, which their other full replicas miss.
+                self.failing.extend(
+                    image.partitions.iter().filter(|(_, it)| it.leader == Some(id)).map(|(tp, _)| *tp),
+                );
+            }
+        } else if self.full.insert(id) {
+            self.failing
+                .extend(image.partitions.iter().filter(|(_, it)| it.isr.contains(&id)).map(|(tp, _)| *tp));
+        }
+    }
+
+    pub fn break_replica(&mut self, tp: TopicPartition, id: BrokerId) {
+        self.broken.insert((tp, id));
+        self.failing.insert(tp);
+    }
+
+    /// Whether the disk of a node that is up lets this replica append records.
+    pub fn can_write(&self, tp: TopicPartition, id: BrokerId) -> bool {
+        !self.full.contains(&id) && !self.broken.contains(&(tp, id))
+    }
+
+    /// Whether a node has a complete log.
+    pub fn has_log(&self, tp: TopicPartition, id: BrokerId) -> bool {
+        self.logs.get(tp).is_some_and(|logs| logs.holders.contains(&id))
+    }
+
+    /// Notes that a node has come back with an empty disk, which is a further cause for moves.
+    pub fn note_empty_return(&mut self, id: BrokerId) {
+        for holders in self.traffic.holders_before.values_mut() {
+            holders.retain(|holder| *holder != id);
+        }
+        self.excuse_moves();
+    }
+
     /// Size of a node's log, complete or not; `None` if the node has none.
     pub fn log_bytes(&self, tp: TopicPartition, id: BrokerId) -> Option<u64> {
         let logs = self.logs.get(tp)?;
-        let is_complete = logs.leader == Some(id) || logs.holders.contains(&id);
-        if is_complete { Some(logs.bytes) } else { self.copies.get(&(tp, id)).copied() }
+        if logs.holders.contains(&id) { Some(logs.bytes) } else { self.copies.get(&(tp, id)).copied() }
     }
 
     /// Sets the size of a partition's complete logs.
@@ -99,6 +147,13 @@ impl Disks {
     pub fn excuse_moves(&mut self) {
         self.traffic.excused.extend(self.traffic.holders_before.keys());
         self.traffic.excused.extend(self.copies.keys().map(|(tp, _)| *tp));
+    }
+
+    /// Notes a person's order, which is a further cause for moves of this partition and of others.
+    pub fn excuse_order(&mut self, tp: TopicPartition) {
+        self.excuse_moves();
+        self.traffic.excused.insert(tp);
+        self.traffic.has_order = true;
     }
 
     /// Notes the return of a node, which could not get the copies that began after this index of the metadata.
@@ -146,6 +201,7 @@ impl Disks {
             let bytes = self.end_copy(tp, id);
             self.free(id, bytes);
         }
+        self.broken.retain(|(of, id)| *of != tp || kept.contains(id));
         let Some(logs) = self.logs.get_mut(tp) else { return };
         let dropped: Vec<BrokerId> = logs.holders.iter().copied().filter(|id| !kept.contains(id)).collect();
         if dropped.is_empty() {
@@ -189,6 +245,17 @@ impl Disks {
                 *self.log_counts.entry(id).or_default() += 1;
             }
         }
+        if partition.isr.iter().any(|id| !self.can_write(tp, *id)) {
+            self.failing.insert(tp);
+        }
+        // After an unclean election, the new leader's part of the log is the whole.
+        if let Some(leader) = partition.leader
+            && let Some(&arrived_bytes) = self.copies.get(&(tp, leader))
+        {
+            self.resize(tp, arrived_bytes);
+            self.complete(tp, leader);
+            self.behind.entry(leader).or_default().remove(&tp);
+        }
     }
 
     fn free(&mut self, id: BrokerId, bytes: u64) {
@@ -210,7 +277,7 @@ impl Disks {
         let mut received = BTreeMap::<BrokerId, u64>::new();
         for (&(tp, target), &arrived_bytes) in &self.copies {
             let Some(source) = image.partition(tp).and_then(|partition| partition.leader) else { continue };
-            if is_unfenced(image, target) {
+            if is_unfenced(image, target) && self.can_write(tp, target) {
                 *sent.entry(source).or_default() += 1;
                 *received.entry(target).or_default() += 1;
                 routes.push((tp, source, target, arrived_bytes));
@@ -262,26 +329,36 @@ impl Disks {
         self.behind.entry(id).or_default().insert(tp);
     }
 
-    /// Returns the commands with which leaders take the complete logs of unfenced nodes into the ISR.
-    pub fn isr_changes(&self, image: &Image) -> Vec<Command> {
-        let waiting =
-            self.behind.iter().filter(|(id, behind)| !behind.is_empty() && is_unfenced(image, **id));
-        let partitions: BTreeSet<TopicPartition> = waiting.flat_map(|(_, behind)| behind).copied().collect();
+    /// Returns the commands with which leaders make the ISR the replicas that keep up with them.
+    pub fn isr_changes(&mut self, image: &Image) -> Vec<Command> {
+        let mut partitions = std::mem::take(&mut self.failing);
+        for (id, behind) in &self.behind {
+            if !behind.is_empty() && is_unfenced(image, *id) && !self.is_full(*id) {
+                partitions.extend(behind);
+            }
+        }
         let mut commands = Vec::new();
         for tp in partitions {
             let Some(partition) = image.partition(tp) else { continue };
-            let Some(requester) = partition.leader else { continue };
-            let holders = self.logs_of(tp).holders.iter().filter_map(|id| image.broker(*id));
-            commands.push(Command::AlterPartition {
-                tp,
-                requester,
-                leader_epoch: partition.leader_epoch,
-                partition_epoch: partition.partition_epoch,
-                isr: holders
-                    .filter(|broker| !broker.fenced)
-                    .map(|broker| (broker.id, broker.epoch))
-                    .collect(),
-            });
+            let Some(leader) = partition.leader else { continue };
+            let mut isr = BTreeMap::new();
+            for broker in self.logs_of(tp).holders.iter().filter_map(|id| image.broker(*id)) {
+                // Behind a leader that takes no records, nobody falls further behind.
+                let misses_nothing = partition.isr.contains(&broker.id) && self.is_full(leader);
+                if !broker.fenced && (broker.id == leader || misses_nothing || self.can_write(tp, broker.id))
+                {
+                    isr.insert(broker.id, broker.epoch);
+                }
+            }
+            if !isr.keys().eq(&partition.isr) {
+                commands.push(Command::AlterPartition {
+                    tp,
+                    requester: leader,
+                    leader_epoch: partition.leader_epoch,
+                    partition_epoch: partition.partition_epoch,
+                    isr,
+                });
+            }
         }
         commands
     }

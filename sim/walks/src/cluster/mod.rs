@@ -1,9 +1,17 @@
 //! The controller and the metadata machine among modelled nodes.
 //!
 //! The nodes do what the controller sees of real ones: they register, send heartbeats, answer questions and report
-//! replicas that are in sync. Raft is its membership, and commits at once while a majority of the voters runs.
+//! replicas that are in sync. Raft is its membership, and commits at once while a majority of the voters runs. Producers
+//! write to every partition all the time, so a replica that cannot write leaves the ISR.
 
-use super::disks::{Disks, Traffic};
+mod disks;
+mod operator;
+
+pub(crate) use disks::Traffic;
+pub(crate) use operator::target_replicas;
+
+use disks::Disks;
+use operator::Orders;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use strandline_core::controller::{
@@ -14,6 +22,10 @@ use strandline_core::disk::{DiskHealth, DiskLimits, DiskMonitor, DiskSample};
 use strandline_metadata::{BrokerEndpoints, Command, Delta, Image, MetadataVersion, Response, machine};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 use uuid::Uuid;
+
+pub(crate) const SECOND_MS: u64 = 1_000;
+pub(crate) const MINUTE_MS: u64 = 60 * SECOND_MS;
+pub(crate) const HOUR_MS: u64 = 60 * MINUTE_MS;
 
 const CLUSTER_ID: Uuid = Uuid::from_u128(1);
 /// The defaults of `disk.reserved.bytes`, `disk.leader.headroom.bytes` and `disk.stall.ms`.
@@ -26,7 +38,7 @@ const COMMAND_CHARS_MAX: usize = 200;
 
 /// The state of a node's process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Process {
+pub(crate) enum Process {
     /// It runs, and has not registered yet.
     Starting,
     Running,
@@ -38,23 +50,44 @@ pub(super) enum Process {
     Silent,
 }
 
-#[derive(Debug)]
-pub(super) struct Node {
-    pub rack: usize,
+#[derive(Clone, Debug)]
+pub(crate) struct Node {
+    /// `None` if its configuration names none.
+    pub rack: Option<usize>,
     pub disk_bytes: u64,
+    /// Whether files of another program take all free space.
+    pub has_foreign_files: bool,
+    /// Whether its data is gone. It starts again, empty, once it has been removed.
+    pub has_lost_disk: bool,
     pub process: Process,
     /// Whether an operator has ordered its removal.
     pub is_leaving: bool,
     epoch: BrokerEpoch,
     clean_epoch: Option<BrokerEpoch>,
     /// Index of the metadata when the process last ended; 0 if it never has.
-    stopped_at: u64,
+    pub stopped_at: u64,
     /// The session stream to the present controller.
     stream: Option<StreamId>,
     monitor: DiskMonitor,
 }
 
 impl Node {
+    fn new(rack: Option<usize>, disk_bytes: u64, now_ms: u64) -> Self {
+        Node {
+            rack,
+            disk_bytes,
+            has_foreign_files: false,
+            has_lost_disk: false,
+            process: Process::Starting,
+            is_leaving: false,
+            epoch: BrokerEpoch(0),
+            clean_epoch: None,
+            stopped_at: 0,
+            stream: None,
+            monitor: DiskMonitor::new(DISK_LIMITS, disk_sample(disk_bytes, 0), now_ms),
+        }
+    }
+
     pub fn is_up(&self) -> bool {
         !matches!(self.process, Process::Ended | Process::Silent)
     }
@@ -67,11 +100,17 @@ impl Node {
     pub fn has_healthy_disk(&self) -> bool {
         self.monitor.health() == DiskHealth::Healthy
     }
+
+    fn sample(&self, log_bytes: u64) -> DiskSample {
+        disk_sample(self.disk_bytes, if self.has_foreign_files { self.disk_bytes } else { log_bytes })
+    }
 }
 
-pub(super) struct Cluster {
+#[derive(Clone)]
+pub(crate) struct Cluster {
     pub nodes: BTreeMap<BrokerId, Node>,
     pub disks: Disks,
+    pub orders: Orders,
     now_ms: u64,
     image: Image,
     /// The changes that the disks and the controller have not seen yet.
@@ -87,6 +126,8 @@ pub(super) struct Cluster {
     last_stream: StreamId,
     /// Whether the metadata or Raft's membership or leader has changed in this step.
     has_changed: bool,
+    /// Whether the controller has got an answer in this step, which it uses within a second.
+    has_answer: bool,
 }
 
 impl Cluster {
@@ -94,6 +135,7 @@ impl Cluster {
         let mut cluster = Cluster {
             nodes: BTreeMap::new(),
             disks: Disks::default(),
+            orders: Orders::default(),
             now_ms: 0,
             image: Image::default(),
             delta: Delta::default(),
@@ -105,6 +147,7 @@ impl Cluster {
             last_id: 0,
             last_stream: 0,
             has_changed: false,
+            has_answer: false,
         };
         let metadata_version = MetadataVersion::LATEST;
         cluster.apply(&Command::FormCluster { cluster_id: CLUSTER_ID, now_ms: 0, metadata_version });
@@ -150,21 +193,10 @@ impl Cluster {
     }
 
     /// Starts a new node. The first three are Raft's first voters, whatever their racks are.
-    pub fn join(&mut self, rack: usize, disk_bytes: u64) -> BrokerId {
+    pub fn join(&mut self, rack: Option<usize>, disk_bytes: u64) -> BrokerId {
         self.last_id += 1;
         let id = BrokerId(self.last_id);
-        let node = Node {
-            rack,
-            disk_bytes,
-            process: Process::Starting,
-            is_leaving: false,
-            epoch: BrokerEpoch(0),
-            clean_epoch: None,
-            stopped_at: 0,
-            stream: None,
-            monitor: DiskMonitor::new(DISK_LIMITS, disk_sample(disk_bytes, 0), self.now_ms),
-        };
-        self.nodes.insert(id, node);
+        self.nodes.insert(id, Node::new(rack, disk_bytes, self.now_ms));
         if self.last_id <= 3 {
             self.membership.voters.insert(id);
         } else {
@@ -173,11 +205,34 @@ impl Cluster {
         id
     }
 
-    /// Starts a node again, unless it runs or has been removed. A shutdown that has not ended is cut short.
+    /// Starts a node again, unless it runs or has been removed or has lost its disk. A shutdown that has not ended is cut short.
     pub fn start(&mut self, id: BrokerId) {
-        if let Some(node) = self.nodes.get_mut(&id).filter(|node| node.process != Process::Running) {
+        let Some(node) = self.nodes.get_mut(&id) else { return };
+        if node.process != Process::Running && !node.has_lost_disk {
             node.process = Process::Starting;
         }
+    }
+
+    /// Lets another program fill the disk of a node, or deletes its files.
+    pub fn set_foreign_files(&mut self, id: BrokerId, are_there: bool) {
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.has_foreign_files = are_there;
+            self.orders.forget_leader(id);
+        }
+    }
+
+    /// Ends a node and its data. An operator then runs `cluster replace-node`, and starts it again.
+    pub fn lose_disk(&mut self, id: BrokerId) {
+        self.stop(id, Process::Ended);
+        if let Some(node) = self.nodes.get_mut(&id) {
+            node.has_lost_disk = true;
+        }
+    }
+
+    /// Lets a follower fail for a reason that its node does not report, such as a log that cannot be opened.
+    pub fn break_replica(&mut self, tp: TopicPartition, id: BrokerId) {
+        self.disks.break_replica(tp, id);
+        self.orders.forget_leader(id);
     }
 
     /// Begins a controlled shutdown (`Stopping`), or ends the process at once.
@@ -188,6 +243,7 @@ impl Cluster {
             return;
         }
         node.stopped_at = self.image.index;
+        self.orders.forget_leader(id);
         let stream = node.stream.take();
         if self.controller_id() == Some(id) {
             self.depose(None);
@@ -196,15 +252,6 @@ impl Cluster {
             && let Some(stream) = stream.filter(|_| process == Process::Ended)
         {
             self.effects.extend(controller.stream_closed(id, stream, &self.image, self.now_ms));
-        }
-    }
-
-    /// Removes a node as `cluster remove-node` does: it is drained, stopped and unregistered.
-    pub fn remove(&mut self, id: BrokerId) {
-        if self.order(&Command::SetDraining { id, draining: true })
-            && let Some(node) = self.nodes.get_mut(&id)
-        {
-            node.is_leaving = true;
         }
     }
 
@@ -232,9 +279,15 @@ impl Cluster {
         self.disks.advance(&self.image, elapsed_ms);
     }
 
+    /// Whether the controller has just got an answer, so that the clock must not jump.
+    pub fn has_answer(&self) -> bool {
+        self.has_answer
+    }
+
     /// Gives each node and the controller one turn, and carries out all that follows at once. Returns whether the
     /// metadata or Raft's membership or leader has changed.
     pub fn step(&mut self) -> bool {
+        self.has_answer = false;
         if !self.has_majority() {
             self.depose(None);
             self.has_changed = false;
@@ -251,6 +304,7 @@ impl Cluster {
         for &id in &ids {
             self.start_or_leave(id);
         }
+        self.publish();
         let changes = self.disks.isr_changes(&self.image);
         if !changes.is_empty() {
             self.apply(&Command::Batch(changes));
@@ -268,8 +322,23 @@ impl Cluster {
     }
 
     pub fn has_majority(&self) -> bool {
+        self.has_majority_without(&[])
+    }
+
+    /// Whether a majority of the voters would be up if these nodes stopped.
+    pub fn has_majority_without(&self, stopped: &[BrokerId]) -> bool {
         let voters = &self.membership.voters;
-        voters.iter().filter(|id| self.is_up(**id)).count() > voters.len() / 2
+        voters.iter().filter(|id| self.is_up(**id) && !stopped.contains(id)).count() > voters.len() / 2
+    }
+
+    /// Whether a node is up, and its disk takes records.
+    pub fn works(&self, id: BrokerId) -> bool {
+        self.is_up(id) && !self.disks.is_full(id)
+    }
+
+    /// Whether a person has ordered that the node gives all its replicas away.
+    pub fn is_drained(&self, id: BrokerId) -> bool {
+        self.image.broker(id).is_some_and(|broker| broker.draining)
     }
 
     fn refresh_membership(&mut self) {
@@ -303,7 +372,8 @@ impl Cluster {
             node.stream = Some(self.last_stream);
             controller.stream_opened(id, self.last_stream);
         }
-        let sample = disk_sample(node.disk_bytes, self.disks.used_bytes(id));
+        let sample = node.sample(self.disks.used_bytes(id));
+        self.disks.set_full(id, sample.free_bytes <= sample.reserved_bytes, &self.image);
         let health = node.monitor.sample(&sample, self.now_ms);
         controller.report_disk(id, ReportedDisk { health, ..ReportedDisk::default() });
         controller.report_room(id, Some(node.monitor.room_bytes(&sample)));
@@ -329,13 +399,22 @@ impl Cluster {
         if node.process == Process::Starting {
             return self.register(id);
         }
-        if !node.is_leaving || !self.disks.is_empty(id) {
+        if node.has_lost_disk && self.image.broker(id).is_some_and(|broker| broker.fenced) {
+            self.give_up_replicas(id);
+        }
+        let node = &self.nodes[&id];
+        if !node.is_leaving || !self.disks.is_empty(id) || self.membership.voters.contains(&id) {
             return;
         }
         if node.process == Process::Running {
             self.stop(id, Process::Stopping);
         } else if !node.is_up() && self.apply(&Command::UnregisterBroker { id }) == Response::Done {
-            self.nodes.remove(&id);
+            let removed = self.nodes.remove(&id).expect("the node exists");
+            self.disks.set_full(id, false, &self.image);
+            if removed.has_lost_disk {
+                self.disks.note_empty_return(id);
+                self.nodes.insert(id, Node::new(removed.rack, removed.disk_bytes, self.now_ms));
+            }
         }
     }
 
@@ -347,7 +426,7 @@ impl Cluster {
             directory: Uuid::from_u128(id.0.into()),
             cluster_id: CLUSTER_ID,
             endpoints: BrokerEndpoints { peer: address.clone(), grpc: address, ..BrokerEndpoints::default() },
-            rack: Some(rack_name(node.rack).into()),
+            rack: node.rack.map(|rack| rack_name(Some(rack)).into()),
             clean_epoch: node.clean_epoch,
             process: Default::default(),
         };
@@ -361,12 +440,16 @@ impl Cluster {
 
     fn apply(&mut self, command: &Command) -> Response {
         let index = self.image.index + 1;
-        let response = machine::apply(&mut self.image, index, command, &mut self.delta);
+        let mut delta = Delta::default();
+        let response = machine::apply(&mut self.image, index, command, &mut delta);
         self.disks.traffic.commands += match command {
             Command::Batch(parts) => parts.len() as u64,
             _ => 1,
         };
-        self.has_changed = true;
+        // The controller also records that an absence lasts, which is no reason to look closely.
+        let is_only_time = matches!(command, Command::SetBrokerState { .. }) && response == Response::Done;
+        self.has_changed |= !(is_only_time && delta.is_empty());
+        self.delta.merge(delta);
         response
     }
 
@@ -463,6 +546,7 @@ impl Cluster {
         let Some(controller) = &mut self.controller else { return };
         let sizes = partitions.iter().filter_map(|tp| Some((*tp, self.disks.log_bytes(*tp, id)?)));
         controller.log_sizes(id, &sizes.collect::<Vec<_>>(), self.now_ms);
+        self.has_answer = true;
     }
 }
 
@@ -472,6 +556,14 @@ fn disk_sample(total_bytes: u64, used_bytes: u64) -> DiskSample {
     DiskSample { total_bytes, free_bytes, reserved_bytes: RESERVED_BYTES, ..DiskSample::default() }
 }
 
-pub(super) fn rack_name(rack: usize) -> String {
-    format!("zone-{}", rack + 1)
+pub(crate) fn rack_name(rack: Option<usize>) -> String {
+    match rack {
+        Some(rack) => format!("zone-{}", rack + 1),
+        None => "no zone".to_owned(),
+    }
+}
+
+pub(crate) fn partition_name(image: &Image, tp: TopicPartition) -> String {
+    let topic = image.topics.get(&tp.topic).map_or("a deleted topic", |topic| &topic.name);
+    format!("{topic}/{}", tp.partition.0)
 }

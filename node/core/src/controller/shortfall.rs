@@ -1,0 +1,231 @@
+//! The reasons why a cluster is less safe than its nodes would allow, and stays so on purpose. The status shows them.
+//!
+//! A shortfall that the controller is about to mend is not listed, and neither is one for which nodes or disks are missing.
+
+use super::ranking::{NodeIndex, NodeState, Ranking, target_replicas};
+use super::restoration::Fitness;
+use super::voters;
+use std::collections::{BTreeMap, BTreeSet};
+use strandline_metadata::balancing::Balancing;
+use strandline_metadata::{BrokerState, Image, Partition};
+use strandline_record::{BrokerId, TopicPartition};
+
+/// The reason for a shortfall, the most serious first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// The partitions have no leader, because only nodes that are down are known to have all records.
+    RecordsAway,
+    /// Half of the nodes are away together, so these are not replaced, and nothing is balanced.
+    MassFailure,
+    /// The nodes are down, and a person has suspended their replacement.
+    Suspended,
+    /// The nodes could take a replica, a vote or a leadership that is needed, but are drained.
+    Drained,
+    /// The nodes could take a replica that is needed, but are cordoned.
+    Cordoned,
+    /// The partitions could be spread over the racks better, but a person has placed them.
+    Pinned,
+    /// The partitions could be spread over the racks better, but balancing is off, is paused or waits for an upgrade.
+    NotBalancing,
+    /// The nodes have no rack although others have one, so the loss of any rack may take their replicas too.
+    RacksUnknown,
+}
+
+impl Reason {
+    /// The name in responses.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::RecordsAway => "records-away",
+            Self::MassFailure => "mass-failure",
+            Self::Suspended => "suspended",
+            Self::Drained => "drained",
+            Self::Cordoned => "cordoned",
+            Self::Pinned => "pinned",
+            Self::NotBalancing => "not-balancing",
+            Self::RacksUnknown => "racks-unknown",
+        }
+    }
+}
+
+/// Everything that falls short for one reason.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    /// The reason.
+    pub reason: Reason,
+    /// The nodes that the reason is about; empty for a reason that is about partitions.
+    pub nodes: BTreeSet<BrokerId>,
+    /// The partitions that fall short, in order.
+    pub partitions: Vec<TopicPartition>,
+    /// Whether the voters fall short.
+    pub concerns_voters: bool,
+}
+
+/// Returns the shortfalls of a cluster, the most serious first. `suspended` are the nodes that are never replaced.
+pub fn shortfalls(
+    image: &Image,
+    voters: &BTreeSet<BrokerId>,
+    balancing: Balancing,
+    suspended: &BTreeSet<BrokerId>,
+) -> Vec<Shortfall> {
+    let mut survey = Survey::new(image, balancing, suspended);
+    survey.examine_voters(voters);
+    for (&tp, partition) in image.partitions.iter() {
+        let Some(leader) = partition.leader else {
+            survey.examine_leaderless(tp, partition);
+            continue;
+        };
+        survey.examine_leader(tp, partition, leader);
+        survey.examine_replicas(tp, partition);
+        survey.examine_racks(tp, partition);
+    }
+    survey.found.0.into_values().collect()
+}
+
+/// The shortfalls that have been found.
+#[derive(Default)]
+struct Found(BTreeMap<Reason, Shortfall>);
+
+impl Found {
+    fn entry(&mut self, reason: Reason, node: Option<BrokerId>) -> &mut Shortfall {
+        let empty =
+            Shortfall { reason, nodes: BTreeSet::new(), partitions: Vec::new(), concerns_voters: false };
+        let shortfall = self.0.entry(reason).or_insert(empty);
+        shortfall.nodes.extend(node);
+        shortfall
+    }
+
+    fn add(&mut self, reason: Reason, node: Option<BrokerId>, tp: TopicPartition) {
+        let shortfall = self.entry(reason, node);
+        if shortfall.partitions.last() != Some(&tp) {
+            shortfall.partitions.push(tp);
+        }
+    }
+}
+
+struct Survey<'a> {
+    image: &'a Image,
+    balancing: Balancing,
+    ranking: Ranking<'a>,
+    /// The nodes that are down and are not replaced, with the reason.
+    awaited: BTreeMap<BrokerId, Reason>,
+    /// The nodes that have room, but are not allowed to take replicas.
+    barred: Vec<(NodeIndex, Reason)>,
+    /// The nodes that take replicas, by rack.
+    takers: BTreeMap<Option<usize>, Vec<NodeIndex>>,
+    has_racks: bool,
+    found: Found,
+}
+
+impl<'a> Survey<'a> {
+    fn new(image: &'a Image, balancing: Balancing, suspended: &BTreeSet<BrokerId>) -> Self {
+        let ranking = Ranking::without_loads(image, NodeState::of_all(image, &Fitness::of(image)));
+        let mut awaited = BTreeMap::new();
+        let mut barred = Vec::new();
+        let mut takers = BTreeMap::<_, Vec<NodeIndex>>::new();
+        for (index, (node, broker)) in ranking.nodes().iter().zip(image.brokers.values()).enumerate() {
+            match image.broker_state(broker.id) {
+                BrokerState::Up if broker.draining => barred.push((index, Reason::Drained)),
+                BrokerState::Up if node.state.is_cordoned => barred.push((index, Reason::Cordoned)),
+                BrokerState::Up => takers.entry(node.rack).or_default().push(index),
+                BrokerState::Awaited => drop(awaited.insert(broker.id, Reason::MassFailure)),
+                BrokerState::Away if suspended.contains(&broker.id) => {
+                    awaited.insert(broker.id, Reason::Suspended);
+                }
+                _ => {}
+            }
+        }
+        let has_racks = image.counted_brokers().any(|broker| broker.rack.is_some());
+        Survey { image, balancing, ranking, awaited, barred, takers, has_racks, found: Found::default() }
+    }
+
+    fn examine_voters(&mut self, voters: &BTreeSet<BrokerId>) {
+        for (id, reason) in self.awaited.iter().filter(|(id, _)| voters.contains(id)) {
+            self.found.entry(*reason, Some(*id)).concerns_voters = true;
+        }
+        for id in voters::missed_for_drains(self.image, voters) {
+            self.found.entry(Reason::Drained, Some(id)).concerns_voters = true;
+        }
+    }
+
+    fn examine_leaderless(&mut self, tp: TopicPartition, partition: &Partition) {
+        let is_down = |id: &&BrokerId| self.image.broker_state(**id).is_fenced();
+        let candidates: Vec<&BrokerId> = partition.elr.iter().filter(is_down).collect();
+        // Members that run have crashed, and wait for another replica to compare their logs with.
+        let awaited = if candidates.is_empty() {
+            partition.replicas.iter().filter(is_down).collect()
+        } else {
+            candidates
+        };
+        for id in awaited {
+            self.found.add(Reason::RecordsAway, Some(*id), tp);
+        }
+    }
+
+    /// A leader on a full disk can hand its partition only to a node that is not drained.
+    fn examine_leader(&mut self, tp: TopicPartition, partition: &Partition, leader: BrokerId) {
+        if self.image.broker_state(leader) != BrokerState::Full {
+            return;
+        }
+        for &id in partition.isr.iter().filter(|id| self.image.broker_state(**id) < BrokerState::Full) {
+            if self.image.standby.contains(&id) || self.image.broker(id).is_some_and(|broker| broker.draining)
+            {
+                self.found.add(Reason::Drained, Some(id), tp);
+            }
+        }
+    }
+
+    fn examine_replicas(&mut self, tp: TopicPartition, partition: &Partition) {
+        let mut lasting = 0;
+        for id in &partition.replicas {
+            if let Some(reason) = self.awaited.get(id) {
+                self.found.add(*reason, Some(*id), tp);
+            }
+            lasting += match self.image.broker_state(*id) {
+                BrokerState::Up | BrokerState::NearlyFull => usize::from(partition.isr.contains(id)),
+                BrokerState::Away | BrokerState::Awaited => 1,
+                BrokerState::Full | BrokerState::Lost | BrokerState::Replaced => 0,
+            };
+        }
+        if lasting >= self.image.intended_replicas(tp) {
+            return;
+        }
+        for &(index, reason) in &self.barred {
+            let id = self.ranking.nodes()[index].state.id;
+            if !partition.replicas.contains(&id) {
+                self.found.add(reason, Some(id), tp);
+            }
+        }
+    }
+
+    fn examine_racks(&mut self, tp: TopicPartition, partition: &Partition) {
+        let held = target_replicas(partition);
+        if !self.has_racks || held.len() < 2 {
+            return;
+        }
+        let replicas = self.ranking.indexes(held);
+        let nodes = self.ranking.nodes();
+        for index in replicas.iter().filter(|index| nodes[**index].rack.is_none()) {
+            self.found.add(Reason::RacksUnknown, Some(nodes[*index].state.id), tp);
+        }
+        let is_safer =
+            |rack: Option<usize>| replicas.iter().any(|from| self.ranking.is_safer(&replicas, *from, rack));
+        for &(index, reason) in &self.barred {
+            if !replicas.contains(&index) && is_safer(nodes[index].rack) {
+                self.found.add(reason, Some(nodes[index].state.id), tp);
+            }
+        }
+        let mut safer = self.takers.iter().filter(|(rack, _)| is_safer(**rack)).flat_map(|(_, nodes)| nodes);
+        if !safer.any(|index| !replicas.contains(index)) {
+            return;
+        }
+        if self.image.is_pinned(tp) {
+            self.found.add(Reason::Pinned, None, tp);
+        } else if self.balancing != Balancing::On {
+            self.found.add(Reason::NotBalancing, None, tp);
+        } else {
+            for (id, reason) in &self.awaited {
+                self.found.add(*reason, Some(*id), tp);
+            }
+        }
+    }
+}
