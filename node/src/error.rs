@@ -247,7 +247,7 @@ pub enum RunError {
     #[error(
         "cluster {cluster} knows node {id} with another data directory. If that disk was lost or replaced, run \
          `strandline cluster replace-node {id}` and start this node with an empty directory; it then copies its data \
-         from the others"
+         from the others. If it had the only replica of a partition, that command first says how to accept the loss"
     )]
     WipedNode { id: BrokerId, cluster: String },
     /// The data directory does not fit the cluster.

@@ -37,7 +37,7 @@ impl ReplicaMove {
 pub struct MoveProgress {
     /// The change.
     pub change: ReplicaMove,
-    /// Whether the new replicas are copying. Otherwise the move waits until others have finished.
+    /// Whether the new replicas are copying. Otherwise [`Admin::waits`] tells what the move waits for.
     pub copying: bool,
     /// Number of bytes that the new replicas still have to copy, if known.
     pub bytes_left: Option<u64>,
@@ -53,6 +53,18 @@ pub struct MoveProgress {
     /// | `leaders` | A node leads too few of the topic's partitions |
     /// | `load` | A node has more bytes or replicas than others |
     pub rule: String,
+}
+
+/// A reason why work on the replicas of some partitions stands still. Returned by [`Admin::waits`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Wait {
+    /// The partitions that wait.
+    pub partitions: Vec<TopicPartition>,
+    /// The reason, in words.
+    pub reason: String,
+    /// What ends the wait, with the command if there is one.
+    pub advice: String,
 }
 
 /// Whether the cluster balances itself. Returned by [`Admin::balancing`].
@@ -98,6 +110,14 @@ pub struct UncleanChoice {
     pub high_watermark: Option<i64>,
     /// Whether this replica has the most complete log.
     pub best: bool,
+}
+
+/// The kind of replica that an election may choose.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Election {
+    InSync,
+    Unclean,
+    Empty,
 }
 
 impl Admin {
@@ -164,7 +184,7 @@ impl Admin {
     pub async fn moves(&self) -> Result<Vec<MoveProgress>> {
         let answer = self
             .operate("moves".to_owned(), Effect::ReadOnly, |mut wire| {
-                wire.list_moves(v1::ListMovesRequest {})
+                wire.list_moves(v1::ListMovesRequest::default())
             })
             .await?;
         let progress = |progress: v1::MoveProgress| MoveProgress {
@@ -176,6 +196,25 @@ impl Admin {
         Ok(answer.moves.into_iter().map(progress).collect())
     }
 
+    /// Returns what moves, drains and changes of the number of replicas wait for, the most urgent first. With
+    /// `drained_node`, only what holds up the drain or the removal of that node. Nodes of release 6 or earlier name nothing.
+    ///
+    /// # Errors
+    /// Those of [`moves`](Self::moves).
+    pub async fn waits(&self, drained_node: Option<u64>) -> Result<Vec<Wait>> {
+        let response = self
+            .operate("the reasons why moves wait".to_owned(), Effect::ReadOnly, |mut wire| {
+                wire.list_moves(v1::ListMovesRequest { waits: true, drained_node })
+            })
+            .await?;
+        let mut waits = Vec::new();
+        for v1::Wait { reason, advice, partitions } in response.waits {
+            let partitions = partitions.into_iter().map(|it| TopicPartition::new(it.topic, it.partition));
+            waits.push(Wait { partitions: partitions.collect(), reason, advice });
+        }
+        Ok(waits)
+    }
+
     /// Returns whether the cluster moves replicas and leaders by itself to keep racks, disks and load even.
     ///
     /// # Errors
@@ -183,7 +222,7 @@ impl Admin {
     pub async fn balancing(&self) -> Result<Balancing> {
         let response = self
             .operate("the state of balancing".to_owned(), Effect::ReadOnly, |mut wire| {
-                wire.list_moves(v1::ListMovesRequest {})
+                wire.list_moves(v1::ListMovesRequest::default())
             })
             .await?;
         Ok(match response.balancing.as_str() {
@@ -212,7 +251,7 @@ impl Admin {
     /// # Errors
     /// `LEADER_NOT_AVAILABLE` if that replica cannot lead; `UNKNOWN_TOPIC_OR_PARTITION`.
     pub async fn move_leadership(&self, partition: &TopicPartition, to: Option<u64>) -> Result<()> {
-        self.elect(partition, to, false).await
+        self.elect(partition, to, Election::InSync).await
     }
 
     /// Returns the living replicas that [`elect_unclean`](Self::elect_unclean) could choose, and what each
@@ -240,10 +279,22 @@ impl Admin {
     /// # Errors
     /// `REJECTED` if the partition has a leader; `LEADER_NOT_AVAILABLE` if no replica is alive.
     pub async fn elect_unclean(&self, partition: &TopicPartition, to: Option<u64>) -> Result<()> {
-        self.elect(partition, to, true).await
+        self.elect(partition, to, Election::Unclean).await
     }
 
-    async fn elect(&self, partition: &TopicPartition, to: Option<u64>, unclean: bool) -> Result<()> {
+    /// Begins a partition again, empty, of which no replica is running: on node `to`, or on a node that the cluster
+    /// chooses. **All its records are lost**, except those in the bucket of a tiered topic. New records get the offsets of
+    /// the lost ones, so groups are moved back to the first of them. Open transactions in the partition are aborted.
+    ///
+    /// # Errors
+    /// `REJECTED` if a replica is running, or if no node can take one; `LEADER_NOT_AVAILABLE` from nodes of release 6 or
+    /// earlier.
+    pub async fn elect_empty(&self, partition: &TopicPartition, to: Option<u64>) -> Result<()> {
+        self.elect(partition, to, Election::Empty).await
+    }
+
+    async fn elect(&self, partition: &TopicPartition, to: Option<u64>, election: Election) -> Result<()> {
+        let unclean = election != Election::InSync;
         // After an unclean election the partition has a leader, so a second attempt would be refused.
         let effect = if unclean { Effect::NotIdempotent } else { Effect::Idempotent };
         self.operate(format!("elect a leader of {partition}"), effect, |mut wire| {
@@ -252,6 +303,7 @@ impl Admin {
                 partition: partition.partition,
                 to: to.unwrap_or(0),
                 unclean,
+                empty: election == Election::Empty,
             })
         })
         .await

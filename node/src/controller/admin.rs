@@ -54,7 +54,7 @@ pub struct NewTopic {
 
 impl Controller {
     /// Creates a topic. A number of replicas that the request names is refused if the cluster has fewer nodes; nodes
-    /// that are down count.
+    /// that are down count until they have been replaced.
     pub async fn create_topic(&self, new: NewTopic) -> Result<Created, ServeError> {
         let may_grow = new.replication.is_none();
         self.create(new, may_grow).await
@@ -153,8 +153,8 @@ impl Controller {
         let alive = async {
             loop {
                 let image = self.context.image();
-                let registered = image.brokers.size();
-                let is_complete = registered >= replicas || registered >= self.members();
+                let is_complete =
+                    image.counted_brokers().count() >= replicas || self.have_all_registered(&image);
                 if is_complete && image.brokers.values().any(|broker| !broker.fenced) {
                     return image;
                 }
@@ -497,10 +497,10 @@ impl Controller {
         }
     }
 
-    /// Number of nodes that take part in Raft. A new one does before it registers.
-    fn members(&self) -> usize {
+    /// Whether every member of Raft is a broker. A new node takes part in Raft before it registers.
+    fn have_all_registered(&self, image: &Image) -> bool {
         let membership = self.context.raft.membership();
-        membership.voters.union(&membership.learners).count()
+        membership.voters.union(&membership.learners).all(|id| image.broker(BrokerId(*id)).is_some())
     }
 
     fn in_raft(&self, id: BrokerId) -> bool {

@@ -1,5 +1,6 @@
 //! Elections that an administrator orders: of an in-sync replica, or of one that may lack records.
 
+use super::wording::name;
 use super::{Controller, log_ends, operations};
 use crate::error::ServeError;
 use std::collections::BTreeMap;
@@ -95,13 +96,7 @@ impl Controller {
         self.context.metadata.linearize().await?;
         let image = self.context.image();
         let partition = leaderless(&image, tp)?;
-        if image.metadata_version < LOG_END_REPORTS_SINCE {
-            return Err(ServeError::InvalidRequest(
-                "nodes report their log ends from metadata version 2 on; run `strandline cluster upgrade` when all \
-                 nodes run this release"
-                    .to_owned(),
-            ));
-        }
+        require_log_end_reports(&image)?;
         let reports = self.log_ends(&image, tp, partition).await;
         let high_watermark =
             reports.values().map(|report| report.high_watermark.0).max().filter(|end| end.0 > 0);
@@ -190,7 +185,19 @@ impl Controller {
     }
 }
 
-fn leaderless(image: &Image, tp: TopicPartition) -> Result<&Arc<Partition>, ServeError> {
+/// Refuses elections that compare logs while the cluster may have nodes that know none.
+pub(super) fn require_log_end_reports(image: &Image) -> Result<(), ServeError> {
+    if image.metadata_version >= LOG_END_REPORTS_SINCE {
+        return Ok(());
+    }
+    Err(ServeError::InvalidRequest(
+        "nodes report their log ends from metadata version 2 on; run `strandline cluster upgrade` when all nodes run \
+         this release"
+            .to_owned(),
+    ))
+}
+
+pub(super) fn leaderless(image: &Image, tp: TopicPartition) -> Result<&Arc<Partition>, ServeError> {
     let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
     match partition.leader {
         None => Ok(partition),
@@ -220,9 +227,4 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
         return Some(format!("it is being drained. Run `strandline cluster drain {to} --undo` first"));
     }
     (!partition.isr.contains(&to)).then(|| "its replica is not in sync yet. Wait until it is".to_owned())
-}
-
-pub(super) fn name(image: &Image, tp: TopicPartition) -> String {
-    let topic = image.topics.get(&tp.topic).map(|topic| topic.name.to_string());
-    format!("{}-{}", topic.unwrap_or_else(|| tp.topic.to_string()), tp.partition)
 }

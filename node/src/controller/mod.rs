@@ -3,6 +3,7 @@
 
 mod admin;
 pub mod bucket;
+mod empty_election;
 mod leadership;
 pub mod log_ends;
 mod operations;
@@ -12,12 +13,15 @@ pub mod settings;
 mod space;
 pub(crate) mod switching;
 pub mod tombstones;
+mod waits;
+mod wording;
 
 pub(crate) use admin::removal_cancelled;
 pub use admin::{Created, NewTopic};
 pub use leadership::preferred_leader;
 pub use operations::Move;
-pub use replace::awaited;
+pub(crate) use waits::has_running_replica;
+pub(crate) use wording::topic_name;
 
 use crate::context::Context;
 use crate::env::clock::every;
@@ -31,6 +35,7 @@ use strandline_core::controller::{
     Controller as Core, ControllerConfig, Effect, Heartbeat, HeartbeatVerdict, LogEndReport, ProbeOutcome,
     Unfit,
 };
+use strandline_metadata::BrokerState;
 use strandline_raft::Leadership;
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 use strandline_wire::peer::{SessionBeat, SessionReply};
@@ -267,7 +272,8 @@ impl Controller {
                 let cluster_time_ms = {
                     let mut clocks = self.clocks.lock();
                     clocks.record(broker, beat.wall_clock_ms, now_ms);
-                    clocks.time_ms(|id| image.broker(id).is_some(), image.brokers.size(), now_ms)
+                    let is_counted = |id| image.broker_state(id) != BrokerState::Replaced;
+                    clocks.time_ms(is_counted, image.counted_brokers().count(), now_ms)
                 };
                 core.report_disk(broker, crate::context::disk::reported(&beat));
                 if let Some(delays) = &beat.delays {

@@ -4,6 +4,7 @@
 use super::Controller;
 use super::log_ends;
 use super::space::no_room;
+use super::wording::count;
 use crate::error::ServeError;
 use prost::Message as _;
 use std::collections::BTreeMap;
@@ -64,7 +65,7 @@ impl Controller {
         require_version(&image, "changing the number of replicas", INTENDED_REPLICAS_SINCE)?;
         let known = image.topic_by_name(topic).ok_or_else(|| ServeError::UnknownTopic(topic.to_owned()))?;
         let id = known.id;
-        let nodes = image.brokers.values().filter(|broker| !broker.draining).count();
+        let nodes = image.counted_brokers().filter(|broker| !broker.draining).count();
         if replicas as usize > nodes {
             return Err(ServeError::InvalidReplication(format!(
                 "{replicas} replicas need {replicas} nodes, and the cluster has {nodes}; add nodes first"
@@ -111,9 +112,10 @@ impl Controller {
             )));
         }
         if !replicas && others().all(|other| image.refuses_leadership(other.id)) {
+            let other = others().next().map_or(id, |other| other.id);
             return Err(ServeError::InvalidRequest(format!(
-                "no other node could lead in place of node {id}, because all that run are drained of their leaders; run \
-                 `strandline cluster drain NODE --undo` for one of them first"
+                "no other node could lead in place of node {id}, because all that run are drained of their leaders; end \
+                 one of these drains first, for example with `strandline cluster drain {other} --undo`"
             )));
         }
         let mut moves = vec![];
@@ -130,11 +132,13 @@ impl Controller {
                 .count();
             if lost > 0 && !dry_run {
                 return Err(ServeError::InvalidRequest(format!(
-                    "{lost} partitions would have fewer replicas, because no other node can take those of node {id}. \
+                    "{} would have fewer replicas, because no other node can take those of node {id}. \
                      Add a node first, or hand over only the leadership with `strandline cluster drain {id} \
-                     --leaders-only`. To remove node {id} all the same, run `strandline cluster remove-node {id}`"
+                     --leaders-only`. To remove node {id} all the same, run `strandline cluster remove-node {id}`",
+                    count(lost, "partition")
                 )));
             }
+            moves.retain(|change| can_copy(&image, change));
         }
         if !dry_run {
             self.propose_all(vec![command]).await?;
@@ -296,14 +300,26 @@ impl Controller {
     async fn propose_in_batches(&self, commands: Vec<Command>) -> Result<Vec<Response>, ServeError> {
         let mut answers = Vec::with_capacity(commands.len());
         for batch in commands.chunks(BATCH) {
-            match self.context.metadata.propose(Command::Batch(batch.to_vec()), DEADLINE).await? {
-                Response::Batch(of_batch) => answers.extend(of_batch),
-                other => return Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
-            }
+            answers.extend(self.propose_batch(batch.to_vec()).await?);
         }
-        self.wait_for_own_change().await;
         Ok(answers)
     }
+
+    /// Proposes the commands in one entry, waits until this node's image shows them, and returns the response to each.
+    pub(super) async fn propose_batch(&self, commands: Vec<Command>) -> Result<Vec<Response>, ServeError> {
+        match self.context.metadata.propose(Command::Batch(commands), DEADLINE).await? {
+            Response::Batch(responses) => {
+                self.wait_for_own_change().await;
+                Ok(responses)
+            }
+            other => Err(ServeError::ProposalUnknown(format!("unexpected response {other:?}"))),
+        }
+    }
+}
+
+/// Whether a move has a source: replicas copy only from a leader.
+pub(super) fn can_copy(image: &Image, change: &Move) -> bool {
+    image.partition(change.tp).is_some_and(|partition| partition.leader.is_some())
 }
 
 /// Returns why a partition moves.

@@ -1,7 +1,8 @@
 //! Replacement of a node: by another one that takes its replicas over, or in place after it has lost its disk.
 
-use super::leadership::name;
-use super::operations::by_name;
+use super::operations::{by_name, can_copy};
+use super::waits::has_running_replica;
+use super::wording::{NAMED, list_nodes, list_partitions, topic_name};
 use super::{Controller, Move};
 use crate::error::ServeError;
 use std::collections::BTreeSet;
@@ -18,8 +19,6 @@ const PROBE_DEADLINE: Duration = Duration::from_millis(500);
 const FENCE_DEADLINE: Duration = Duration::from_secs(12);
 /// Maximum commands in one Raft entry.
 const BATCH: usize = 1000;
-/// Most partitions that a message names.
-const NAMED: usize = 5;
 
 impl Controller {
     /// Frees `old` for its removal, and returns the moves that this takes. Its replicas go to `with`. If that
@@ -54,12 +53,16 @@ impl Controller {
             }
         }
         let image = self.context.image();
+        if !dry_run {
+            check_running_replicas(&image, &all)?;
+        }
         let mut moves = planned(&image, &all, with);
         if let Some(new) = with {
             let copies = moves.iter().map(|change| (change.tp, new)).collect();
             self.check_room(&image, copies).await?;
         }
         if dry_run && with.is_some() {
+            moves.retain(|change| can_copy(&image, change));
             // The other replicas of the node go where a drain would put them.
             let others = self.drain(old, true, true).await?;
             let is_new = |change: &Move| !moves.iter().any(|planned: &Move| planned.tp == change.tp);
@@ -134,42 +137,39 @@ impl Controller {
     }
 }
 
-/// Says for which nodes a node that leaves waits, and what helps. `None` while replicas are being copied, or if it waits
-/// for no node that is down.
-pub fn awaited(image: &Image, leaving: BrokerId) -> Option<String> {
-    let held = || image.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&leaving));
-    if held().any(|(tp, _)| reassignment::copies(image, *tp)) {
-        return None;
-    }
-    let mut nodes = BTreeSet::new();
+/// Refuses the replacement of nodes that hold partitions without any running replica. It could not end, and would leave
+/// the other partitions with a replica less meanwhile.
+fn check_running_replicas(image: &Image, leaving: &[BrokerId]) -> Result<(), ServeError> {
     let mut partitions = Vec::new();
-    for (tp, _) in held() {
-        let mut awaited = reassignment::awaited(image, *tp);
-        awaited.retain(|id| image.broker(*id).is_some_and(|broker| !broker.draining));
-        partitions.extend((!awaited.is_empty()).then_some(*tp));
-        nodes.extend(awaited);
+    let mut topics = BTreeSet::new();
+    let mut nodes = BTreeSet::new();
+    for (tp, partition) in image.partitions.iter() {
+        if leaving.iter().any(|id| partition.replicas.contains(id)) && !has_running_replica(image, partition)
+        {
+            partitions.push(*tp);
+            topics.insert(topic_name(image, *tp));
+            nodes.extend(&partition.replicas);
+        }
     }
-    let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
-    let mut names: Vec<String> = partitions.iter().take(NAMED).map(|tp| name(image, *tp)).collect();
-    if partitions.len() > NAMED {
-        names.push(format!("{} more", partitions.len() - NAMED));
+    if partitions.is_empty() {
+        return Ok(());
     }
-    (!nodes.is_empty()).then(|| {
-        format!(
-            "waiting for nodes that are down ({}), because too few replicas of {} are in sync without them; start them, \
-             or if their data is lost too, run `strandline cluster replace-node {}`",
-            nodes.join(", "),
-            names.join(", "),
-            nodes.join(" ")
-        )
-    })
+    let commands =
+        topics.iter().take(NAMED).map(|topic| format!("`strandline topic elect-leader {topic} --unclean`"));
+    Err(ServeError::Rejected(Rejection::Invalid(format!(
+        "no replica of {} is running, so nothing was changed. If {} can start with the data, do that. Otherwise give up \
+         all records of these partitions with {}, and then repeat this command",
+        list_partitions(image, &partitions),
+        list_nodes(&Vec::from_iter(nodes)),
+        commands.collect::<Vec<_>>().join(" and ")
+    ))))
 }
 
-fn known(image: &Image, id: BrokerId) -> Result<Arc<Broker>, ServeError> {
+pub(super) fn known(image: &Image, id: BrokerId) -> Result<Arc<Broker>, ServeError> {
     image.brokers.get(&id).cloned().ok_or(ServeError::Rejected(Rejection::UnknownBroker(id)))
 }
 
-fn check_successor(new: &Broker, image: &Image) -> Result<(), ServeError> {
+pub(super) fn check_successor(new: &Broker, image: &Image) -> Result<(), ServeError> {
     let id = new.id;
     let why = match () {
         () if new.fenced => format!("node {id} is down; start it first"),
@@ -187,14 +187,21 @@ fn check_successor(new: &Broker, image: &Image) -> Result<(), ServeError> {
 /// The commands for a planned move. The replica of a node that has lost its data is given up at once; everything
 /// else is left to the controller, which waits until the new replica is in sync.
 fn commands(image: &Image, change: &Move, has_successor: bool) -> Vec<Command> {
-    let tp = change.tp;
+    if has_successor {
+        return vec![Command::SetReassignment { tp: change.tp, target: Some(change.to.clone()) }];
+    }
+    give_up_replicas(image, change.tp, change.to.clone())
+}
+
+/// Returns the commands that leave a partition only the `staying` replicas, because the others have lost their data.
+pub(super) fn give_up_replicas(image: &Image, tp: TopicPartition, staying: Vec<BrokerId>) -> Vec<Command> {
     let Some(partition) = image.partition(tp) else { return vec![] };
-    let later = Command::SetReassignment { tp, target: Some(change.to.clone()) };
-    if has_successor || partition.reassignment.is_some() || partition.leader.is_none() {
+    let later = Command::SetReassignment { tp, target: Some(staying.clone()) };
+    if partition.reassignment.is_some() || partition.leader.is_none() {
         return vec![later];
     }
     let partition_epoch = partition.partition_epoch;
-    let at_once = Command::SetReplicas { tp, partition_epoch, replicas: change.to.clone() };
+    let at_once = Command::SetReplicas { tp, partition_epoch, replicas: staying };
     // The first is rejected if too few replicas are in sync, or if the partition has just changed. The second then keeps
     // `min.insync.replicas` as it is, which the removal of a drained node would lower.
     match image.metadata_version >= GIVEN_UP_REPLICAS_SINCE {

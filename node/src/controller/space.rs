@@ -1,6 +1,7 @@
 //! The facts about disks with which replicas are placed, for plans that an administrator asks for on any node. The
 //! controller has the same facts from heartbeats.
 
+use super::wording::count;
 use super::{Controller, log_ends, operations};
 use crate::context::disk::size;
 use crate::error::ServeError;
@@ -137,13 +138,15 @@ fn fitness_of(
     let moving = image.partitions.iter().filter(|(_, partition)| partition.reassignment.is_some());
     let moving = moving.map(|(tp, _)| *tp).chain(image.new_replicas.keys().copied());
     let moving: BTreeSet<TopicPartition> = moving.collect();
-    Fitness { unfit, full, space: Space::new(image, room, sizes, moving), ..Fitness::default() }
+    let lost = image.brokers.keys().copied().filter(|id| image.broker_state(*id).is_given_up()).collect();
+    Fitness { lost, unfit, full, space: Space::new(image, room, sizes, moving), ..Fitness::of(image) }
 }
 
 /// The refusal of a command that moves all replicas off a node.
 pub(super) fn no_room(id: BrokerId, replicas: usize) -> ServeError {
     ServeError::InvalidRequest(format!(
-        "no disk has room for {replicas} replicas of node {id}. Add a node, free space, or shorten the retention of large \
-         topics; `strandline cluster drain {id} --leaders-only` hands over only the leadership"
+        "no disk has room for {} of node {id}. Add a node, free space, or shorten the retention of large \
+         topics; `strandline cluster drain {id} --leaders-only` hands over only the leadership",
+        count(replicas, "replica")
     ))
 }

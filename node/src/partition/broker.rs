@@ -321,7 +321,15 @@ impl Broker {
     fn stop_and_delete(&self, tp: TopicPartition, image: &Image) {
         let Some(partition) = self.partitions.write().remove(&tp) else { return };
         self.keyed.lock().remove(&tp);
+        let has_missed_election =
+            image.partition(tp).is_some_and(|agreed| partition.has_only_history_before(agreed.unclean_epoch));
         partition.stop();
+        if has_missed_election {
+            tracing::warn!(partition = %tp, topic = %partition.topic(),
+                "an unclean election has replaced this log while the node was away; moving it to orphaned/");
+            self.context.store.quarantine_log(tp);
+            return;
+        }
         let reason =
             if image.partition(tp).is_some() { "the replica moved away" } else { "the topic was deleted" };
         // `cluster_log` has one line for all partitions of a change.

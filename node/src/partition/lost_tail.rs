@@ -49,6 +49,13 @@ impl Partition {
         });
     }
 
+    /// Whether this replica has records, and has not followed since the unclean election of `unclean_epoch`. It may then
+    /// have the only copy of records that the election has given up.
+    pub(super) fn has_only_history_before(&self, unclean_epoch: LeaderEpoch) -> bool {
+        let (_, learnt_in) = self.state.lock().known_high_watermark();
+        learnt_in < unclean_epoch && self.log.last_epoch().is_some_and(|last| last < unclean_epoch)
+    }
+
     /// Reports it if this replica is about to lead with less than it has shown before its restart.
     pub(super) fn report_short_log(&self, state: &State) {
         let ((visible, _), end) = (state.replica.known_high_watermark(), self.log.log_end());

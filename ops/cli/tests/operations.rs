@@ -267,8 +267,10 @@ fn replicas_are_not_sent_to_a_disk_without_room() {
     let plan = cli.ok(&["cluster", "remove-node", &leaves, "--dry-run"]);
     assert!(plan.contains("1 replica could not move"), "{plan}");
     for command in ["remove-node", "drain"] {
-        cli.refuses(&["cluster", command, &leaves], "", 6, &["no disk has room for 1 replica"]);
+        cli.refuses(&["cluster", command, &leaves], "", 6, &["no disk has room for 1 replica "]);
     }
+    cli.ok(&["topic", "alter", "pair", "--replication", "3", "--no-wait"]);
+    wait_for("the reason to be shown", || cli.ok(&["cluster", "moves"]).contains("pair-0: no disk has room"));
 }
 
 #[test]

@@ -96,7 +96,7 @@ fn lost_nodes_are_replaced_one_after_the_other_and_no_record_is_acknowledged_by_
     let mut waits = cli.command(&["cluster", "replace-node", &first]);
     let mut waits = waits.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut steps = BufReader::new(waits.stderr.take().unwrap()).lines().map(Result::unwrap);
-    let step = steps.find(|step| step.contains("waiting for nodes")).expect("it names the node");
+    let step = steps.find(|step| step.contains(" is down")).expect("it names the node");
     assert!(step.contains("t-0, t-1, t-2") && step.contains(&format!("replace-node {second}`")), "{step}");
     cli.ok(&["cluster", "replace-node", &second]);
     assert!(waits.wait().unwrap().success());

@@ -7,6 +7,7 @@
 use super::sources::addressed;
 use super::{DamagedRange, RangeState, Repairer, describe};
 use crate::context::Context;
+use crate::controller::{has_running_replica, topic_name};
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use futures::future::try_join_all;
@@ -40,6 +41,15 @@ pub async fn accept_loss(
         return Err(refused(why.to_owned()));
     }
     let agreed = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
+    if !has_running_replica(image, agreed) {
+        let topic = topic_name(image, tp);
+        let number = tp.partition;
+        return Err(refused(format!(
+            "no replica of {topic}-{number} is running; nothing was given up. Start one with its data. Only if all are \
+             lost for good, give up all records of the partition with `strandline topic elect-leader {topic}:{number} \
+             --unclean`"
+        )));
+    }
     let mut replicas = agreed.replicas.clone();
     replicas.sort_by_key(|id| Some(*id) != agreed.leader);
     let survey = |id: BrokerId| async move {

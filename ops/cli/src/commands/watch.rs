@@ -1,6 +1,7 @@
 //! Commands that order work in the cluster and then show its progress. A signal ends only the display, so
 //! each command says beforehand what continues without it, and how to stop that.
 
+use super::cluster::names;
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped, human_bytes};
 use crate::signals::Signals;
@@ -10,7 +11,8 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_client::{
-    Admin, ClusterStatus, MoveProgress, PartitionDescription, ReplicaMove, TopicDescription, TopicPartition,
+    Admin, Broker, ClusterStatus, MoveProgress, NodeState, PartitionDescription, ReplicaMove,
+    TopicDescription, TopicPartition, Wait,
 };
 
 /// Interval between two looks at the cluster.
@@ -169,6 +171,20 @@ impl Goal {
         now.reassignment.is_empty() && has_them && !catches_up(change, now, down)
     }
 
+    /// Whether it was reached before balancing began `later`, another move of the same partition.
+    fn was_reached(
+        self,
+        change: &ReplicaMove,
+        now: &PartitionDescription,
+        later: &ReplicaMove,
+        down: &BTreeSet<u64>,
+    ) -> bool {
+        let before =
+            PartitionDescription { replicas: later.from.clone(), reassignment: Vec::new(), ..now.clone() };
+        let is_other_move = self != Goal::These || later.to != change.to;
+        is_other_move && self.is_reached(change, &before, down)
+    }
+
     /// Whether the cluster still intends to reach it, although it makes no move at the moment.
     async fn is_intended(self, admin: &Admin, left: &[&ReplicaMove]) -> bool {
         let Goal::Number(number) = self else { return false };
@@ -252,27 +268,39 @@ async fn nodes_down(admin: &Admin) -> BTreeSet<u64> {
     brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect()
 }
 
-/// The reason why these moves make no progress, if it is known.
-fn obstacle(down: &BTreeSet<u64>, left: &[&ReplicaMove], lacks_nodes: bool) -> Option<String> {
-    let new = left.iter().flat_map(|change| change.to.iter().filter(|id| !change.from.contains(id)));
-    let awaited: BTreeSet<u64> = new.copied().filter(|id| down.contains(id)).collect();
-    match awaited.is_empty() {
-        false => Some(format!("waiting for {}, which {} down", nodes(&awaited), is_or_are(awaited.len()))),
-        true if lacks_nodes => Some(
-            "no node can take the missing replicas now; `strandline cluster doctor` says what is wrong"
-                .to_owned(),
-        ),
-        true => None,
+/// The registered nodes, without those that have been replaced.
+pub async fn counted_nodes(admin: &Admin) -> Result<Vec<Broker>, Failure> {
+    let mut brokers = admin.cluster_status().await?.brokers;
+    if brokers.iter().any(|broker| broker.fenced) {
+        // Nodes of the first releases do not know the call, and replace nothing.
+        let nodes = admin.describe_nodes().await.unwrap_or_default();
+        let replaced = nodes.iter().filter(|node| node.state == Some(NodeState::Replaced));
+        let replaced: BTreeSet<u64> = replaced.map(|node| node.id).collect();
+        brokers.retain(|broker| !replaced.contains(&broker.id));
     }
+    Ok(brokers)
 }
 
-/// `node 3`, `nodes 3,4`.
-fn nodes(ids: &BTreeSet<u64>) -> String {
-    format!("node{} {}", if ids.len() == 1 { "" } else { "s" }, crate::table::list(ids))
+/// Whether a rule of balancing has caused this move.
+pub fn is_balancing(progress: &MoveProgress) -> bool {
+    matches!(&*progress.rule, "racks" | "disk" | "leaders" | "load")
 }
 
-fn is_or_are(number: usize) -> &'static str {
-    if number == 1 { "is" } else { "are" }
+/// Says in one line which partitions wait, why, and what ends that.
+pub fn describe_wait(wait: &Wait) -> String {
+    format!("waiting for {}: {}; {}", names(&wait.partitions), wait.reason, wait.advice)
+}
+
+/// The most urgent reason why some of these moves wait.
+async fn first_wait(admin: &Admin, left: &[&ReplicaMove]) -> Result<Option<String>, Failure> {
+    let left: BTreeSet<&TopicPartition> = left.iter().map(|change| &change.partition).collect();
+    for mut wait in admin.waits(None).await? {
+        wait.partitions.retain(|partition| left.contains(partition));
+        if !wait.partitions.is_empty() {
+            return Ok(Some(describe_wait(&wait)));
+        }
+    }
+    Ok(None)
 }
 
 /// Failure to follow work that was ordered, because the cluster does not show the topic.
@@ -289,9 +317,9 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
     let mut steps = Steps::new(out);
     let mut looks = 0;
     let mut idle = 0;
-    let mut unchanged = 0;
-    let mut last = None;
+    let mut last_shown = None;
     let mut why = None;
+    let mut unfinished: Vec<&ReplicaMove> = ordered.iter().collect();
     let mut down = BTreeSet::new();
     let mut never_seen: BTreeSet<&TopicPartition> = ordered.iter().map(|change| &change.partition).collect();
     loop {
@@ -307,15 +335,21 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
             })
             .collect();
         never_seen.retain(|partition| !now.contains_key(partition));
+        let moving = admin.moves().await?;
+        let moving: BTreeMap<&TopicPartition, &MoveProgress> =
+            moving.iter().map(|progress| (&progress.change.partition, progress)).collect();
+        // A move that has ended stays so, whatever the cluster does with the partition afterwards.
+        unfinished.retain(|change| {
+            let Some(now) = now.get(&change.partition) else { return true };
+            let later = moving.get(&change.partition).filter(|progress| is_balancing(progress));
+            !goal.is_reached(change, now, &down)
+                && !later.is_some_and(|later| goal.was_reached(change, now, &later.change, &down))
+        });
         // A deleted topic has nothing left to move.
-        let left: Vec<&ReplicaMove> = ordered
-            .iter()
-            .filter(|change| {
-                now.get(&change.partition).is_some_and(|now| !goal.is_reached(change, now, &down))
-            })
-            .collect();
+        let left: Vec<&ReplicaMove> =
+            unfinished.iter().copied().filter(|change| now.contains_key(&change.partition)).collect();
         let moves_left = left.len() + never_seen.len();
-        if out.json && last.is_none_or(|(shown, _)| shown != moves_left) {
+        if out.json && last_shown.replace(moves_left) != Some(moves_left) {
             let document =
                 json!({ "moves": ordered.len(), "moves_left": moves_left, "done": moves_left == 0 });
             out.json_line(&document)?;
@@ -329,10 +363,8 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
             steps.end();
             return Err(not_visible(&count(moves_left, "partition")));
         }
-        let is_left =
-            |progress: &&MoveProgress| left.iter().any(|c| c.partition == progress.change.partition);
-        let moving = admin.moves().await?;
-        let moving: Vec<&MoveProgress> = moving.iter().filter(is_left).collect();
+        let moving: Vec<&MoveProgress> =
+            left.iter().filter_map(|change| moving.get(&change.partition).copied()).collect();
         let replicas_copy = left.iter().any(|change| catches_up(change, now[&change.partition], &down));
         idle = if moving.is_empty() && !replicas_copy { idle + 1 } else { 0 };
         if idle > PATIENCE {
@@ -343,22 +375,18 @@ async fn follow(out: Output, admin: &Admin, ordered: &[ReplicaMove], goal: Goal)
             idle = 0;
         }
         let bytes = bytes_left(moving.iter().copied()).filter(|bytes| *bytes > 0);
-        let state = Some((moves_left, bytes));
-        unchanged = if last == state { unchanged + 1 } else { 0 };
-        last = state;
-        if looks % STANDSTILL == 0 {
-            let lacks_nodes = matches!(goal, Goal::Number(_)) && moving.is_empty() && unchanged >= STANDSTILL;
-            why = obstacle(&down, &left, lacks_nodes);
-        }
         looks += 1;
+        if looks % STANDSTILL == 0 {
+            why = first_wait(admin, &left).await?;
+        }
         let moved = format!("{} of {} moved", ordered.len() - moves_left, count(ordered.len(), "partition"));
-        let step = why.iter().fold(moved, |moved, why| format!("{why}; {moved}"));
+        let step = why.iter().fold(moved, |moved, why| format!("{moved}; {why}"));
         steps.show(&step, &bytes.map_or_else(String::new, |b| format!(", {} left", human_bytes(b as f64))));
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Follows moves to their end and reports it, or returns at once with `no_wait`.
+/// Follows moves to their end and reports it with the text of `done`, or returns at once with `no_wait`.
 ///
 /// # Errors
 /// Partitions were not moved.
@@ -368,7 +396,7 @@ pub async fn finish(
     ordered: &[ReplicaMove],
     goal: Goal,
     no_wait: bool,
-    done: &str,
+    done: impl Future<Output = String>,
 ) -> Result<(), Failure> {
     if no_wait {
         let document = json!({ "moves": moves_document(ordered) });
@@ -378,7 +406,7 @@ pub async fn finish(
     }
     match follow(out, admin, ordered, goal).await? {
         0 if out.json => Ok(()),
-        0 => out.line(done),
+        0 => out.line(&done.await),
         left => Err(Failure::new(
             Exit::Failure,
             format_args!(
@@ -423,6 +451,31 @@ mod tests {
     fn a_name_in_place_of_a_nodes_id_is_refused_with_advice() {
         assert_eq!(parse_node("3"), Ok(3));
         assert!(parse_node("node-3").unwrap_err().contains("cluster status"));
+    }
+
+    #[test]
+    fn a_later_move_of_balancing_does_not_hold_up_an_order_that_has_ended() {
+        let change = |from: &[u64], to: &[u64]| {
+            ReplicaMove::new(TopicPartition::new("t", 0), from.to_vec(), to.to_vec())
+        };
+        let now = PartitionDescription {
+            partition: 0,
+            leader: Some(1),
+            leader_epoch: 1,
+            partition_epoch: 1,
+            replicas: vec![1, 2, 4],
+            isr: vec![1, 2],
+            elr: Vec::new(),
+            reassignment: vec![1, 4],
+        };
+        let ordered = change(&[1, 2, 3], &[1, 2]);
+        let later = change(&[1, 2], &[1, 4]);
+        let down = BTreeSet::new();
+        assert!(!Goal::Number(2).is_reached(&ordered, &now, &down));
+        assert!(Goal::Number(2).was_reached(&ordered, &now, &later, &down));
+        assert!(Goal::These.was_reached(&ordered, &now, &later, &down));
+        assert!(!Goal::Number(3).was_reached(&ordered, &now, &later, &down));
+        assert!(!Goal::These.was_reached(&later, &now, &later, &down), "it is the ordered move itself");
     }
 
     #[test]

@@ -9,6 +9,7 @@ use super::plan::{Action, Change, Comparison, Plan};
 use super::settings::{self, Settings, SettingsChange};
 use super::state::{ClusterState, TopicState};
 use crate::commands::watch::count;
+use crate::commands::watch::counted_nodes;
 use crate::exit::{Exit, Failure};
 use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
@@ -111,7 +112,7 @@ async fn nodes_for_more_replicas(
     if growing.is_empty() {
         return Ok(None);
     }
-    let brokers = client.admin().cluster_status().await?.brokers;
+    let brokers = counted_nodes(&client.admin()).await?;
     let nodes = brokers.iter().filter(|broker| !broker.draining).count() as u32;
     growing.retain(|(_, wanted)| *wanted > Some(nodes));
     if let Some((first, _)) = growing.first() {

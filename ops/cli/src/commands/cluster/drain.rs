@@ -2,15 +2,14 @@
 
 use super::remove::keep;
 use crate::commands::watch::{
-    POLL_INTERVAL, STANDSTILL, Steps, Watch, count, losing_replicas, parse_node, show_plan, warn_of_hidden,
+    POLL_INTERVAL, STANDSTILL, Steps, Watch, count, describe_wait, losing_replicas, parse_node, show_plan,
+    warn_of_hidden,
 };
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use serde_json::json;
 use std::collections::BTreeSet;
-use strandline_client::{
-    Admin, DrainProgress, PartitionDescription, ReplicaMove, TopicDescription, TopicPartition,
-};
+use strandline_client::{Admin, PartitionDescription, ReplicaMove, TopicDescription, TopicPartition};
 
 /// Most partitions that a message names.
 const NAMED: usize = 5;
@@ -141,36 +140,53 @@ pub fn warn_of_stuck(topics: &[TopicDescription], moves: &[ReplicaMove], node: u
     let moved: BTreeSet<&TopicPartition> = moves.iter().map(|change| &change.partition).collect();
     let stays = |(tp, now): &(TopicPartition, &PartitionDescription)| {
         let target = if now.reassignment.is_empty() { &now.replicas } else { &now.reassignment };
-        target.contains(&node) && !moved.contains(tp)
+        now.leader.is_some() && target.contains(&node) && !moved.contains(tp)
     };
-    match partitions(topics).filter(stays).count() {
-        0 => String::new(),
-        stuck => format!(
+    let mut warning = String::new();
+    let stuck = partitions(topics).filter(stays).count();
+    if stuck > 0 {
+        warning += &format!(
             "\n{} could not move: no other node is up that could take them, or no disk has room. Start or add a node, or \
              free space",
             count(stuck, "replica")
-        ),
+        );
     }
+    let leaderless =
+        partitions(topics).filter(|(_, now)| now.leader.is_none() && now.replicas.contains(&node));
+    let leaderless: Vec<TopicPartition> = leaderless.map(|(partition, _)| partition).collect();
+    if !leaderless.is_empty() {
+        warning += &format!(
+            "\n{} could not be copied without a leader: {}. Start the nodes that have the records, or accept their loss \
+             with {}",
+            count(leaderless.len(), "partition"),
+            names(&leaderless),
+            unclean_elections(&leaderless)
+        );
+    }
+    warning
 }
 
-fn partitions(topics: &[TopicDescription]) -> impl Iterator<Item = (TopicPartition, &PartitionDescription)> {
+/// The commands that show what an unclean election of these partitions would give up, one for each topic.
+pub fn unclean_elections(partitions: &[TopicPartition]) -> String {
+    let topics: BTreeSet<&str> = partitions.iter().map(|partition| &*partition.topic).collect();
+    let commands =
+        topics.iter().take(NAMED).map(|topic| format!("`strandline topic elect-leader {topic} --unclean`"));
+    commands.collect::<Vec<_>>().join(" and ")
+}
+
+/// All partitions of these topics.
+pub fn partitions(
+    topics: &[TopicDescription],
+) -> impl Iterator<Item = (TopicPartition, &PartitionDescription)> {
     topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|p| (TopicPartition::new(topic.name.clone(), p.partition), p))
     })
 }
 
-/// Partitions whose only replica is on this node.
-pub fn only_on(
-    topics: &[TopicDescription],
-    node: u64,
-) -> impl Iterator<Item = (TopicPartition, &PartitionDescription)> {
-    partitions(topics).filter(move |(_, now)| now.replicas == [node])
-}
-
 /// Partitions that the node leads and that have no other replica.
 fn led_alone(topics: &[TopicDescription], node: u64) -> Vec<TopicPartition> {
-    only_on(topics, node)
-        .filter(|(_, now)| now.leader == Some(node))
+    partitions(topics)
+        .filter(|(_, now)| now.replicas == [node] && now.leader == Some(node))
         .map(|(partition, _)| partition)
         .collect()
 }
@@ -195,6 +211,7 @@ async fn follow(args: &DrainArgs, admin: &Admin, out: Output) -> Result<(), Fail
     let mut steps = Steps::new(out);
     let mut last = None;
     let mut unchanged = 0;
+    let mut wait = None;
     loop {
         let progress = admin.drain_progress(node).await?;
         let done = progress.leads == 0 && (args.leaders_only || progress.replicas_left == 0);
@@ -211,19 +228,21 @@ async fn follow(args: &DrainArgs, admin: &Admin, out: Output) -> Result<(), Fail
             steps.end();
             return Ok(());
         }
-        if unchanged > 0
-            && unchanged % STANDSTILL == 0
-            && let Some(failure) = useless_to_wait(args, admin).await?
-        {
-            steps.end();
-            return Err(failure);
+        if unchanged == 0 {
+            wait = None;
+        } else if unchanged % STANDSTILL == 0 {
+            if let Some(failure) = useless_to_wait(args, admin).await? {
+                steps.end();
+                return Err(failure);
+            }
+            wait = admin.waits(Some(node)).await?.first().map(describe_wait);
         }
-        let mut step = match args.leaders_only {
-            true => format!("{} to hand over", count(progress.leads as usize, "leader")),
-            false => describe(node, &progress),
-        };
-        if args.leaders_only && unchanged >= STANDSTILL {
-            step += "; no other replica can lead now, `strandline cluster doctor` says what is wrong";
+        let mut step = format!("{} to hand over", count(progress.leads as usize, "leader"));
+        if !args.leaders_only {
+            step += &format!(", {} to move", count(progress.replicas_left as usize, "replica"));
+        }
+        if let Some(wait) = &wait {
+            step += &format!("; {wait}");
         }
         steps.show(&step, "");
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -259,27 +278,6 @@ async fn useless_to_wait(args: &DrainArgs, admin: &Admin) -> Result<Option<Failu
             alone[0].topic
         ))
     }))
-}
-
-fn describe(node: u64, progress: &DrainProgress) -> String {
-    match progress {
-        DrainProgress { orphaned: 1.., .. } => format!(
-            "node {node} is needed to elect a leader for {}: start it. If its data is lost and this lasts longer than \
-             crash.election.wait.ms, `strandline topic elect-leader TOPIC --unclean` shows what can be saved",
-            count(progress.orphaned as usize, "partition")
-        ),
-        DrainProgress { stuck: 1.., .. } => {
-            format!(
-                "no other node is up that could take {}, or no disk has room: start or add a node, or free space",
-                count(progress.stuck as usize, "replica")
-            )
-        }
-        _ => format!(
-            "{} to hand over, {} to move",
-            count(progress.leads as usize, "leader"),
-            count(progress.replicas_left as usize, "replica")
-        ),
-    }
 }
 
 pub async fn cordon(args: &CordonArgs, admin: &Admin, out: Output) -> Result<(), Failure> {

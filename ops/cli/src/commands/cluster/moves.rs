@@ -1,17 +1,25 @@
 //! `strandline cluster moves` and `strandline cluster rebalance`.
 
-use crate::commands::watch::{Goal, Watch, bytes_left, count, finish, moves_document, show_plan};
+use super::names;
+use crate::commands::watch::{
+    Goal, Watch, bytes_left, count, counted_nodes, describe_wait, finish, is_balancing, moves_document,
+    show_plan,
+};
 use crate::exit::Failure;
 use crate::output::{Output, human_bytes};
 use crate::table::{list as ids, table};
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
-use strandline_client::{Admin, Balancing, Broker, DiskHealth, MoveProgress, ReplicaMove};
+use std::collections::{BTreeMap, BTreeSet};
+use strandline_client::{
+    Admin, Balancing, DiskHealth, MoveProgress, NodeState, ReplicaMove, TopicPartition, Wait,
+};
 
 /// Show which replicas are being copied to which nodes, and why
 ///
 /// The rule of a move is `manual` if a person has chosen the nodes, `restore` for a lost or missing replica, and `drain`
 /// for a node that leaves. Balancing moves replicas for `racks`, a `disk` that is close to full, `leaders`, and `load`.
+///
+/// Below the moves, it says what work on replicas waits for, and what ends each wait.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -55,19 +63,26 @@ pub struct RebalanceArgs {
 }
 
 pub async fn list(admin: &Admin, out: Output) -> Result<(), Failure> {
-    let (moves, status, balancing) =
-        futures::try_join!(admin.moves(), admin.cluster_status(), admin.balancing())?;
-    let down: BTreeSet<u64> =
-        status.brokers.iter().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
-    out.show(&moves.iter().map(document).collect::<Vec<_>>(), || match balancing {
-        Balancing::On if down.is_empty() => page(&moves, &down),
-        Balancing::On => format!(
-            "{}\nautomatic balancing waits while a node is down and not replaced",
-            page(&moves, &down)
-        ),
-        _ => format!("{}\n{}", page(&moves, &down), describe(balancing)),
+    let asked = async { Ok(futures::try_join!(admin.moves(), admin.waits(None), admin.balancing())?) };
+    let ((moves, waits, balancing), nodes) = futures::try_join!(asked, counted_nodes(admin))?;
+    let mut wait_of = WaitsByPartition::new();
+    for wait in &waits {
+        wait_of.extend(wait.partitions.iter().map(|partition| (partition, wait)));
+    }
+    let documents: Vec<Value> = moves.iter().map(|progress| document(progress, &wait_of)).collect();
+    out.show(&documents, || {
+        let mut lines = vec![page(&moves, &wait_of)];
+        lines.extend(waits.iter().map(describe_wait));
+        if balancing != Balancing::On {
+            lines.push(describe(balancing).to_owned());
+        } else if nodes.iter().any(|node| node.fenced) {
+            lines.push("automatic balancing waits while a node is down and not replaced".to_owned());
+        }
+        lines.join("\n")
     })
 }
+
+type WaitsByPartition<'a> = BTreeMap<&'a TopicPartition, &'a Wait>;
 
 /// The state of automatic balancing in words, with the command that turns it on.
 fn describe(balancing: Balancing) -> &'static str {
@@ -81,38 +96,30 @@ fn describe(balancing: Balancing) -> &'static str {
     }
 }
 
-fn document(progress: &MoveProgress) -> Value {
+fn document(progress: &MoveProgress, waits: &WaitsByPartition) -> Value {
     let mut document = moves_document(std::slice::from_ref(&progress.change)).remove(0);
     document["copying"] = json!(progress.copying);
     document["bytes_left"] = json!(progress.bytes_left);
     document["rule"] = json!(progress.rule);
+    let wait = waits.get(&progress.change.partition);
+    document["waits_for"] = json!(wait.map(|wait| &wait.reason));
+    document["advice"] = json!(wait.map(|wait| &wait.advice));
     document
 }
 
-/// State of a move in words. `down` are the nodes that are down.
-fn state(progress: &MoveProgress, down: &BTreeSet<u64>) -> String {
-    let change = &progress.change;
-    let new = change.to.iter().filter(|id| !change.from.contains(id));
-    let awaited: Vec<&u64> = new.filter(|id| down.contains(id)).collect();
-    match (awaited.is_empty(), progress.copying) {
-        (false, _) => format!("node {} is down", ids(awaited)),
-        (true, true) => "copying".to_owned(),
-        (true, false) => "waiting".to_owned(),
-    }
-}
-
-fn page(moves: &[MoveProgress], down: &BTreeSet<u64>) -> String {
+fn page(moves: &[MoveProgress], waits: &WaitsByPartition) -> String {
     if moves.is_empty() {
         return "no replicas are being moved".to_owned();
     }
     let human = |bytes: Option<u64>| bytes.map_or_else(|| "-".to_owned(), |b| human_bytes(b as f64));
     let rows = moves.iter().map(|progress| {
+        let is_copying = progress.copying && !waits.contains_key(&progress.change.partition);
         [
             progress.change.partition.topic.to_string(),
             progress.change.partition.partition.to_string(),
             ids(&progress.change.from),
             ids(&progress.change.to),
-            state(progress, down),
+            if is_copying { "copying" } else { "waiting" }.to_owned(),
             human(progress.bytes_left),
             if progress.rule.is_empty() { "-".to_owned() } else { progress.rule.clone() },
         ]
@@ -153,14 +160,9 @@ pub async fn rebalance(
     }
     let mut moves = admin.rebalance(args.dry_run).await?;
     add_running_moves(&mut moves, admin.moves().await?);
-    let result = result_of_balancing(&admin.cluster_status().await?.brokers);
-    let mut balanced = format!("{result}; no reassignment is worth the copying");
-    if moves.is_empty() && !out.json {
-        balanced += &full_disks(admin).await;
-    }
     if args.dry_run {
         let summary = match moves.len() {
-            0 => balanced,
+            0 => result_of_balancing(admin, 0).await,
             some => format!("would make {}", count(some, "move")),
         };
         return show_plan(out, &moves, &summary);
@@ -169,47 +171,63 @@ pub async fn rebalance(
         "the reassignments continue in the cluster; `strandline cluster moves` shows them, `strandline \
          cluster rebalance --cancel` stops them",
     );
-    let done = match moves.len() {
-        0 => balanced,
-        some => format!("{result} after {}", count(some, "move")),
-    };
-    finish(out, admin, &moves, Goal::These, args.no_wait, &done).await
+    finish(out, admin, &moves, Goal::These, args.no_wait, result_of_balancing(admin, moves.len())).await
 }
 
 /// Adds the moves that automatic balancing has begun. A plan counts on them, but does not list them.
 fn add_running_moves(planned: &mut Vec<ReplicaMove>, running: Vec<MoveProgress>) {
     let listed: BTreeSet<_> = planned.iter().map(|change| change.partition.clone()).collect();
     for progress in running {
-        let is_balancing = matches!(&*progress.rule, "racks" | "disk" | "leaders" | "load");
-        if is_balancing && !listed.contains(&progress.change.partition) {
+        if is_balancing(&progress) && !listed.contains(&progress.change.partition) {
             planned.push(progress.change);
         }
     }
 }
 
-/// Says what a plan achieves. It leaves the partitions of a node that is down where they are.
-fn result_of_balancing(brokers: &[Broker]) -> String {
-    let down: Vec<u64> =
-        brokers.iter().filter(|broker| broker.fenced && !broker.draining).map(|broker| broker.id).collect();
-    if down.is_empty() {
-        return "the load is balanced".to_owned();
-    }
-    format!("node {} is down, so only the partitions without a replica there are balanced", ids(&down))
-}
-
-/// Says which disks need space although no move can relieve them.
-async fn full_disks(admin: &Admin) -> String {
-    let nodes = admin.describe_nodes().await.unwrap_or_default();
+/// Says what so many moves have achieved, and which trouble they have left.
+async fn result_of_balancing(admin: &Admin, moves: usize) -> String {
+    let made = match moves {
+        0 => "; no reassignment is worth the copying".to_owned(),
+        some => format!(" after {}", count(some, "move")),
+    };
+    let verdict = match admin.verdict().await {
+        Ok(verdict) => verdict,
+        Err(error) => {
+            return format!("balancing has ended{made}\nThe state of the cluster is unknown: {error}");
+        }
+    };
+    let unwritable: BTreeSet<&TopicPartition> =
+        verdict.leaderless.iter().chain(&verdict.refuse_writes).collect();
+    let unwritable: Vec<TopicPartition> = unwritable.into_iter().cloned().collect();
+    // A plan leaves the partitions of such nodes where they are.
+    let down = verdict.status.brokers.iter().filter(|broker| broker.fenced && !broker.draining);
+    let down = down.map(|broker| broker.id).filter(|id| verdict.state(*id) != Some(NodeState::Replaced));
+    let down: Vec<u64> = down.collect();
+    let mut result = if !unwritable.is_empty() {
+        format!(
+            "balancing has ended{made}\nWrites still fail in {}: {}. `strandline cluster doctor` says why",
+            count(unwritable.len(), "partition"),
+            names(&unwritable)
+        )
+    } else if !down.is_empty() {
+        format!(
+            "node {} is down, so only the partitions without a replica there are balanced{made}",
+            ids(&down)
+        )
+    } else {
+        format!("the load is balanced{made}")
+    };
     let is_full = |health| matches!(health, DiskHealth::NearlyFull | DiskHealth::Full);
-    let full = nodes.iter().filter(|node| node.report.as_ref().is_some_and(|r| is_full(r.disk.health)));
+    let full =
+        verdict.nodes.iter().filter(|node| node.report.as_ref().is_some_and(|it| is_full(it.disk.health)));
     let full: Vec<u64> = full.map(|node| node.id).collect();
-    match full.is_empty() {
-        true => String::new(),
-        false => format!(
-            ".\nThe disk of node {} needs space all the same; `strandline cluster doctor` says how to make room",
+    if moves == 0 && !full.is_empty() {
+        result += &format!(
+            "\nThe disk of node {} needs space all the same; `strandline cluster doctor` says how to make room",
             ids(full)
-        ),
+        );
     }
+    result
 }
 
 /// Reports the number of cancelled moves of a topic, or of all topics. If there was none to cancel, it says how to end

@@ -90,7 +90,7 @@ pub async fn remove(node: u64, admin: &Admin, out: Output, watch: &Watch) -> Res
             steps.end();
             return Ok(());
         }
-        steps.show(&format!("{} ({} replicas left)", step.step, step.replicas_left), "");
+        steps.show(&format!("{} ({} left)", step.step, count(step.replicas_left as usize, "replica")), "");
     }
     steps.end();
     Err(Failure::new(

@@ -1,6 +1,6 @@
 //! `strandline cluster replace-node`.
 
-use super::drain::{names, only_on};
+use super::drain::{names, partitions, unclean_elections};
 use super::remove::{keep, remove, removed};
 use crate::commands::watch::{
     POLL_INTERVAL, Steps, Watch, count, parse_node, show_plan, warn_of_hidden, warn_of_losses,
@@ -17,6 +17,9 @@ use strandline_client::{Admin, Broker, ClusterStatus, TopicDescription, TopicPar
 /// configuration that it has and an empty data directory. It gets the replicas that were not restored on other nodes
 /// meanwhile; `strandline cluster rebalance` gives it more. If several nodes have lost their disks, name all of them:
 /// partitions may have too few replicas in sync to give up one after the other.
+///
+/// The command changes nothing while a partition of the node has no running replica. If its records are lost, accept that
+/// first with `strandline topic elect-leader TOPIC --unclean`.
 ///
 /// With `--with`, another node takes the replicas over, and the old one is removed. The command waits for the
 /// new node if it has not joined yet. The old node need not run.
@@ -78,31 +81,20 @@ pub async fn run(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
     }
     let moves = admin.replace_node(node, successor, args.dry_run).await?;
     if args.dry_run {
-        let moves_to_make = count(moves.len(), "move");
-        let summary = match successor {
+        let topics = admin.list_topics().await?;
+        let mut summary = match successor {
             Some(_) => {
                 let losses = warn_of_losses(admin, &moves).await?;
-                format!("would make {moves_to_make}, then remove node {node}{losses}")
+                format!("would make {}, then remove node {node}{losses}", count(moves.len(), "move"))
             }
-            None => {
-                let topics = admin.list_topics().await?;
-                let lost: Vec<_> = only_on(&topics, node).map(|(partition, _)| partition).collect();
-                let warning = match lost.is_empty() {
-                    true => String::new(),
-                    false => format!(
-                        "\nNo other node has a replica of {}: {}. Their records are lost with the disk",
-                        count(lost.len(), "partition"),
-                        names(&lost)
-                    ),
-                };
-                format!(
-                    "would take node {node} out of {}; it copies them again once it is started with an empty disk{warning}{}{}",
-                    count(moves.len(), "partition"),
-                    warn_of_waiting(&topics, &args.nodes),
-                    warn_of_hidden(&status, &topics, node)
-                )
-            }
+            None => format!(
+                "would take node {node} out of {}; it copies them again once it is started with an empty disk{}",
+                count(moves.len(), "partition"),
+                warn_of_waiting(&topics, &args.nodes),
+            ),
         };
+        summary += &warn_of_refusal(admin, &topics, &args.nodes).await?;
+        summary += &warn_of_hidden(&status, &topics, node);
         return show_plan(out, &moves, &summary);
     }
     remove(node, admin, out, watch).await?;
@@ -113,6 +105,41 @@ pub async fn run(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
         Some(_) => removed(node),
         None => may_come_back(node),
     })
+}
+
+/// Returns why the cluster refuses to replace these nodes, if they have partitions without any running replica.
+async fn refusal(
+    admin: &Admin,
+    topics: &[TopicDescription],
+    nodes: &[u64],
+) -> Result<Option<String>, Failure> {
+    let status = admin.cluster_status().await?;
+    let mut lost = Vec::new();
+    for (partition, now) in partitions(topics) {
+        let is_running = now.replicas.iter().any(|id| find(&status, *id).is_some_and(|node| !node.fenced));
+        if !is_running && now.replicas.iter().any(|id| nodes.contains(id)) {
+            lost.push(partition);
+        }
+    }
+    if lost.is_empty() {
+        return Ok(None);
+    }
+    Ok(Some(format!(
+        "no replica of {} is running. If a node can start with the data, do that. Otherwise give up all records of these \
+         partitions with {}, and then repeat this command",
+        names(&lost),
+        unclean_elections(&lost)
+    )))
+}
+
+/// The end of a plan's summary with its [`refusal`]; otherwise empty.
+async fn warn_of_refusal(
+    admin: &Admin,
+    topics: &[TopicDescription],
+    nodes: &[u64],
+) -> Result<String, Failure> {
+    let why = refusal(admin, topics, nodes).await?;
+    Ok(why.map_or_else(String::new, |why| format!("\nThe replacement would be refused: {why}")))
 }
 
 /// A warning about partitions that cannot give up the replicas on the `lost` nodes yet; otherwise empty. A replica that is
@@ -161,27 +188,21 @@ async fn several(args: &ReplaceArgs, admin: &Admin, out: Output, watch: &Watch) 
     if let Some(node) = args.nodes.iter().find(|node| find(&status, **node).is_none()) {
         return Err(unknown(*node));
     }
-    if !args.dry_run {
-        watch.may_change();
-    }
-    let moves = admin.replace_lost_nodes(&args.nodes, args.dry_run).await?;
+    let moves = admin.replace_lost_nodes(&args.nodes, true).await?;
+    let topics = admin.list_confirmed_topics().await?;
     if args.dry_run {
-        let topics = admin.list_topics().await?;
-        let partitions = topics.iter().flat_map(|topic| &topic.partitions);
-        let are_lost = |replicas: &[u64]| replicas.iter().all(|id| args.nodes.contains(id));
-        let lost = partitions.filter(|partition| are_lost(&partition.replicas)).count();
-        let warning = match lost {
-            0 => String::new(),
-            _ => format!(
-                "\nNo other node has a replica of {}: their records are lost",
-                count(lost, "partition")
-            ),
-        };
         let nodes: Vec<String> = args.nodes.iter().map(ToString::to_string).collect();
         let waiting = warn_of_waiting(&topics, &args.nodes);
-        let summary = format!("would give up all replicas on nodes {}{warning}{waiting}", nodes.join(", "));
+        let refused = warn_of_refusal(admin, &topics, &args.nodes).await?;
+        let summary = format!("would give up all replicas on nodes {}{waiting}{refused}", nodes.join(", "));
         return show_plan(out, &moves, &summary);
     }
+    // The cluster gets one node at a time, and could refuse the second after it has begun with the first.
+    if let Some(why) = refusal(admin, &topics, &args.nodes).await? {
+        return Err(Failure::new(Exit::Refused, format_args!("nothing was changed: {why}")));
+    }
+    watch.may_change();
+    admin.replace_lost_nodes(&args.nodes, false).await?;
     for node in &args.nodes {
         remove(*node, admin, out, watch).await?;
         if !out.json {

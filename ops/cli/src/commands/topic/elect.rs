@@ -1,6 +1,7 @@
 //! `strandline topic elect-leader`.
 
 use super::{Target, parse_target};
+use crate::commands::cluster::names;
 use crate::commands::watch::{count, parse_node};
 use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped};
@@ -12,6 +13,9 @@ use strandline_client::{Admin, PartitionDescription, TopicPartition, UncleanChoi
 ///
 /// Without options, the preferred replicas lead again. `--unclean` is for partitions without a leader whose
 /// in-sync replicas are lost: it shows what each living replica has, and elects only with `--yes`.
+///
+/// A partition of which no replica is running then begins again, empty, on another node. All its records are lost, except
+/// those in the bucket of a tiered topic, and groups continue with its first new record.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -26,7 +30,7 @@ pub struct ElectArgs {
     /// Node that is to lead; the preferred replica if not given
     #[arg(long, value_name = "NODE", value_parser = parse_node)]
     to: Option<u64>,
-    /// Elect a replica that may lack acknowledged records, where no other is left
+    /// Elect a replica that may lack acknowledged records, or an empty one, where no other is left
     #[arg(long)]
     unclean: bool,
     /// Accept the loss that --unclean has shown
@@ -57,9 +61,12 @@ async fn clean(
     let passed_over = if args.to.is_none() { nodes_lacking_listener(admin).await } else { Vec::new() };
     for (partition, now) in partitions {
         let preferred = now.replicas.iter().copied().min_by_key(|id| passed_over.contains(id));
-        let Some(to) = args.to.or(preferred).filter(|to| now.leader != Some(*to)) else {
+        let Some(to) = args.to.or(preferred) else { continue };
+        let leads_already = now.leader == Some(to);
+        // A chosen leader is ordered all the same, because a move of balancing may be about to replace it.
+        if leads_already && args.to.is_none() {
             continue;
-        };
+        }
         let done = if !args.dry_run {
             admin.move_leadership(&partition, args.to).await.map_err(Failure::from)
         } else if now.isr.contains(&to) {
@@ -71,6 +78,7 @@ async fn clean(
             ))
         };
         match done {
+            Ok(()) if leads_already => {}
             Ok(()) => elected.push((partition, now.leader, to)),
             Err(failure) => refused.push((partition, failure)),
         }
@@ -139,7 +147,7 @@ async fn unclean(
         choices.push((partition, found));
     }
     if choices.is_empty() {
-        return out.show(&json!({ "elected": [], "choices": [] }), || {
+        return out.show(&json!({ "elected": [], "choices": [], "emptied": [] }), || {
             "nothing to do: every partition has a leader".to_owned()
         });
     }
@@ -150,7 +158,8 @@ async fn unclean(
         .iter()
         .flat_map(|(partition, found)| found.iter().map(move |choice| choice_document(partition, choice)))
         .collect();
-    out.show(&json!({ "elected": [], "choices": document }), || page(&choices))?;
+    let emptied = partitions_document(&without_replica(&choices));
+    out.show(&json!({ "elected": [], "choices": document, "emptied": emptied }), || page(&choices))?;
     match args.dry_run {
         true => Ok(()),
         false => Err(Failure::usage("an unclean election gives up records; nothing was elected").hint(
@@ -166,51 +175,62 @@ async fn elect_unclean(
     admin: &Admin,
     out: Output,
 ) -> Result<(), Failure> {
+    let mut emptied = without_replica(&choices);
     let mut elected = Vec::new();
     let mut refused = Vec::new();
     for (partition, found) in choices {
-        let done = match no_candidate(&partition, &found, to) {
-            Some(failure) => Err(failure),
-            None => admin.elect_unclean(&partition, to).await.map_err(Failure::from),
-        };
-        match done {
+        match elect_one(&partition, &found, to, admin).await {
             Ok(()) => elected.push(partition),
             Err(failure) => refused.push((partition, failure)),
         }
     }
+    emptied.retain(|partition| elected.contains(partition));
     let document = json!({
-        "elected": elected.iter().map(|partition| json!({
-            "topic": &*partition.topic, "partition": partition.partition,
-        })).collect::<Vec<Value>>(),
+        "elected": partitions_document(&elected),
+        "emptied": partitions_document(&emptied),
         "refused": refused_document(&refused),
     });
     if !elected.is_empty() || out.json {
-        out.show(&document, || match elected.len() {
-            1 => "1 partition is led again".to_owned(),
-            some => format!("{} are led again", count(some, "partition")),
+        out.show(&document, || {
+            let verb = if elected.len() == 1 { "is" } else { "are" };
+            let mut text = format!("{} {verb} led again", count(elected.len(), "partition"));
+            if !emptied.is_empty() {
+                text += &format!("; begun again with an empty replica: {}", names(&emptied));
+            }
+            text
         })?;
     }
     if refused.is_empty() { Ok(()) } else { Err(summary_of(refused, !elected.is_empty())) }
 }
 
-/// The reason why no replica of this partition can be elected. The cluster would be asked until the time-out,
-/// because a replica may come back.
-fn no_candidate(partition: &TopicPartition, found: &[UncleanChoice], to: Option<u64>) -> Option<Failure> {
-    let topic = &partition.topic;
-    let (failure, further) = match to {
-        _ if found.is_empty() => (
-            Failure::new(Exit::Unreachable, format_args!("no replica of {partition} is alive")),
-            ". If their disks are lost, a backup or the bucket of a tiered topic may have the records (`strandline cluster \
-             restore --help`). Restore them into another cluster: deleting this topic would lose its other partitions too",
-        ),
-        Some(to) if found.iter().all(|choice| choice.node_id != to) => {
-            (Failure::new(Exit::Refused, format_args!("node {to} has no living replica of {partition}")), "")
-        }
-        _ => return None,
-    };
-    Some(failure.hint(format_args!(
-        "`strandline topic describe {topic}` shows the nodes with replicas; start one of them{further}"
-    )))
+/// Elects one of the replicas that were `found`, or an empty one if there is none.
+async fn elect_one(
+    partition: &TopicPartition,
+    found: &[UncleanChoice],
+    to: Option<u64>,
+    admin: &Admin,
+) -> Result<(), Failure> {
+    if found.is_empty() {
+        return Ok(admin.elect_empty(partition, to).await?);
+    }
+    if let Some(to) = to.filter(|to| found.iter().all(|choice| choice.node_id != *to)) {
+        let failure =
+            Failure::new(Exit::Refused, format_args!("node {to} has no living replica of {partition}"));
+        return Err(failure.hint(format_args!(
+            "`strandline topic describe {}` shows the nodes with replicas; start one of them",
+            partition.topic
+        )));
+    }
+    Ok(admin.elect_unclean(partition, to).await?)
+}
+
+/// The partitions that can only begin again, empty.
+fn without_replica(choices: &[(TopicPartition, Vec<UncleanChoice>)]) -> Vec<TopicPartition> {
+    choices.iter().filter(|(_, found)| found.is_empty()).map(|(partition, _)| partition.clone()).collect()
+}
+
+fn partitions_document(partitions: &[TopicPartition]) -> Vec<Value> {
+    partitions.iter().map(|it| json!({ "topic": &*it.topic, "partition": it.partition })).collect()
 }
 
 fn refused_document(refused: &[(TopicPartition, Failure)]) -> Vec<Value> {
@@ -246,13 +266,24 @@ fn page(choices: &[(TopicPartition, Vec<UncleanChoice>)]) -> String {
                 known_loss(choice).map_or_else(|| "unknown".to_owned(), grouped),
             ]
         };
-        let none = || [partition.to_string(), "none alive".to_owned(), "-".into(), "-".into(), "-".into()];
+        let none =
+            || [partition.to_string(), "none alive".to_owned(), "-".into(), "-".into(), "all records".into()];
         if found.is_empty() { vec![none()] } else { found.iter().map(row).collect() }
     });
-    format!(
-        "{}\n\nThe nodes that are lost may have had more records than these.",
-        table(["partition", "node", "log end", "high watermark", "known loss"], rows)
-    )
+    let mut page = table(["partition", "node", "log end", "high watermark", "known loss"], rows) + "\n";
+    let emptied = without_replica(choices);
+    if emptied.len() < choices.len() {
+        page += "\nThe nodes that are lost may have had more records than these.";
+    }
+    if !emptied.is_empty() {
+        page += &format!(
+            "\n{} would begin again, empty: {}. All records would be lost, except those in the bucket of a tiered topic. \
+             A mirror of this cluster would cut its copy too.",
+            count(emptied.len(), "partition"),
+            names(&emptied)
+        );
+    }
+    page
 }
 
 #[cfg(test)]
@@ -260,11 +291,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_without_a_suitable_replica_are_refused_at_once() {
-        let partition = TopicPartition::new("t", 1);
-        let exit = |found: &[UncleanChoice], to| no_candidate(&partition, found, to).map(|f| f.exit);
-        assert_eq!(exit(&[], None), Some(Exit::Unreachable));
-        assert_eq!(exit(&[], Some(2)), Some(Exit::Unreachable));
+    fn a_partition_without_a_living_replica_is_shown_to_lose_all_records() {
+        let page = page(&[(TopicPartition::new("t", 1), Vec::new())]);
+        assert!(
+            page.contains("1 partition would begin again, empty: t-1. All records would be lost"),
+            "{page}"
+        );
     }
 
     #[test]

@@ -6,6 +6,7 @@ use crate::commands::watch::{Goal, Watch, count, finish, not_visible, parse_node
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use std::collections::BTreeSet;
+use std::future::ready;
 use strandline_client::{Admin, PartitionDescription, ReplicaMove, TopicPartition};
 
 /// Move a topic, or one of its partitions, to the nodes that you name
@@ -89,7 +90,7 @@ pub async fn run(args: &ReassignArgs, admin: &Admin, out: Output, watch: &Watch)
         ));
     }
     let done = format!("moved {}", count(moves.len(), "partition"));
-    finish(out, admin, &moves, Goal::These, args.no_wait, &done).await
+    finish(out, admin, &moves, Goal::These, args.no_wait, ready(done)).await
 }
 
 /// The moves that put the partitions on these nodes. With `in_turns`, the partitions take turns with the nodes.
@@ -164,7 +165,7 @@ pub async fn set_replication(
         moves.extend(waiting.ok_or_else(|| not_visible(&format!("topic {topic}")))?);
     }
     let done = format!("each partition of {topic} has {}", count(number, "replica"));
-    finish(out, admin, &moves, Goal::Number(number), no_wait, &done).await
+    finish(out, admin, &moves, Goal::Number(number), no_wait, ready(done)).await
 }
 
 /// The partitions that have another number of replicas, and none of these moves. The cluster moves them once a
