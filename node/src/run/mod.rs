@@ -489,7 +489,7 @@ async fn hand_over(context: &Arc<Context>, session: &Session, deadline: Duration
     {
         tracing::warn!(%error, "cannot transfer the metadata leadership");
     }
-    if context.image().brokers.size() > 1 && !session.hand_over(deadline).await {
+    if context.image().counted_brokers().count() > 1 && !session.hand_over(deadline).await {
         tracing::warn!("the leadership of partitions was not transferred in time");
     }
 }

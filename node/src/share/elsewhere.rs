@@ -36,7 +36,7 @@ impl Shares {
     /// Completes when a fetch without records should end, because its client asks one node at a time and
     /// another node has a backlog.
     pub(super) async fn work_is_elsewhere(&self, request: &Receive) {
-        if !request.takes_turns || self.common.context.image().brokers.size() < 2 {
+        if !request.takes_turns || self.common.context.image().counted_brokers().count() < 2 {
             return std::future::pending().await;
         }
         let began = Instant::now();

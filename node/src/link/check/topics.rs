@@ -171,7 +171,7 @@ impl Survey<'_> {
     /// Names the topics whose replicas are unknown, and the copies that get fewer replicas than a new topic here.
     fn judge_replicas(&mut self) {
         let default = self.config_in_force().default_replication_factor;
-        let usual = default.min(self.image.brokers.size() as u32);
+        let usual = default.min(self.image.counted_brokers().count() as u32);
         let mut untold = Vec::new();
         let mut fewer = Vec::new();
         for copy in &self.result.topics {

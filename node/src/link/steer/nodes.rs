@@ -64,7 +64,8 @@ pub async fn ask<A: Message + Default>(
     }
 }
 
-/// Has every node answer that is in service, and this one. Returns the answers and the ids of all other nodes.
+/// Has every node answer that is in service, and this one. Returns the answers, and the ids of all other nodes that
+/// have not been replaced.
 pub async fn ask_all<A: Message + Default>(
     links: &Arc<Links>,
     image: &Image,
@@ -72,8 +73,9 @@ pub async fn ask_all<A: Message + Default>(
     request: &impl Message,
 ) -> (Vec<(BrokerId, A)>, Vec<u64>) {
     let mut calls = Vec::new();
-    for (id, broker) in &image.brokers {
-        let (id, is_asked) = (*id, !broker.fenced || *id == links.context.id);
+    for broker in image.counted_brokers() {
+        let id = broker.id;
+        let is_asked = !broker.fenced || id == links.context.id;
         calls.push(async move {
             if !is_asked {
                 return (id, None);

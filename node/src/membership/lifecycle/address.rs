@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use strandline_metadata::BrokerState;
 use strandline_wire::peer::JoinRequest;
 
 const REPORT_DEADLINE: Duration = Duration::from_secs(2);
@@ -54,7 +55,13 @@ async fn report(context: &Arc<Context>, mine: &str) {
         moved: true,
         run: process.run.to_string(),
     };
-    let mut to_ask: Vec<String> = removal::known_addresses(context, &context.image()).into_iter().collect();
+    let image = context.image();
+    let mut to_ask: Vec<String> = removal::known_addresses(context, &image).into_iter().collect();
+    // Replaced nodes are asked last, because each machine that is gone costs a whole deadline.
+    let replaced =
+        image.brokers.values().filter(|broker| image.broker_state(broker.id) == BrokerState::Replaced);
+    let replaced: BTreeSet<&str> = replaced.map(|broker| &*broker.endpoints.peer).collect();
+    to_ask.sort_by_key(|address| !replaced.contains(address.as_str()));
     let mut asked = BTreeSet::new();
     while let Some(address) = to_ask.pop() {
         if !asked.insert(address.clone()) {

@@ -61,7 +61,7 @@ pub async fn heartbeat(
 /// it has left out even once.
 pub fn awaited_brokers(call: &Call, image: &Image) -> Vec<Node> {
     let mut origins = BTreeSet::new();
-    if image.brokers.values().any(|broker| broker.fenced) {
+    if image.counted_brokers().any(|broker| broker.fenced) {
         for (id, group) in &image.share_groups {
             for (name, member) in &group.members {
                 if member.client_id == call.client_id && member.client_host == call.connection.host {
@@ -70,7 +70,7 @@ pub fn awaited_brokers(call: &Call, image: &Image) -> Vec<Node> {
             }
         }
     }
-    let awaited = image.brokers.values().filter(|broker| broker.fenced && origins.contains(&broker.id));
+    let awaited = image.counted_brokers().filter(|broker| broker.fenced && origins.contains(&broker.id));
     awaited.filter_map(|broker| node_of(call, image, broker)).collect()
 }
 
