@@ -1,6 +1,7 @@
 //! The commands that the status and the doctor recommend. Each is taken from the printed text, and must end the trouble.
 
-use crate::common::{Cli, Node, NodeFlags, assert_says, free_ports, http, wait_for};
+use crate::common::{Cli, Node, NodeFlags, assert_says, free_bytes, free_ports, http, wait_for};
+use crate::disks::Mounted;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use tempfile::TempDir;
@@ -18,9 +19,12 @@ struct Cluster {
 impl Cluster {
     /// Starts a node in each of these racks; an empty name is no rack.
     fn start<const N: usize>(racks: [&str; N]) -> Cluster {
-        let dir = tempfile::tempdir().unwrap();
+        Cluster::start_in(tempfile::tempdir().unwrap(), racks, &[])
+    }
+
+    fn start_in<const N: usize>(dir: TempDir, racks: [&str; N], more: &[&str]) -> Cluster {
         let http = format!("127.0.0.1:{}", free_ports(1));
-        let mut flags = NodeFlags::cluster::<N>(dir.path(), &[]).to_vec();
+        let mut flags = NodeFlags::cluster::<N>(dir.path(), more).to_vec();
         flags[0] = flags[0].with(&["--listen-http", &http, "--ingest-store", "none"]);
         for (node, rack) in flags.iter_mut().zip(racks).filter(|(_, rack)| !rack.is_empty()) {
             *node = node.with(&["--broker-rack", rack]);
@@ -195,7 +199,7 @@ fn the_cures_for_a_replacement_that_is_held_back_work() {
     cluster.ok(&recommended(&cordoned, "uncordon"));
 
     cluster.await_whole();
-    assert_says(&cluster.ok("cluster status --wait"), &["\n3     replaced"]);
+    assert_says(&cluster.ok("cluster status --wait"), &[" 3  replaced "]);
     assert_eq!(http::get(&cluster.http, "/v1/cluster").expect(200)["nodes"][2]["nodeState"], "replaced");
     let metrics = http::get(&cluster.http, "/metrics").body;
     assert_says(
@@ -223,20 +227,24 @@ fn nodes_that_are_awaited_can_be_given_up() {
     let status = cluster.await_status("three voters", |status| status["raft"]["learners"][0].is_u64());
     let [kept, voter, learner] = [("voters", 0), ("voters", 2), ("learners", 0)]
         .map(|(list, at)| status["raft"][list][at].as_u64().unwrap());
-    cluster.create_on(&format!("{kept},{voter}"));
+    cluster.create_on(&format!("{kept},{voter},{learner}"));
     cluster.kill(voter);
     cluster.kill(learner);
     cluster.await_status("both to be down", |status| {
         [voter, learner].iter().all(|id| status["brokers"][*id as usize - 1]["fenced"] == true)
     });
     cluster.ok("cluster settings set replica.replace.after.ms=1s");
-    let withheld = cluster.shortfall("mass-failure");
-    assert_says(&cluster.ok("cluster status"), &["down, awaited"]);
-    let command = recommended(&withheld, "replace-node");
-    assert_says(&cluster.cure("half-of-the-nodes-away", "replace-node"), &[&voter.to_string()]);
+    cluster.await_status("both to be awaited", |status| {
+        [voter, learner].iter().all(|id| status["brokers"][*id as usize - 1]["state"] == "down, awaited")
+    });
+    let command = recommended(&cluster.shortfall("mass-failure"), "replace-node");
+    assert_eq!(recommended(&cluster.cure("half-of-the-nodes-away", "replace-node"), "replace-node"), command);
     cluster.ok(&command);
-    cluster.await_status("the replica to be restored", |status| status["under_replicated"] == 0);
-    assert_eq!(cluster.finding("half-of-the-nodes-away"), None);
+    cluster.cli.produce_ok(&["t"], "written\n");
+    for id in [voter, learner] {
+        cluster.restart_empty(id);
+    }
+    cluster.await_whole();
 }
 
 #[test]
@@ -284,4 +292,34 @@ fn replicas_are_spread_on_request_while_balancing_is_off() {
     cluster.ok("cluster uncordon 4");
     cluster.ok(&recommended(&cluster.shortfall("not-balancing"), "rebalance"));
     cluster.await_whole();
+}
+
+#[test]
+fn a_full_disk_makes_the_cluster_unhealthy_and_is_relieved_on_request() {
+    const MIB: u64 = 1 << 20;
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("node-3");
+    let Some(disk) = Mounted::in_memory(&path, "size=200m") else { return };
+    let cluster = Cluster::start_in(
+        dir,
+        ["", "", ""],
+        &["--disk-reserved-bytes", "16MiB", "--journal-file-bytes", "2MiB"],
+    );
+    // Unmounted before the cluster deletes its directory.
+    let _disk = disk;
+    cluster.create_on("3");
+    cluster.cli.produce_ok(&["t"], &("x".repeat(100_000) + "\n").repeat(120));
+    // The journal may give its space back later.
+    wait_for("the disk to be full", || {
+        let excess = free_bytes(&path).saturating_sub(14 * MIB);
+        std::fs::write(path.join(format!("other-{}", free_bytes(&path))), vec![1; excess as usize]).unwrap();
+        cluster.json("status")["reasons"].to_string().contains("disk full on node 3")
+    });
+    assert_eq!(cluster.cli.run(&["cluster", "can-stop", "1"]).status.code(), Some(8));
+    let command = recommended(&cluster.cure("disk-full", "rebalance"), "rebalance");
+    assert_eq!(recommended(&cluster.ok("cluster status"), "rebalance"), command);
+    cluster.ok(&command);
+    // The disk counts as full for half a minute more.
+    wait_for("the disk to have room", || free_bytes(&path) > 16 * MIB);
+    cluster.cli.produce_ok(&["t"], "written\n");
 }

@@ -15,11 +15,11 @@ fn system(program: &str, args: &[&str]) -> bool {
 }
 
 /// A separate file system, unmounted when dropped.
-struct Mounted(PathBuf);
+pub struct Mounted(PathBuf);
 
 impl Mounted {
     /// Mounts a file system in memory. `None`, with a note, where this is not possible.
-    fn in_memory(path: &Path, options: &str) -> Option<Mounted> {
+    pub fn in_memory(path: &Path, options: &str) -> Option<Mounted> {
         std::fs::create_dir_all(path).expect("a directory");
         Mounted::with(path, &["-t", "tmpfs", "-o", options, "tmpfs"])
     }

@@ -12,11 +12,13 @@ use crate::health::report;
 use crate::partition::repair;
 use crate::service::{Caller, Service};
 use prost::Message;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_metadata::broker_state::BrokerState;
-use strandline_metadata::{AclOperation, Image, Rejection, Topic, TopicSettings};
+use strandline_core::controller::shortfall;
+use strandline_metadata::{AclOperation, BrokerState, Image, Rejection, Topic, TopicSettings};
 use strandline_record::{BrokerId, PartitionId, TopicPartition};
+use strandline_wire::health::REPORT_LIST_MAX;
 use strandline_wire::peer::ReportRequest;
 use strandline_wire::v1::operations_server::Operations;
 use strandline_wire::v1::{self, *};
@@ -110,8 +112,27 @@ fn intended(image: &Image, topic: &Topic) -> TopicReplication {
 }
 
 /// Returns the reasons for which the cluster falls short on purpose, with the partitions that the caller may describe.
-fn shortfalls(_: &Caller, _: &Image) -> Vec<Shortfall> {
-    Vec::new()
+fn shortfalls(caller: &Caller, image: &Image) -> Vec<Shortfall> {
+    let context = caller.context();
+    let voters: BTreeSet<BrokerId> = context.raft.voters().into_keys().map(BrokerId).collect();
+    let balancing = image.balancing(context.config.auto_balance_enable);
+    let suspended = image.brokers.keys().filter(|id| Settings::of(image, **id).is_replacement_suspended());
+    let suspended: BTreeSet<BrokerId> = suspended.copied().collect();
+    let mut listed = Vec::new();
+    for found in shortfall::shortfalls(image, &voters, balancing, &suspended) {
+        let visible = found.partitions.iter().filter_map(|tp| {
+            let topic = image.topics.get(&tp.topic).filter(|topic| caller.sees_topic(&topic.name))?;
+            Some(ShortfallPartition { topic: topic.name.to_string(), partition: tp.partition.0 })
+        });
+        listed.push(Shortfall {
+            reason: found.reason.name().to_owned(),
+            nodes: found.nodes.iter().map(|id| id.0).collect(),
+            partitions: visible.take(REPORT_LIST_MAX).collect(),
+            partition_count: found.partitions.len() as u32,
+            concerns_voters: found.concerns_voters,
+        });
+    }
+    listed
 }
 
 /// Asks a node for its report. The error says in words why there is none.
