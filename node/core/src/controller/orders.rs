@@ -3,7 +3,7 @@
 use super::ranking::target_replicas;
 use strandline_metadata::balancing::PlacementRule;
 use strandline_metadata::version::BALANCING_SINCE;
-use strandline_metadata::{Command, Election, Image};
+use strandline_metadata::{Command, Election, Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// Returns the commands, for one batch, that make an in-sync replica the leader of a partition for good: it becomes the
@@ -29,5 +29,20 @@ pub fn choose_leader(image: &Image, tp: TopicPartition, to: BrokerId) -> Vec<Com
         commands.push(Command::SetPlacementRule { partitions: vec![tp], rule: PlacementRule::Manual });
     }
     commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
+    commands
+}
+
+/// Returns the commands with which the controller cancels an ordered move. If the order's preferred leader leads already, it
+/// stays the preferred one: a person may have chosen it since.
+pub(super) fn cancel(image: &Image, tp: TopicPartition, partition: &Partition) -> Vec<Command> {
+    let mut commands = vec![Command::OrderReassignment { tp, target: None }];
+    let preferred = target_replicas(partition)[0];
+    let before = image.replication.get(&tp.topic).and_then(|topic| topic.ordered.get(&tp.partition));
+    let mut replicas = before.map(|before| before.replicas.clone()).unwrap_or_default();
+    replicas.retain(|id| partition.replicas.contains(id));
+    if partition.leader == Some(preferred) && replicas.iter().skip(1).any(|id| *id == preferred) {
+        replicas.sort_by_key(|id| *id != preferred);
+        commands.push(Command::SetReassignment { tp, target: Some(replicas) });
+    }
     commands
 }

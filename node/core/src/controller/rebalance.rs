@@ -316,7 +316,7 @@ impl<'a> Plan<'a> {
         }
         let Entry { tp, bytes, replicas, .. } = &self.entries[entry];
         let others: Vec<NodeIndex> = replicas.iter().copied().filter(|index| *index != from).collect();
-        let leads = self.leader(entry) == Some(from);
+        let leads = self.ranking.leader(replicas.iter().copied()) == Some(from);
         let seed = entry as u64;
         let replica = NewReplica {
             topic: tp.topic,

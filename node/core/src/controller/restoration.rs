@@ -18,7 +18,7 @@
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, target_replicas};
 use super::reassignment::has_begun;
 use super::space::Space;
-use super::{Controller, Effect, Subject};
+use super::{Controller, Effect, Subject, orders};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
@@ -216,7 +216,7 @@ impl Controller {
             }
             if image.is_ordered(tp) && image.new_replicas(tp).any(|id| fitness.full.contains(&id)) {
                 if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
-                    commands.push(Command::OrderReassignment { tp, target: None });
+                    commands.extend(orders::cancel(image, tp, partition));
                 }
                 continue;
             }

@@ -8,7 +8,7 @@ use super::SECOND_MS;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::controller::PartitionTable;
-use strandline_metadata::{Command, Delta, Image, Partition};
+use strandline_metadata::{BrokerState, Command, Delta, Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
 
 /// The default of `replica.copy.bytes.per.second`.
@@ -42,7 +42,7 @@ pub(crate) struct Traffic {
     pub moved_twice: Vec<(TopicPartition, BrokerId)>,
     /// Partitions that had begun to move when a further cause came, so that they may move again.
     pub excused: BTreeSet<TopicPartition>,
-    /// Copies that began while a node was fenced and not being removed.
+    /// Copies that began while a node was away, and was neither lost nor being removed.
     pub copies_during_absence: u64,
     pub has_new_controller: bool,
     pub has_order: bool,
@@ -109,6 +109,11 @@ impl Disks {
         self.failing.insert(tp);
     }
 
+    /// Returns the broken replicas of a node.
+    pub fn broken_on(&self, id: BrokerId) -> BTreeSet<TopicPartition> {
+        self.broken.iter().filter(|(_, node)| *node == id).map(|(tp, _)| *tp).collect()
+    }
+
     /// Whether the disk of a node that is up lets this replica append records.
     pub fn can_write(&self, tp: TopicPartition, id: BrokerId) -> bool {
         !self.full.contains(&id) && !self.broken.contains(&(tp, id))
@@ -164,7 +169,8 @@ impl Disks {
 
     /// Creates and deletes logs, and begins and gives up copies, as a change of the metadata says.
     pub fn follow(&mut self, image: &Image, delta: &Delta) {
-        let is_any_absent = image.brokers.values().any(|broker| broker.fenced && !broker.draining);
+        let mut staying = image.brokers.values().filter(|broker| !broker.draining);
+        let is_any_absent = staying.any(|broker| image.broker_state(broker.id) == BrokerState::Away);
         for &tp in &delta.partitions {
             let Some(partition) = image.partition(tp) else {
                 self.keep_only(tp, &[]);

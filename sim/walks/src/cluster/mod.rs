@@ -229,7 +229,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a follower fail for a reason that its node does not report, such as a log that cannot be opened.
+    /// Lets a replica fail on a node that is well, as if its log could not be opened.
     pub fn break_replica(&mut self, tp: TopicPartition, id: BrokerId) {
         self.disks.break_replica(tp, id);
         self.orders.forget_leader(id);
@@ -377,6 +377,7 @@ impl Cluster {
         let health = node.monitor.sample(&sample, self.now_ms);
         controller.report_disk(id, ReportedDisk { health, ..ReportedDisk::default() });
         controller.report_room(id, Some(node.monitor.room_bytes(&sample)));
+        controller.report_lacking_records(id, self.disks.broken_on(id));
         let beat = Heartbeat {
             id,
             epoch: node.epoch,

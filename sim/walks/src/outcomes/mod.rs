@@ -186,7 +186,8 @@ impl<'a> Trial<'a> {
     /// Whether the status has a true reason why a partition is not spread over the racks as well as it could be.
     fn may_keep_racks(&self, tp: TopicPartition) -> bool {
         let is_pinned = self.cluster.orders.pinned.contains(&tp) && self.is_named(Reason::Pinned, tp);
-        is_pinned || self.are_racks_unknown && self.is_named(Reason::RacksUnknown, tp)
+        let may_be_unknown = self.are_racks_unknown || self.is_mass_failure;
+        is_pinned || may_be_unknown && self.is_named(Reason::RacksUnknown, tp)
     }
 
     fn judge_orders(&mut self, tp: TopicPartition, partition: &Partition) {

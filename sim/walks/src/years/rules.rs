@@ -184,8 +184,12 @@ impl<'a> Census<'a> {
 
     fn check_leaders(&self, topic: &[Row<'_>], findings: &mut Findings) {
         let mut leaders = vec![0_u64; self.positions.len()];
-        for id in topic.iter().filter_map(|row| row.own_leader) {
-            leaders[id.0 as usize] += 1;
+        for row in topic {
+            // An order for a partition without a leader takes effect when the partition is back.
+            let ordered = row.partition.reassignment.as_ref().map(|target| target[0]);
+            if let Some(id) = row.own_leader.or(ordered) {
+                leaders[id.0 as usize] += 1;
+            }
         }
         // In each rack, the node that leads least of this topic among those that could get any of its partitions.
         let largest_bytes = topic.iter().map(|row| row.bytes).max().unwrap_or(0);
@@ -236,7 +240,8 @@ impl<'a> Census<'a> {
     fn check_bytes(&self, peers: &[&NodeLoad], findings: &mut Findings) {
         let Some([lowest, highest]) = uneven_pair(peers, |node| node.bytes) else { return };
         let gap = highest.bytes - lowest.bytes;
-        let usual_bytes = self.nodes.iter().map(|node| node.bytes).sum::<u64>() / self.nodes.len() as u64;
+        let fit = self.nodes.iter().filter(|node| node.is_fit);
+        let usual_bytes = fit.clone().map(|node| node.bytes).sum::<u64>() / fit.count() as u64;
         // The numbers of replicas should be even too. Each that the fuller node would lack counts as half of its bytes.
         let lacking = (lowest.replicas + 1).saturating_sub(highest.replicas);
         let lacking_bytes = lacking * highest.bytes / highest.replicas.max(1) / 2;
