@@ -76,6 +76,14 @@ Examples:
   strandline-sim years --seed 7 --nodes 100 --partitions 100000 --plot year.svg
   strandline-sim years --seed 7 --nodes 4 --racks 3 --days 30 --events")]
     Years(Years),
+
+    /// Take small clusters through all short histories and long random ones, and compare each with the best placement.
+    #[command(after_help = "\
+Examples:
+  strandline-sim histories
+  strandline-sim histories --events 4 --seeds 5000
+  strandline-sim histories --events 0 --seeds 1 --from 7")]
+    Histories(Histories),
 }
 
 #[derive(Debug, Args)]
@@ -297,6 +305,21 @@ pub struct Years {
     /// Write a plot of the walk to this file.
     #[arg(long, value_name = "FILE.svg")]
     pub plot: Option<PathBuf>,
+}
+
+#[derive(Debug, Args)]
+pub struct Histories {
+    /// Play every sequence of up to this many events. Each further one takes about 25 times as long.
+    #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(0..=6))]
+    pub events: u8,
+
+    /// Random histories of 40 events.
+    #[arg(long, value_name = "N", default_value_t = 100)]
+    pub seeds: u64,
+
+    /// Seed of the first random history.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub from: u64,
 }
 
 #[cfg(test)]

@@ -12,6 +12,7 @@
 mod child;
 mod cli;
 mod determinism;
+mod histories;
 mod outcome;
 mod pool;
 mod report;
@@ -49,6 +50,7 @@ fn main() -> ExitCode {
         Command::CheckDeterminism(check) => determinism::check(&check),
         Command::Shrink(shrink) => shrink::shrink(&shrink),
         Command::Years(years) => years::walk(&years),
+        Command::Histories(histories) => histories::play(&histories),
     };
     match done {
         Ok(verdict) => verdict.into(),

@@ -43,10 +43,15 @@ pub fn walk(options: &Years) -> io::Result<Verdict> {
     say(&report.to_string())?;
     let seconds = cpu_time().unwrap_or_else(|| stopwatch.elapsed()).as_secs_f64();
     say(&format!("The walk took {seconds:.1} s of one core, with commit {COMMIT}."))?;
-    Ok(match report.worst_rule() {
+    Ok(verdict(report.worst_rule()))
+}
+
+/// The verdict on a walk in which this was the most important broken rule.
+pub fn verdict(worst_rule: Option<Rule>) -> Verdict {
+    match worst_rule {
         None => Verdict::Fine,
         Some(Rule::NoPanic) => Verdict::Crash,
         Some(Rule::Rest) => Verdict::Liveness,
         Some(_) => Verdict::Safety,
-    })
+    }
 }

@@ -214,11 +214,13 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     let new = partition.replicas.get(target.len()..).unwrap_or_default();
     let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id));
     let drops_one_in_sync = partition.isr.iter().any(|id| !target.contains(id));
-    let mut copies = image.new_replicas(tp).chain(new.iter().copied().filter(|_| replaces));
-    let is_copying = copies.any(|id| target.contains(&id) && !partition.isr.contains(&id));
+    let are_replaced = replaces && new.iter().all(|id| partition.isr.contains(id));
+    // Earlier versions do not record which replicas are new.
+    let is_copied = image.metadata_version >= NEW_REPLICAS_SINCE
+        && !image.new_replicas(tp).any(|id| target.contains(&id));
     let Some(topic) = image.topics.get(&tp.topic) else { return false };
     let needed = TopicSettings::from_configs(&image.agreed_configs(topic), target.len()).min_insync_replicas;
-    (replaces || !drops_one_in_sync) && !is_copying && in_sync >= needed.min(target.len())
+    (are_replaced || is_copied && !drops_one_in_sync) && in_sync >= needed.min(target.len())
 }
 
 /// Returns the brokers that are down and for which a reassignment that has begun waits.

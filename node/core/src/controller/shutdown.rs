@@ -7,7 +7,7 @@
 //! leads again when the disk is well. It keeps partitions that no broker with a better disk could lead.
 //!
 //! A replica is *unready* while it still reads idempotency keys, and so refuses records, or copies damaged records
-//! again, and so lets readers wait. It leads only if no other replica can, even one with a poor disk.
+//! again, and so lets readers wait, or cannot open its log. It leads only if no other replica can, even one with a poor disk.
 
 use super::{Controller, Effect, Subject, propose_all};
 use crate::disk::DiskHealth;

@@ -208,7 +208,8 @@ impl Voters {
         }
         let chosen = best_voters(&candidates, lasting);
         // With a drained voter and a dead one, the smaller set would stop the cluster.
-        if chosen.iter().filter(|voter| voter.is_up || voter.is_reached).count() * 2 <= chosen.len() {
+        let has_majority = chosen.iter().filter(|voter| voter.is_reached).count() * 2 > chosen.len();
+        if chosen.len() < membership.voters.len() && !has_majority {
             return membership.voters.clone();
         }
         chosen.iter().map(|candidate| candidate.id).collect()

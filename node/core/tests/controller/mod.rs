@@ -8,13 +8,14 @@ mod placement;
 mod reassignment;
 mod rebalance;
 mod restoration;
+mod shortfall;
 mod slowness;
 mod space;
 mod unclean;
 mod voters;
 
 use crate::common::{Cluster, id, ids, tp};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::controller::{
     Controller, ControllerConfig, Effect, Heartbeat, LogEnd, LogEndReport, Membership,
 };
@@ -33,6 +34,10 @@ struct Led {
     details: BTreeMap<u64, LogEndReport>,
     /// Size of each partition, as its replicas report it.
     size: u64,
+    /// Bytes that each broker's replicas lack.
+    behind: BTreeMap<u64, u64>,
+    /// Raft's voters; `None`: all brokers.
+    voters: Option<BTreeSet<BrokerId>>,
 }
 
 fn led(cluster: Cluster) -> Led {
@@ -45,6 +50,8 @@ fn led(cluster: Cluster) -> Led {
         logs: BTreeMap::new(),
         details: BTreeMap::new(),
         size: 0,
+        behind: BTreeMap::new(),
+        voters: None,
     }
 }
 
@@ -52,10 +59,9 @@ impl Led {
     /// Lets time pass while every unfenced broker sends heartbeats. Returns the controller's proposals.
     fn pass(&mut self, ms: u64) -> Vec<Command> {
         let mut proposed = std::mem::take(&mut self.proposed);
-        let membership = Membership {
-            voters: self.cluster.image.brokers.keys().copied().collect(),
-            ..Membership::default()
-        };
+        let all: BTreeSet<BrokerId> = self.cluster.image.brokers.keys().copied().collect();
+        let voters = self.voters.clone().unwrap_or_else(|| all.clone());
+        let membership = Membership { learners: &all - &voters, voters, ..Membership::default() };
         let until_ms = self.now_ms + ms;
         while self.now_ms < until_ms {
             self.now_ms += 100;
@@ -78,7 +84,15 @@ impl Led {
                 |effect: &Effect| matches!(effect, Effect::AskLogEnds { .. } | Effect::AskLogSizes { .. });
             let (questions, effects): (Vec<_>, _) = effects.into_iter().partition(is_question);
             questions.into_iter().for_each(|question| self.answer(question));
-            proposed.extend(commands(effects));
+            for command in commands(effects) {
+                // The states of brokers are agreed on at once, so that tests see only the decisions that follow.
+                if matches!(command, Command::SetBrokerState { .. }) {
+                    self.agree(command);
+                    proposed.append(&mut self.proposed);
+                } else {
+                    proposed.push(command);
+                }
+            }
         }
         proposed
     }
@@ -88,7 +102,8 @@ impl Led {
         if let Effect::AskLogSizes { id, partitions, .. } = question {
             // A new replica has copied nothing.
             let is_new = |tp| self.cluster.image.new_replicas(tp).any(|new| new == id);
-            let size = |tp| (tp, if is_new(tp) { 0 } else { self.size });
+            let behind = self.behind.get(&id.get()).copied().unwrap_or(0);
+            let size = |tp| (tp, if is_new(tp) { 0 } else { self.size - behind });
             let sizes: Vec<_> = partitions.into_iter().map(size).collect();
             return self.controller.log_sizes(id, &sizes, self.now_ms);
         }

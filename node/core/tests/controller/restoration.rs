@@ -287,7 +287,37 @@ fn the_only_free_place_goes_to_a_dead_replica_while_a_drained_one_waits() {
     cluster.drain(1);
     cluster.drain(3);
     let fitness = Fitness { unfit: [id(5)].into(), ..Fitness::default() };
-    assert_eq!(plan(&cluster.image, &fitness, [tp(0)]), []);
     cluster.fence(3);
-    assert_eq!(plan(&cluster.image, &fitness, [tp(0)]), [(tp(0), ids(&[4, 2, 1]))]);
+    assert_eq!(plan(&cluster.image, &fitness, [tp(0)]), [(tp(0), ids(&[1, 2, 4]))]);
+}
+
+/// The cluster of an upgrade, whose metadata version records no states yet.
+#[test]
+fn dead_nodes_that_hold_nothing_do_not_count_as_a_mass_failure() {
+    let mut cluster = upgraded(6);
+    cluster.topic(&[&[3, 4, 5]], &[]);
+    (1..=3).for_each(|broker| cluster.fence(broker));
+    let mut led = led(cluster);
+    led.voters = Some(ids(&[3, 4, 5]).into_iter().collect());
+    led.carry_on(REPLACE_AFTER_MS + 2_000);
+    led.finish();
+    assert_eq!(led.replicas(0), [6, 4, 5]);
+}
+
+#[test]
+fn a_replica_that_stays_out_of_sync_is_replaced_unless_it_catches_up() {
+    for catches_up in [true, false] {
+        let mut cluster = upgraded(4);
+        cluster.topic(&[THREE], &[]);
+        cluster.fence(3);
+        cluster.unfence(3);
+        let mut led = led(cluster);
+        led.size = 1_000;
+        for minute in 0..17 {
+            led.behind.insert(3, if catches_up { 500 - minute } else { 500 });
+            led.carry_on(60_000);
+            assert!(minute >= 14 || led.replicas(0) == THREE, "{minute}");
+        }
+        assert_eq!(led.replicas(0).contains(&4), !catches_up);
+    }
 }

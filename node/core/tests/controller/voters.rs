@@ -13,8 +13,15 @@ fn membership_change(cluster: &Cluster, me: u64, voters: &[u64], learners: &[u64
     let mut controller = Controller::new(id(me), ControllerConfig::default(), &cluster.image, 0);
     let set = |members: &[u64]| members.iter().copied().map(BrokerId).collect::<BTreeSet<_>>();
     let caught_up = &set(voters) | &set(learners);
-    let membership =
-        Membership { voters: set(voters), learners: set(learners), caught_up, ..Membership::default() };
+    let mut reached = set(voters);
+    reached.retain(|id| cluster.image.broker(*id).is_some_and(|broker| !broker.fenced));
+    let membership = Membership {
+        voters: set(voters),
+        learners: set(learners),
+        caught_up,
+        reached,
+        ..Membership::default()
+    };
     let mut effects = controller.tick(&cluster.image, &membership, 0);
     effects.retain(|effect| !matches!(effect, Effect::Probe { .. } | Effect::Propose(_)));
     assert!(effects.len() <= 1, "{effects:?}");
@@ -82,6 +89,15 @@ fn a_draining_voter_is_replaced_and_a_fenced_one_is_not() {
     assert_eq!(membership_change(&smaller, 1, &[1, 2, 3], &[]), change(&[1, 2]));
 }
 
+/// Regression test: the voters became the dead broker and one other, which is no majority.
+#[test]
+fn a_draining_voter_stays_while_the_others_would_have_no_majority() {
+    let mut cluster = Cluster::of(3);
+    cluster.fence(2);
+    cluster.drain(3);
+    assert_eq!(membership_change(&cluster, 1, &[1, 2, 3], &[]), None);
+}
+
 #[test]
 fn a_leaving_leader_transfers_leadership_before_the_voters_change() {
     let mut cluster = Cluster::of(4);
@@ -99,9 +115,10 @@ fn new_voters_are_taken_from_other_racks_first() {
     assert_eq!(membership_change(&cluster, 1, &[1], &[2, 3, 4]), change(&[1, 2, 4]));
 }
 
-/// One broker for each letter, in the rack of that name.
+/// One broker for each letter, in the rack of that name; `-` has none.
 fn in_racks(racks: &str) -> Cluster {
-    racked(&(0..racks.len()).map(|place| Some(&racks[place..=place])).collect::<Vec<_>>())
+    let names = (0..racks.len()).map(|place| &racks[place..=place]);
+    racked(&names.map(|name| (name != "-").then_some(name)).collect::<Vec<_>>())
 }
 
 /// The voters at which the first broker's controller arrives, when the fenced brokers have been down for `down_ms`.
@@ -140,6 +157,7 @@ fn voters_are_exchanged_until_no_rack_has_a_majority() {
         ("aabc", &[1, 2, 3], &[1, 3, 4]),
         ("aaaabc", &[1, 2, 3, 5, 6], &[1, 5, 6]),
         ("aaabbb", &[1, 2, 4, 5, 6], &[1, 2, 4, 5, 6]),
+        ("aabc-", &[1, 2, 3, 4, 5], &[1, 3, 4]),
     ] {
         assert_eq!(voters_at_rest(&in_racks(racks), before, 0), after, "{racks}");
     }

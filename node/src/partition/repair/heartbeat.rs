@@ -9,12 +9,18 @@ use uuid::Uuid;
 /// Most replicas that a heartbeat names. Further ones follow when these are repaired.
 const REPLICAS_MAX: usize = 10_000;
 
-/// Lists this node's replicas with a lasting damaged range that another replica or the bucket may supply.
+/// Lists this node's replicas whose logs cannot be opened, and those with a lasting damaged range that another replica or
+/// the bucket may supply.
 pub fn replicas_lacking_records(broker: &Broker) -> Vec<PartitionName> {
-    let suspects = broker.context().store.suspect_logs().into_iter().filter_map(|tp| broker.partition(tp));
-    let names = suspects.filter(|partition| partition.lacks_records()).map(|partition| PartitionName {
-        topic_id: partition.wire_topic_id.clone(),
-        partition: partition.tp.partition.0,
+    let mut lacking = broker.unopened();
+    for tp in broker.context().store.suspect_logs() {
+        if broker.partition(tp).is_some_and(|partition| partition.lacks_records()) {
+            lacking.push(tp);
+        }
+    }
+    let names = lacking.into_iter().map(|tp| PartitionName {
+        topic_id: tp.topic.0.as_bytes().to_vec().into(),
+        partition: tp.partition.0,
     });
     names.take(REPLICAS_MAX).collect()
 }

@@ -374,7 +374,12 @@ impl Cluster {
         }
         let sample = node.sample(self.disks.used_bytes(id));
         self.disks.set_full(id, sample.free_bytes <= sample.reserved_bytes, &self.image);
+        let was_full = !node.monitor.health().accepts_records();
         let health = node.monitor.sample(&sample, self.now_ms);
+        if was_full && health.accepts_records() {
+            // Like the return of a node, this is a further cause for moves.
+            self.disks.excuse_moves();
+        }
         controller.report_disk(id, ReportedDisk { health, ..ReportedDisk::default() });
         controller.report_room(id, Some(node.monitor.room_bytes(&sample)));
         controller.report_lacking_records(id, self.disks.broken_on(id));

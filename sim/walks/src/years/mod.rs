@@ -29,7 +29,9 @@ use crate::cluster::{Cluster, HOUR_MS, SECOND_MS};
 use crate::outcomes::Judge;
 use calendar::{Calendar, Entry};
 use rules::Census;
+use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use strandline_record::TopicPartition;
 
 const DAY_MS: u64 = 24 * HOUR_MS;
 
@@ -89,6 +91,8 @@ struct Walk {
     calendar: Calendar,
     cluster: Cluster,
     judge: Judge,
+    /// The partitions of the latest episode with copies.
+    moved: BTreeSet<TopicPartition>,
     /// The findings of the present episode.
     findings: Vec<Finding>,
     /// Whether a new controller has looked at the cluster since its nodes or topics last changed. The first one may find a
@@ -114,6 +118,7 @@ impl Walk {
             calendar: Calendar::new(shape),
             cluster: Cluster::new(),
             judge: Judge::default(),
+            moved: BTreeSet::new(),
             findings: Vec::new(),
             is_reviewed: false,
         }
@@ -127,7 +132,10 @@ impl Walk {
         let subject = self.calendar.begin(entry.event, &mut self.cluster);
         let ending = self.settle();
         let traffic = self.cluster.take_traffic();
-        let census = Census::take(&self.cluster);
+        if traffic.copies > 0 {
+            self.moved = traffic.holders_before.keys().copied().collect();
+        }
+        let census = Census::take(&self.cluster, &self.moved);
         let mut spent_ms = self.cluster.now_ms() - began_ms;
         match ending {
             Ending::Rested { busy_ms } => {

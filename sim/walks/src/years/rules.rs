@@ -4,10 +4,10 @@
 //! replica that could take the leadership.
 
 use super::report::{Size, Spread};
-use crate::cluster::{Cluster, Traffic, partition_name};
+use crate::cluster::{Cluster, Traffic, partition_name, target_replicas};
 use crate::findings::{Finding, Findings, Rule};
 use crate::outcomes::{ROOMY_PERCENT, minimum};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::{Image, Partition};
 use strandline_record::{BrokerId, TopicPartition};
 
@@ -54,10 +54,12 @@ struct Row<'a> {
     partition: &'a Partition,
     bytes: u64,
     holders: &'a [BrokerId],
-    /// The leader; `None` if the preferred one has a full disk, and gets the partition back when it has room.
+    /// The leader, or the one that it will have when it is back; `None` if the preferred one has a full disk, and gets the partition back when it has room.
     own_leader: Option<BrokerId>,
-    /// Whether a person has placed it, so that balancing must leave it alone.
-    is_pinned: bool,
+    /// Whether balancing must leave it alone, because a person has placed it or because it has no leader.
+    is_fixed: bool,
+    /// Whether the latest copies were of this partition too, so that a further one would break the rule `one-move`.
+    has_moved: bool,
 }
 
 /// The state of all nodes and partitions at one moment.
@@ -71,7 +73,8 @@ pub(super) struct Census<'a> {
 }
 
 impl<'a> Census<'a> {
-    pub fn take(cluster: &'a Cluster) -> Self {
+    /// Counts a cluster. `moved` are the partitions of the latest event that has caused copies.
+    pub fn take(cluster: &'a Cluster, moved: &BTreeSet<TopicPartition>) -> Self {
         let mut nodes = Vec::new();
         let mut positions = Vec::new();
         for (&id, node) in &cluster.nodes {
@@ -94,24 +97,29 @@ impl<'a> Census<'a> {
         let mut rows = Vec::with_capacity(cluster.image().partitions.size());
         for ((&tp, partition), (_, logs)) in cluster.image().partitions.iter().zip(cluster.disks.logs.iter())
         {
-            let mut replicas = partition.replicas.iter().map(|id| &nodes[positions[id.0 as usize]]);
+            let mut replicas = target_replicas(partition).iter().map(|id| &nodes[positions[id.0 as usize]]);
             let preferred = replicas.find(|node| node.is_fit && !cluster.image().standby.contains(&node.id));
-            let own_leader = partition.leader.filter(|_| preferred.is_some_and(|node| node.may_lead));
+            let own_leader =
+                preferred.filter(|node| node.may_lead).map(|node| partition.leader.unwrap_or(node.id));
+            if let Some(id) = own_leader {
+                nodes[positions[id.0 as usize]].own_leaders += 1;
+            }
             for id in &logs.holders {
                 let node = &mut nodes[positions[id.0 as usize]];
                 node.bytes += logs.bytes;
                 node.replicas += 1;
                 node.leaders += u64::from(partition.leader == Some(*id));
-                node.own_leaders += u64::from(own_leader == Some(*id));
             }
-            let is_pinned = cluster.orders.pinned.contains(&tp);
+            let is_fixed = cluster.orders.pinned.contains(&tp) || partition.leader.is_none();
+            let has_moved = moved.contains(&tp);
             rows.push(Row {
                 tp,
                 partition,
                 bytes: logs.bytes,
                 holders: &logs.holders,
                 own_leader,
-                is_pinned,
+                is_fixed,
+                has_moved,
             });
         }
         Census { cluster, nodes, positions, rows }
@@ -166,7 +174,7 @@ impl<'a> Census<'a> {
 
     fn check_disks(&self, findings: &mut Findings) {
         for full in self.nodes.iter().filter(|node| node.bytes > node.disk_bytes / 100 * FULL_PERCENT) {
-            let held = self.rows.iter().filter(|row| row.holders.contains(&full.id) && !row.is_pinned);
+            let held = self.rows.iter().filter(|row| row.holders.contains(&full.id) && !row.is_fixed);
             let movable = held.filter(|row| self.takers(row).any(|node| node.rack == full.rack));
             let movable_bytes: u64 = movable.map(|row| row.bytes).sum();
             if movable_bytes > full.disk_bytes / 100 * NOTABLE_DISK_PERCENT {
@@ -184,12 +192,8 @@ impl<'a> Census<'a> {
 
     fn check_leaders(&self, topic: &[Row<'_>], findings: &mut Findings) {
         let mut leaders = vec![0_u64; self.positions.len()];
-        for row in topic {
-            // An order for a partition without a leader takes effect when the partition is back.
-            let ordered = row.partition.reassignment.as_ref().map(|target| target[0]);
-            if let Some(id) = row.own_leader.or(ordered) {
-                leaders[id.0 as usize] += 1;
-            }
+        for id in topic.iter().filter_map(|row| row.own_leader) {
+            leaders[id.0 as usize] += 1;
         }
         // In each rack, the node that leads least of this topic among those that could get any of its partitions.
         let largest_bytes = topic.iter().map(|row| row.bytes).max().unwrap_or(0);
@@ -200,10 +204,11 @@ impl<'a> Census<'a> {
                 *known = node.id;
             }
         }
-        for row in topic.iter().filter(|row| !row.is_pinned) {
+        for row in topic.iter().filter(|row| !row.is_fixed) {
             let Some(leader) = row.own_leader.map(|id| self.node(id)) else { continue };
             let led = leaders[leader.id.0 as usize];
-            for other in row.holders.iter().chain(idlest.get(&leader.rack)).map(|id| self.node(*id)) {
+            let taker = idlest.get(&leader.rack).filter(|_| !row.has_moved);
+            for other in row.holders.iter().chain(taker).map(|id| self.node(*id)) {
                 let other_led = leaders[other.id.0 as usize];
                 if !other.may_lead || led <= other_led {
                     continue;
@@ -286,7 +291,8 @@ impl<'a> Census<'a> {
         self.rows.iter().filter(move |row| {
             let is_follower = row.holders.contains(&from.id) && row.partition.leader != Some(from.id);
             is_follower
-                && !row.is_pinned
+                && !row.is_fixed
+                && !row.has_moved
                 && row.bytes <= bytes_max
                 && to.has_room_for(row.bytes)
                 && !row.holders.contains(&to.id)
