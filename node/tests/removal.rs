@@ -2,7 +2,10 @@
 //! to carry it out.
 
 use crate::common;
+use crate::common::linked::eventually;
 use crate::common::{channel, client, cluster};
+use ::strandline_client::NodeState;
+use futures::TryStreamExt;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use strandline_testbed::{block_on, run_for};
@@ -61,6 +64,40 @@ fn removed_nodes_leave_no_tasks_behind() {
         tasks.push(lasting.count_tasks());
     }
     assert!(tasks[3] < tasks[0] + 3, "each removal has left a task: {tasks:?}");
+}
+
+#[test]
+fn a_replaced_node_counts_for_nothing_and_is_removed_at_once() {
+    let mut nodes = cluster(5, 20_270_105);
+    for node in &mut nodes {
+        node.config.replica_replace_after = Duration::from_secs(2);
+        node.start();
+    }
+    block_on(async {
+        assert_eq!(create(&mut client(&nodes[0], 5).await, "t", 3).await.error, None);
+        let admin = common::sdk(&nodes[0].grpc()).admin();
+        for id in [5, 4] {
+            nodes[id - 1].kill();
+            eventually(async || match admin.describe_nodes().await.map(|nodes| nodes[id - 1].state) {
+                Ok(Some(NodeState::Replaced)) => Ok(()),
+                other => Err(other),
+            })
+            .await;
+        }
+        let refusal = admin.set_replication("t", 4, true).await.unwrap_err();
+        assert!(refusal.to_string().contains("the cluster has 3"), "{refusal}");
+        let refusal = create(&mut client(&nodes[0], 3).await, "more", 4).await.error.unwrap();
+        assert!(refusal.message.contains("the cluster has 3"), "{refusal:?}");
+
+        let began = Instant::now();
+        assert_eq!(admin.replace_node(4, None, false).await.unwrap(), []);
+        for id in [4, 5] {
+            let steps: Vec<_> = admin.remove_node(id).await.unwrap().try_collect().await.unwrap();
+            assert!(steps.last().unwrap().done);
+        }
+        assert!(began.elapsed() < Duration::from_secs(3), "{:?}", began.elapsed());
+        assert_eq!(admin.cluster_status().await.unwrap().brokers.len(), 3);
+    });
 }
 
 async fn create(client: &mut Client, name: &str, replication_factor: i32) -> CreateTopicResponse {

@@ -1,17 +1,20 @@
 //! Elections that an administrator orders: of an in-sync replica, or of one that may lack records.
 
+use super::waits::target;
 use super::wording::name;
-use super::{Controller, log_ends, operations};
+use super::{Controller, log_ends};
 use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::controller::{LogEndReport, most_complete_replica, unclean_election_command};
+use strandline_core::controller::{LogEndReport, most_complete_replica, orders, unclean_election_command};
 use strandline_metadata::version::LOG_END_REPORTS_SINCE;
-use strandline_metadata::{Command, Election, Image, Partition, Rejection, Response};
+use strandline_metadata::{BrokerState, Command, Election, Image, Partition, Rejection, Response};
 use strandline_record::{BrokerId, Offset, TopicPartition};
 
 const DEADLINE: Duration = Duration::from_secs(15);
+/// Attempts to make a chosen replica the leader of a partition that changes meanwhile.
+const ORDER_ATTEMPTS: usize = 5;
 
 /// A replica that could lead a partition of which no member of the ISR or the ELR is alive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,57 +32,37 @@ pub struct UncleanChoice {
 impl Controller {
     /// Moves the leadership of a partition to an in-sync replica; `None`: to the preferred one. A chosen leader
     /// becomes the preferred one and the partition is pinned, otherwise it would lose the leadership again within seconds.
-    pub async fn elect(&self, tp: TopicPartition, to: Option<BrokerId>) -> Result<(), ServeError> {
+    pub async fn elect(&self, tp: TopicPartition, chosen: Option<BrokerId>) -> Result<(), ServeError> {
         self.context.metadata.linearize().await?;
-        let image = self.context.image();
+        let mut image = self.context.image();
         let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
-        let is_chosen = to.is_some();
-        let to = to.unwrap_or_else(|| preferred_leader(&image, partition));
+        let to = chosen.unwrap_or_else(|| preferred_leader(&image, partition));
         if let Some(why) = obstacle(&image, partition, to) {
-            let name = name(&image, tp);
-            return Err(ServeError::Rejected(Rejection::Invalid(format!(
-                "node {to} cannot lead {name}: {why}"
-            ))));
+            let why = format!("node {to} cannot lead {}: {why}", name(&image, tp));
+            return Err(ServeError::Rejected(Rejection::Invalid(why)));
         }
-        // While replicas move, new ones must stay at the end of the list.
-        let moves = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
-        let pins = is_chosen && !moves;
-        // The controller takes the leadership from such a node at once, unless the pin is there already.
-        let pins_first = pins && image.lacking_listener.contains(&to);
-        if pins_first {
-            self.pin_leader(&image, tp, partition, to).await?;
+        if chosen.is_none() {
+            return self.propose_and_wait(Command::ElectLeader { tp, kind: Election::To(to) }).await;
         }
-        let elect = Command::ElectLeader { tp, kind: Election::To(to) };
-        let elected = self.context.metadata.propose(elect, DEADLINE).await?;
-        if let Response::Partition(now) = elected
-            && pins
-            && !pins_first
-        {
-            self.pin_leader(&image, tp, &now, to).await?;
+        // The controller may change the partition at the same moment, so that only a part of the order is applied.
+        let mut why = "the partition keeps changing".to_owned();
+        for _ in 0..ORDER_ATTEMPTS {
+            let responses = self.propose_batch(orders::choose_leader(&image, tp, to)).await?;
+            image = self.context.image();
+            let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
+            let is_applied = !responses.iter().any(|response| matches!(response, Response::Rejected(_)));
+            if is_applied && partition.leader == Some(to) && target(partition)[0] == to {
+                return Ok(());
+            }
+            if let Some(obstacle) = obstacle(&image, partition, to) {
+                why = obstacle;
+                break;
+            }
         }
-        self.wait_for_own_change().await;
-        Ok(())
-    }
-
-    /// Makes `leader` the first replica of a partition, and pins that order.
-    async fn pin_leader(
-        &self,
-        image: &Image,
-        tp: TopicPartition,
-        partition: &Partition,
-        leader: BrokerId,
-    ) -> Result<(), ServeError> {
-        if partition.replicas[0] != leader {
-            let others = partition.replicas.iter().copied().filter(|id| *id != leader);
-            let replicas = [leader].into_iter().chain(others).collect();
-            let prefer = Command::SetReplicas { tp, partition_epoch: partition.partition_epoch, replicas };
-            self.context.metadata.propose(prefer, DEADLINE).await?;
-        }
-        let number = tp.partition.0;
-        if let Some(pin) = operations::pin(image, tp.topic, number..number + 1) {
-            self.context.metadata.propose(pin, DEADLINE).await?;
-        }
-        Ok(())
+        Err(ServeError::ProposalUnknown(format!(
+            "node {to} may not stay the leader of {}: {why}",
+            name(&image, tp)
+        )))
     }
 
     /// Moves the leadership of a partition to its [`preferred_leader`].
@@ -225,6 +208,17 @@ fn obstacle(image: &Image, partition: &Partition, to: BrokerId) -> Option<String
     }
     if image.refuses_leadership(to) {
         return Some(format!("it is being drained. Run `strandline cluster drain {to} --undo` first"));
+    }
+    // The controller would hand the leadership to a replica with more room at once.
+    let state = image.broker_state(to);
+    let has_more_room = |id: &BrokerId| image.broker_state(*id) < state && !image.refuses_leadership(*id);
+    if state == BrokerState::Full && partition.leader != Some(to) {
+        return Some("its disk takes no records. Free space first".to_owned());
+    }
+    if state != BrokerState::Up && partition.isr.iter().any(has_more_room) {
+        return Some(
+            "its disk is nearly full, and another replica has more room. Free space first".to_owned(),
+        );
     }
     (!partition.isr.contains(&to)).then(|| "its replica is not in sync yet. Wait until it is".to_owned())
 }

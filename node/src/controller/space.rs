@@ -120,26 +120,27 @@ fn fitness_of(
     disks: &BTreeMap<BrokerId, (DiskReport, Option<u64>)>,
     sizes: &BTreeMap<(TopicPartition, BrokerId), u64>,
 ) -> Fitness {
-    // A newer release may know more that is wrong with a disk, so the number counts and not its meaning.
-    let mut unfit = BTreeSet::new();
-    let mut full = BTreeSet::new();
+    let mut fitness = Fitness::of(image);
     for (id, (disk, room)) in disks {
+        // A newer release may know more that is wrong with a disk, so the number counts and not its meaning.
         let health = DiskHealth::try_from(disk.health).unwrap_or(DiskHealth::DiskSlow);
         if health != DiskHealth::DiskHealthy {
-            unfit.insert(*id);
+            fitness.unfit.insert(*id);
         }
         let is_full =
             matches!(health, DiskHealth::DiskNearlyFull | DiskHealth::DiskFull | DiskHealth::DiskStalled);
         if is_full || health == DiskHealth::DiskSlow && *room == Some(0) {
-            full.insert(*id);
+            fitness.full.insert(*id);
+        }
+        if health == DiskHealth::DiskFull {
+            fitness.refusing.insert(*id);
         }
     }
     let room = disks.iter().filter_map(|(id, (_, room))| Some((*id, (*room)?))).collect();
     let moving = image.partitions.iter().filter(|(_, partition)| partition.reassignment.is_some());
     let moving = moving.map(|(tp, _)| *tp).chain(image.new_replicas.keys().copied());
     let moving: BTreeSet<TopicPartition> = moving.collect();
-    let lost = image.brokers.keys().copied().filter(|id| image.broker_state(*id).is_given_up()).collect();
-    Fitness { lost, unfit, full, space: Space::new(image, room, sizes, moving), ..Fitness::of(image) }
+    Fitness { space: Space::new(image, room, sizes, moving), ..fitness }
 }
 
 /// The refusal of a command that moves all replicas off a node.

@@ -27,7 +27,7 @@ enum Obstacle {
     NodesDown(Vec<BrokerId>),
     /// The only node that could take a replica is cordoned.
     Cordoned(BrokerId),
-    /// The only node that could take a replica, or the leadership, is drained.
+    /// The only node that could take a replica, or the leadership, is drained or marked as slow.
     Drained(BrokerId),
     /// The nodes that could take a replica have no room for it, or are slow.
     NoRoom(Vec<BrokerId>),
@@ -51,7 +51,7 @@ impl Obstacle {
             Self::NoLeader { down, .. } => format!("there is no leader while {}", are_down(down)),
             Self::OrderedNodesDown { down, .. } | Self::NodesDown(down) => are_down(down),
             Self::Cordoned(id) => format!("only node {id} could take a replica, and it is cordoned"),
-            Self::Drained(id) => format!("only node {id} could take over, and it is drained"),
+            Self::Drained(id) => format!("only node {id} could take over, and it is drained or slow"),
             Self::NoRoom(ids) => {
                 format!("no disk has room for a replica, or it is slow ({})", list_nodes(ids))
             }
@@ -236,7 +236,8 @@ impl Survey<'_> {
             return self.full_disks(&new);
         }
         if needs_plan(image, tp, partition) {
-            if self.planned.contains_key(&tp) {
+            if self.planned.get(&tp).is_some_and(|planned| !planned.iter().any(|id| is_draining(image, *id)))
+            {
                 return self.copy_slot();
             }
             return Some(self.lack_of_nodes(topic, partition));
@@ -306,7 +307,8 @@ impl Survey<'_> {
         if let Some(obstacle) = self.lagging_replicas(partition, target) {
             return Some(obstacle);
         }
-        if target.contains(&leader) {
+        // Nodes that are only drained of their leaders are elected when the leader's replica is removed.
+        if target.contains(&leader) || target.iter().all(|id| image.standby.contains(id)) {
             return None;
         }
         self.drained_successor(partition, target)
@@ -330,7 +332,7 @@ impl Survey<'_> {
         self.lagging_replicas(partition, &others).or_else(|| Some(Obstacle::NodesDown(down(image, &others))))
     }
 
-    /// Names an in-sync replica among `successors` if all of them are drained of their leaders.
+    /// Names an in-sync replica among `successors` if all of them refuse to lead.
     fn drained_successor(&self, partition: &Partition, successors: &[BrokerId]) -> Option<Obstacle> {
         let in_sync: Vec<BrokerId> =
             successors.iter().copied().filter(|id| partition.isr.contains(id)).collect();

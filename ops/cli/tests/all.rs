@@ -4,6 +4,7 @@
 mod accept_loss;
 mod access;
 mod advertised;
+mod advice;
 mod apply;
 mod backup;
 mod backup_resets;
@@ -12,6 +13,7 @@ mod common;
 mod compaction;
 mod config_check;
 mod config_import;
+mod cures;
 mod dedup;
 mod demo;
 mod dev;
