@@ -242,21 +242,21 @@ impl<'h, 'a> Operator<'h, 'a> {
         })
     }
 
-    /// Tries once to end each cordon and drain, and to delete the own topics whose last copy was on a wiped disk.
-    /// Returns whether there was anything to do.
+    /// Tries once to end each cordon and drain, and to accept the loss of own partitions whose last copy was on a wiped
+    /// disk. Returns whether there was anything to do.
     pub fn clean_up(&mut self) -> Result<bool, Failure> {
         let image = self.image.clone();
         let lost = self.wiped.map(|_| self.removable);
         let uncordon = image.cordoned.iter().map(|&node| Command::Cordon { node, cordoned: false });
         let drained = image.draining.union(&image.standby).filter(|node| Some(**node) != lost);
         let undrain = drained.map(|&node| Command::Undrain { node });
-        let is_gone = |topic: &Arc<str>| {
-            let mut partitions = image.partitions.iter().filter(|(tp, _)| tp.topic == *topic);
-            partitions.any(|(_, of)| of.leader.is_none() && lost.is_some_and(|lost| of.replicas == [lost]))
-        };
-        let delete =
-            self.own_topics().into_iter().filter(is_gone).map(|topic| Command::DeleteTopic { topic });
-        let commands: Vec<Command> = uncordon.chain(undrain).chain(delete).collect();
+        let mut commands: Vec<Command> = uncordon.chain(undrain).collect();
+        for (tp, partition) in &image.partitions {
+            let is_gone = partition.leader.is_none() && lost.is_some_and(|lost| partition.replicas == [lost]);
+            if is_gone && tp.topic.starts_with(OWN) {
+                commands.push(Command::ElectEmpty { tp: tp.clone() });
+            }
+        }
         for command in &commands {
             self.run(command.clone())?;
         }

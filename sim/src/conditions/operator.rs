@@ -126,14 +126,6 @@ fn replace_lost_disk(operator: &mut Operator<'_, '_>, rng: &mut StdRng) -> Resul
 fn await_drains(operator: &mut Operator<'_, '_>) -> Result<(), Failure> {
     operator.until("a drain neither ended nor said why it waits", |operator| {
         let image = operator.image.clone();
-        // Known limitations: the progress does not say that a drain waits for a wiped node, or that all nodes that
-        // could take over a leadership are on standby.
-        if operator.is_wiped() {
-            return Ok(Ok(()));
-        }
-        for &node in &image.standby {
-            operator.run(Command::Undrain { node })?;
-        }
         for &node in &image.draining {
             if let Outcome::Failed(why) | Outcome::Unknown(why) =
                 operator.run(Command::Query(Query::Drained(node)))?
@@ -232,13 +224,15 @@ fn own_topic_command(operator: &mut Operator<'_, '_>, rng: &mut StdRng) -> Comma
     let partitions = operator.partitions_of(&topic);
     let leaderless =
         operator.image.partitions.iter().find(|(tp, of)| own.contains(&tp.topic) && of.leader.is_none());
+    let tp = leaderless.map_or(Tp::new(topic.clone(), 0), |(tp, _)| tp.clone());
     match rng.random_range(0..8) {
         0 => Command::DeleteTopic { topic },
         1 => Command::AddPartitions { topic, total: partitions + rng.random_range(0..=2) },
         2 => Command::AlterTopic { topic, key: MIN_INSYNC, value: rng.random_range(1..=2) },
         3 => Command::AlterTopic { topic, key: "retention.ms", value: pick(&[-1, 86_400_000], rng) },
         4 | 5 => Command::Write { topic, partitions },
-        _ => Command::ElectUnclean { tp: leaderless.map_or(Tp::new(topic, 0), |(tp, _)| tp.clone()) },
+        6 => Command::ElectUnclean { tp },
+        _ => Command::ElectEmpty { tp },
     }
 }
 

@@ -61,6 +61,10 @@ pub enum Command {
     ElectUnclean {
         tp: Tp,
     },
+    /// Accepts the loss of all records of a partition without a running replica.
+    ElectEmpty {
+        tp: Tp,
+    },
     Cordon {
         node: u64,
         cordoned: bool,

@@ -7,8 +7,9 @@
 //!
 //! An incomplete replica may lead only if the topic allows it (hazard 3): an unclean election in a topic that
 //! has never allowed one and acknowledges only flushed records is a violation, whatever its consequences.
-//! An operator who orders one allows it. Damage may force one, if it destroys a last copy or hits all members of ISR and
-//! ELR. The ledger then keeps every record with a good copy.
+//! An operator who orders one allows it; accepting the loss of a partition allows only the election of a new replica in
+//! that partition, and no other. Damage may force one, if it destroys a last copy or hits all members of ISR and ELR.
+//! The ledger then keeps every record with a good copy.
 //!
 //! A joining replica is checked only while it runs under the registration in the agreed state, so it cannot
 //! have lost anything since its end was counted. The start of the leader's epoch is the smaller of its log
@@ -29,6 +30,8 @@ pub struct UncleanReturn {
     agreed: BTreeMap<Tp, Arc<PartitionView>>,
     /// Topics that have allowed unclean elections at some time.
     allowing: BTreeSet<Arc<str>>,
+    /// Partitions of which an operator has given up all records.
+    given_up: BTreeSet<Tp>,
     /// Life and log end of each replica at the last observation.
     ends: BTreeMap<(Tp, u64), (u64, i64)>,
     /// Newest epoch seen to be led, with a lower bound of its start offset.
@@ -41,6 +44,7 @@ impl UncleanReturn {
             ledger,
             agreed: BTreeMap::new(),
             allowing: BTreeSet::new(),
+            given_up: BTreeSet::new(),
             ends: BTreeMap::new(),
             starts: BTreeMap::new(),
         }
@@ -65,10 +69,12 @@ impl Invariant for UncleanReturn {
     }
 
     fn event(&mut self, event: &Event) -> Check {
-        if let EventKind::Command { invocation, .. } = &event.kind
-            && let Command::ElectUnclean { tp } = &invocation.command
-        {
+        let EventKind::Command { invocation, .. } = &event.kind else { return Ok(()) };
+        if let Command::ElectUnclean { tp } = &invocation.command {
             self.allowing.insert(tp.topic.clone());
+        }
+        if let Command::ElectEmpty { tp } = &invocation.command {
+            self.given_up.insert(tp.clone());
         }
         Ok(())
     }
@@ -90,7 +96,12 @@ impl Invariant for UncleanReturn {
             let mut members = before.iter().flat_map(|before| before.isr.iter().chain(&before.elr));
             let is_forced = !partition.lost.is_empty()
                 || !partition.bad_disks.is_empty() && members.all(|node| partition.bad_disks.contains(node));
-            let may_lose = self.allowing.contains(&tp.topic) || ledger.is_flushed_late(tp) || is_forced;
+            let is_new_replica = agreed
+                .leader
+                .is_some_and(|leader| before.iter().all(|before| !before.replicas.contains(&leader)));
+            let is_accepted = is_new_replica && self.given_up.contains(tp);
+            let may_lose =
+                is_accepted || self.allowing.contains(&tp.topic) || ledger.is_flushed_late(tp) || is_forced;
             if agreed.unclean_epoch > unclean_before && !may_lose {
                 return violated(format!(
                     "{tp}: an unclean election, and its topic has never allowed one; before {before:?}, now \
@@ -191,6 +202,27 @@ mod tests {
         bench.image.unclean_topics = ["t".into()].into();
         lost(&mut bench);
         bench.step().unwrap();
+    }
+
+    #[test]
+    fn an_accepted_loss_permits_only_a_new_replica_in_that_partition() {
+        let accepted = super::super::testkit::tp();
+        let other = Tp::new(accepted.topic.clone(), 1);
+        for (tp, leader, is_permitted) in [(&accepted, 4, true), (&accepted, 3, false), (&other, 4, false)] {
+            let mut bench = bench();
+            let invocation = Command::ElectEmpty { tp: tp.clone() }.into();
+            bench
+                .record(EventKind::Command { session: crate::history::Session(1), call: 9, invocation })
+                .unwrap();
+            bench.agree(|agreed| {
+                agreed.replicas = vec![leader];
+                agreed.leader = Some(leader);
+                agreed.isr = [leader].into();
+                agreed.leader_epoch = 2;
+                agreed.unclean_epoch = 2;
+            });
+            assert_eq!(bench.step().is_ok(), is_permitted, "{tp}, node {leader}");
+        }
     }
 
     #[test]

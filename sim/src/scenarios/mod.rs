@@ -97,6 +97,7 @@ static SCENARIOS: &[Scenario] = &[
     replicas::LOST_NODE,
     replicas::REPLACED_DISK,
     operations::REPLACED_AT_MINIMUM,
+    operations::LOST_ONLY_REPLICA,
     operations::DEGRADED_RESTORE,
     metadata::HALF_JOINED,
     metadata::FORMER_MAJORITY,

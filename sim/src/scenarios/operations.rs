@@ -1,13 +1,14 @@
 //! An operator's commands at moments that explorations seldom reach. The checks are those of the conditions.
 
 use super::Scenario;
-use super::common::{not_provoked, quiet_cluster, seconds};
+use super::common::{not_provoked, quiet_cluster, seconds, small_cluster};
 use crate::conditions::command_effects::check_effect;
 use crate::conditions::commanding::Operator;
 use crate::conditions::shell::{Shell, Terms, calmly};
 use crate::conditions::{backup, version_skew};
 use crate::harness::Harness;
 use crate::history::commands::{Command, TopicSpec};
+use crate::history::{Outcome, TopicSettings};
 use crate::run_plan::RunPlan;
 use crate::world::Failure;
 use std::sync::Arc;
@@ -46,6 +47,42 @@ fn replaced_at_minimum(harness: &mut Harness<'_>) -> Result<(), Failure> {
     operator.wipe();
     operator.wait_until_fenced(NODE)?;
     operator.insist(Command::Replace { node: NODE, with: None })?;
+    operator.readmit();
+    operator.settle(Duration::ZERO)
+}
+
+pub const LOST_ONLY_REPLICA: Scenario = Scenario {
+    name: "lost-only-replica",
+    hazard: 21,
+    about: "a disk is lost with the only replica of a partition, which begins again once the loss is accepted",
+    setup: |plan| {
+        small_cluster(plan, 3, 3);
+        plan.topics[0].settings = TopicSettings::durable(3, 1);
+        super::common::min_insync(plan, 1);
+        // The oracle of committed offsets knows only the commits of clients.
+        plan.members = 0;
+    },
+    script: lost_only_replica,
+};
+
+fn lost_only_replica(harness: &mut Harness<'_>) -> Result<(), Failure> {
+    let operator = &mut Operator::begin(harness, NODE);
+    let image = operator.image.clone();
+    let lost: Vec<_> =
+        image.partitions.iter().filter(|(_, partition)| partition.replicas == [NODE]).collect();
+    if lost.is_empty() {
+        return Err(not_provoked("the node holds no only replica"));
+    }
+    operator.wipe();
+    operator.wait_until_fenced(NODE)?;
+    let replace = Command::Replace { node: NODE, with: None };
+    if operator.run(replace.clone())? == Outcome::Acknowledged(()) {
+        return Err(not_provoked("the node was replaced before the loss was accepted"));
+    }
+    for (tp, _) in lost {
+        operator.insist(Command::ElectEmpty { tp: tp.clone() })?;
+    }
+    operator.insist(replace)?;
     operator.readmit();
     operator.settle(Duration::ZERO)
 }

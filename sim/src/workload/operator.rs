@@ -140,6 +140,7 @@ async fn carry_out(client: &Client, Invocation { command, dry_run, .. }: Invocat
         Command::Rebalance => outcome(admin.rebalance(dry_run).await),
         Command::Elect { tp, to } => outcome(admin.move_leadership(&partition(tp), to).await),
         Command::ElectUnclean { tp } => outcome(admin.elect_unclean(&partition(tp), None).await),
+        Command::ElectEmpty { tp } => outcome(admin.elect_empty(&partition(tp), None).await),
         Command::Cordon { node, cordoned: true } => outcome(admin.cordon(node).await),
         Command::Cordon { node, cordoned: false } => outcome(admin.uncordon(node).await),
         Command::Drain { node, leaders_only } => outcome(admin.drain(node, leaders_only, dry_run).await),
@@ -215,7 +216,7 @@ async fn ask(admin: &Admin, query: Query) -> Result<Outcome<()>, Error> {
         Query::CanStop(node) => drop(admin.can_stop(node).await?),
         Query::Drained(node) => {
             let progress = admin.drain_progress(node).await?;
-            if progress.replicas_left > 0 && progress.stuck + progress.orphaned == 0 {
+            if progress.replicas_left > 0 && admin.waits(Some(node)).await?.is_empty() {
                 return Ok(Outcome::Failed(format!("not drained, and no reason is given: {progress:?}")));
             }
         }
