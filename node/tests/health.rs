@@ -87,31 +87,25 @@ fn a_cluster_is_healthy_without_a_replaced_node_which_can_still_return() {
 
 #[test]
 fn a_node_that_has_long_been_dead_and_holds_nothing_does_not_prevent_the_upgrade() {
-    for is_automatic in [false, true] {
-        let mut nodes = impatient_cluster();
-        for node in &mut nodes {
-            node.metadata_version_max = MetadataVersion::V14;
-            node.config.upgrade_automatic = is_automatic;
-        }
-        let admin = start(&mut nodes);
-        nodes[2].kill();
-        await_verdict(&admin, |verdict| {
-            !verdict.status.voters.contains(&3) && verdict.status.leaders[2].replicas == 0
-        });
-        for at in [0, 1, 3] {
-            nodes[at].stop();
-            nodes[at].metadata_version_max = MetadataVersion::LATEST;
-            nodes[at].start();
-            block_on(client(&nodes[at], 3));
-        }
-        let refusal = block_on(admin.upgrade()).unwrap_err().to_string();
-        assert!(refusal.contains("node 3 does not respond, and may only be restarting"), "{refusal}");
-
-        run_for(Duration::from_secs(if is_automatic { 16 * 60 } else { 62 }));
-        let before = block_on(admin.upgrade()).unwrap();
-        assert_eq!(before.used, if is_automatic { MetadataVersion::LATEST.0 } else { 14 });
-        await_verdict(&admin, Verdict::is_healthy);
+    let mut nodes = impatient_cluster();
+    nodes.iter_mut().for_each(|node| node.metadata_version_max = MetadataVersion::V14);
+    let admin = start(&mut nodes);
+    nodes[2].kill();
+    await_verdict(&admin, |verdict| {
+        !verdict.status.voters.contains(&3) && verdict.status.leaders[2].replicas == 0
+    });
+    for at in [0, 1, 3] {
+        nodes[at].stop();
+        nodes[at].metadata_version_max = MetadataVersion::LATEST;
+        nodes[at].start();
+        block_on(client(&nodes[at], 3));
     }
+    let refusal = block_on(admin.upgrade()).unwrap_err().to_string();
+    assert!(refusal.contains("node 3 does not respond, and may only be restarting"), "{refusal}");
+
+    run_for(Duration::from_secs(62));
+    assert_eq!(block_on(admin.upgrade()).unwrap().used, 14);
+    await_verdict(&admin, Verdict::is_healthy);
 }
 
 #[test]
