@@ -29,6 +29,7 @@ pub const CHECKS: &[(&str, &str)] = &[
     ("ops/tests/kafka-overload", "many connections, garbage and 10 000 partitions"),
     ("ops/tests/kubernetes", "the Helm chart and the manifests, on a real control plane"),
     ("ops/tests/migrate", "migrations from four versions of Kafka, and mirrors"),
+    ("ops/tests/neglect", "machines die and nobody removes them, under load"),
     ("ops/tests/operate", "an operator's work on a cluster under load"),
     ("ops/tests/outside-application", "another project takes the SDK and the simulation from git"),
     ("ops/tests/queues", "workers of queues while they and nodes are killed"),

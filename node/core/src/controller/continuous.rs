@@ -29,7 +29,7 @@ const SURVEY_PATIENCE_MS: u64 = 5_000;
 /// Shortest time between two surveys that only the room on disks asks for.
 const SURVEY_PAUSE_MS: u64 = 300_000;
 /// Sizes are surveyed again when the room on a disk has changed by this fraction of a node's usual bytes.
-const DRIFT_SHARE: u64 = 40;
+const DRIFT_SHARE: u64 = 20;
 /// Most planned moves that one tick looks at.
 const LOOK_AHEAD: usize = 500;
 

@@ -31,7 +31,7 @@ pub(super) struct NodeLoad {
     pub rack: Option<usize>,
     pub disk_bytes: u64,
     pub is_up: bool,
-    /// It is up, is not drained, and no other program has filled its disk.
+    /// It is up, is not drained, and its disk takes records.
     pub is_fit: bool,
     may_lead: bool,
     /// Bytes of complete logs.
@@ -80,7 +80,7 @@ impl<'a> Census<'a> {
         for (&id, node) in &cluster.nodes {
             positions.resize(id.0 as usize, usize::MAX);
             positions.push(nodes.len());
-            let is_fit = node.is_fit() && !cluster.is_drained(id) && !node.has_foreign_files;
+            let is_fit = node.is_fit() && !cluster.is_drained(id) && !cluster.disks.is_full(id);
             nodes.push(NodeLoad {
                 id,
                 rack: node.rack,
@@ -252,7 +252,12 @@ impl<'a> Census<'a> {
         let lacking_bytes = lacking * highest.bytes / highest.replicas.max(1) / 2;
         let bytes_max =
             gap.saturating_sub(usual_bytes / 100 * WORTHWHILE_PERCENT + lacking_bytes).min(gap / 2);
-        let movable: u64 = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).sum();
+        let mut sizes: Vec<u64> = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).collect();
+        sizes.sort_unstable();
+        // More moves than these would make the numbers of replicas uneven.
+        let moves =
+            highest.replicas.saturating_sub(lowest.replicas) / 2 + highest.replicas * TOLERANCE_PERCENT / 100;
+        let movable: u64 = sizes.iter().rev().take(moves.max(1) as usize).sum();
         if gap > lowest.disk_bytes / 100 * NOTABLE_DISK_PERCENT && movable >= gap / 4 {
             findings.add(Rule::Bytes, || {
                 format!(
