@@ -70,7 +70,8 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
             let is_awaited = others.all(|other| is_down && image.needs_comparison(tp, *other));
             progress.orphaned += usize::from(partition.leader.is_none() && is_awaited);
             let planned = placer.target(tp, partition);
-            let stays = planned.as_deref().unwrap_or(target_replicas(partition)).contains(&id);
+            let target = planned.as_deref().unwrap_or(target_replicas(partition));
+            let stays = partition.leader.is_some() && target.contains(&id);
             progress.stuck += usize::from(drains && stays);
             let others: Vec<BrokerId> =
                 target_replicas(partition).iter().copied().filter(|other| *other != id).collect();

@@ -347,7 +347,9 @@ impl<'a> Placer<'a> {
         }
 
         let mut leads = !members.contains(&held[0]);
+        // Without a leader there is nothing to copy from, perhaps for ever.
         while members.len() < wanted
+            && partition.leader.is_some()
             && let Some(new) = self.next(tp, &members, wanted, leads)
         {
             members.push(new);

@@ -252,12 +252,7 @@ impl<'a> Census<'a> {
         let lacking_bytes = lacking * highest.bytes / highest.replicas.max(1) / 2;
         let bytes_max =
             gap.saturating_sub(usual_bytes / 100 * WORTHWHILE_PERCENT + lacking_bytes).min(gap / 2);
-        let mut sizes: Vec<u64> = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).collect();
-        sizes.sort_unstable();
-        // More moves than these would make the numbers of replicas uneven.
-        let moves =
-            highest.replicas.saturating_sub(lowest.replicas) / 2 + highest.replicas * TOLERANCE_PERCENT / 100;
-        let movable: u64 = sizes.iter().rev().take(moves.max(1) as usize).sum();
+        let movable: u64 = self.movable(highest, lowest, bytes_max).map(|row| row.bytes).sum();
         if gap > lowest.disk_bytes / 100 * NOTABLE_DISK_PERCENT && movable >= gap / 4 {
             findings.add(Rule::Bytes, || {
                 format!(
