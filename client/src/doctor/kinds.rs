@@ -83,6 +83,7 @@ kinds! {
     TRANSACTION_OVERDUE: "transaction-overdue", "Transaction overdue", Warning;
     KEYS_SPLIT: "keys-in-several-partitions", "Keys in several partitions", Warning;
     CONFIG_DIFFERS: "configuration-differs", "Configuration differs", Warning;
+    UNREACHABLE: "addresses-unreachable", "Addresses unreachable", Warning;
     LISTENER_MISSING: "listener-missing", "Listener missing", Warning;
     REPLACEMENT_SUSPENDED: "replacement-suspended", "Replacement suspended", Warning;
     VERSIONS_DIFFER: "versions-differ", "Versions differ", Notice;

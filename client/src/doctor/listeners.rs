@@ -5,7 +5,7 @@
 
 use super::Finding;
 use super::examine::{add, nodes};
-use super::kinds::{ADDRESS_WRONG, LISTENER_MISSING};
+use super::kinds::{ADDRESS_WRONG, LISTENER_MISSING, UNREACHABLE};
 use crate::admin::Admin;
 use crate::admin::nodes::ListenerReport;
 use crate::advertised::{TLS_ALERT, ask_introduction};
@@ -87,10 +87,13 @@ impl<'a> Place<'a> {
                 && host(&listener.advertised) == host(&self.own.advertised)
                 && here().filter(|other| other.protocol == listener.protocol).count() == 1
         });
-        let is_right =
-            |((id, asked), answer): (&(u64, String), &Answer)| asked == name && is_at(answer, *id, name);
-        self.own.name == name || is_only_choice || answers.iter().any(is_right)
+        self.own.name == name || is_only_choice || is_any_reached(name, answers)
     }
+}
+
+/// Whether the listener of this name answers on some node, which shows that this program is in the network of its clients.
+fn is_any_reached(name: &str, answers: &Answers) -> bool {
+    answers.iter().any(|((id, asked), answer)| asked == name && is_at(answer, *id, name))
 }
 
 fn is_at(answer: &Answer, id: u64, listener: &str) -> bool {
@@ -186,7 +189,8 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
         let is_expected = place.is_expected(name, &groups, answers);
         let mut is_checked = true;
         for (id, listener) in group {
-            let leads = match answers.get(&(*id, listener.name.clone())) {
+            let answer = answers.get(&(*id, listener.name.clone()));
+            let leads = match answer {
                 Some(answer) if is_at(answer, *id, name) => continue,
                 // A load balancer may stand in front of the gateways.
                 Some(Answer::Node(Introduction::Listener { name: found, .. }))
@@ -226,7 +230,10 @@ pub(super) fn examine(survey: &Survey, findings: &mut Vec<Finding>) -> Vec<Strin
                 key(listener),
                 listener.bound
             );
-            add(findings, &ADDRESS_WRONG, vec![*id], what, cure);
+            // Behind a tunnel or a firewall, this program reaches no node although all clients may.
+            let may_be_outside = matches!(answer, Some(Answer::Missing(_))) && !is_any_reached(name, answers);
+            let kind = if may_be_outside { &UNREACHABLE } else { &ADDRESS_WRONG };
+            add(findings, kind, vec![*id], what, cure);
         }
         if !is_checked {
             unchecked.push(format!(

@@ -198,8 +198,10 @@ fn the_doctor_finds_that_its_own_listener_is_not_reachable() {
     let single = Single::start(&["--advertise-grpc", &address()]);
     let (findings, _) = diagnose(&single.cli);
     assert!(findings.len() == 1 && findings[0].contains("Set advertise.grpc on node 1"), "{findings:?}");
-    single.cli.refuses(&["cluster", "status", "--wait=1s"], "", 1, &["advertised address wrong on node 1"]);
-    single.cli.ok(&["cluster", "status", "--wait", "--ignore-addresses"]);
+    // It may look the same through a tunnel to a cluster that serves all its clients.
+    assert!(findings[0].contains("addresses-unreachable"), "{findings:?}");
+    single.cli.ok(&["cluster", "status", "--wait"]);
+    single.cli.ok(&["cluster", "doctor", "--ignore", "advertised-address-wrong"]);
 }
 
 #[test]

@@ -45,9 +45,14 @@ fn kind(name: &str) -> Result<String, String> {
     Err(format!("there is no such kind of finding; the kinds are {}", names.join(", ")))
 }
 
-/// Whether `--ignore` covers a kind of finding. `rack-down` only sums up findings of the kind `node-down`.
+/// Whether `--ignore` covers a kind of finding. Some kinds were split off an earlier one, whose name still covers them.
 fn is_ignored(kind: &str, ignored: &[String]) -> bool {
-    ignored.iter().any(|name| name == kind || (name == "node-down" && kind == "rack-down"))
+    let earlier = match kind {
+        "rack-down" => "node-down",
+        "addresses-unreachable" => "advertised-address-wrong",
+        _ => kind,
+    };
+    ignored.iter().any(|name| name == kind || name == earlier)
 }
 
 pub async fn run(args: &DoctorArgs, admin: &Admin, out: Output) -> Result<(), Failure> {

@@ -50,22 +50,11 @@ pub struct StatusArgs {
         value_parser = parse_time
     )]
     wait: Option<Duration>,
-    /// Do not judge the advertised addresses, for a machine that cannot reach them as clients do
-    #[arg(long)]
-    ignore_addresses: bool,
 }
 
 impl StatusArgs {
     pub fn waits(&self) -> bool {
         self.wait.is_some()
-    }
-
-    async fn verdict(&self, admin: &Admin) -> strandline_client::Result<Verdict> {
-        let mut verdict = admin.verdict().await?;
-        if self.ignore_addresses {
-            verdict.critical.retain(|finding| finding.kind.name != "advertised-address-wrong");
-        }
-        Ok(verdict)
     }
 }
 
@@ -117,9 +106,9 @@ pub async fn run(args: &StatusArgs, admin: &Admin, out: Output) -> Result<(), Fa
     // Nodes of an older release do not list their moves.
     let moves = async { tokio::time::timeout(MOVES_TIMEOUT, admin.moves()).await.ok()?.ok() };
     let (verdict, moves) = match args.wait {
-        Some(limit) => (wait(args, limit, admin, out).await?, moves.await),
+        Some(limit) => (wait(limit, admin, out).await?, moves.await),
         None => {
-            let (verdict, moves) = futures::join!(args.verdict(admin), moves);
+            let (verdict, moves) = futures::join!(admin.verdict(), moves);
             (verdict?, moves)
         }
     };
@@ -140,14 +129,14 @@ pub async fn run(args: &StatusArgs, admin: &Admin, out: Output) -> Result<(), Fa
 ///
 /// # Errors
 /// No node responds, so there is no status to show.
-async fn wait(args: &StatusArgs, limit: Duration, admin: &Admin, out: Output) -> Result<Verdict, Failure> {
+async fn wait(limit: Duration, admin: &Admin, out: Output) -> Result<Verdict, Failure> {
     let deadline = Instant::now() + limit;
     let mut steps = Steps::new(out);
     let mut last = None;
     loop {
         // While nodes restart, the one that is asked may be the one that is down.
         let left = deadline.saturating_duration_since(Instant::now()).max(VERDICT_TIME);
-        let response = tokio::time::timeout(left, args.verdict(admin)).await;
+        let response = tokio::time::timeout(left, admin.verdict()).await;
         let is_late = Instant::now() >= deadline;
         let wrong = match response {
             Ok(Ok(verdict)) if verdict.is_healthy() => {
