@@ -371,8 +371,8 @@ node_config! {
         /// Time for which a crashed replica waits for a second one before it leads. This applies when all in-sync
         /// replicas have crashed, so that the more complete log leads. One that is known to lack records waits for all.
         crash_election_wait: Duration = ms(30_000), "crash.election.wait.ms", "30000" same_everywhere;
-        /// Time after which others take over the replicas and the vote of an absent node, and any other replica that does
-        /// not work. A node that comes back earlier keeps them. `cluster replace-node` and `cluster remove-node` do not wait.
+        /// Time after which a replica that does not work is replaced on another node. An absent node loses its vote too.
+        /// One that comes back earlier keeps both. `cluster replace-node` and `cluster remove-node` do not wait.
         replica_replace_after: Duration = ms(900_000), "replica.replace.after.ms", "900000" [1000] same_everywhere;
         /// Maximum rate at which this node copies partitions to new replicas. It applies to sending and to
         /// receiving; 0 is no limit. Replicas that are or were in sync catch up without a limit.

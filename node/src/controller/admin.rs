@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::controller::placement::{self, PlacementError};
 use strandline_core::controller::reassignment::{self, DrainProgress};
+use strandline_core::controller::restoration;
 use strandline_metadata::machine::MAX_REPLICAS;
 use strandline_metadata::quotas::{self, QuotaEntity};
 use strandline_metadata::version::{
@@ -406,10 +407,16 @@ impl Controller {
                 "no other live node could take over this node's data; start one first".to_owned(),
             ));
         }
-        if broker.draining {
+        if !broker.draining {
+            self.propose_and_wait(Command::SetDraining { id, draining: true }).await?;
+        }
+        // The controller gives up no replica in sync only because a node has died, since it cannot tell this from a drain.
+        let image = self.context.image();
+        if !image.brokers.keys().any(|id| image.broker_state(*id).is_given_up()) {
             return Ok(());
         }
-        self.propose_and_wait(Command::SetDraining { id, draining: true }).await
+        let commands = self.plan(move || restoration::removal_commands(&image, id)).await?;
+        self.propose_all(commands).await
     }
 
     /// Returns the progress of a removal, after a short wait.

@@ -74,10 +74,6 @@ pub async fn ask_sizes(
         })
     });
     let replies = futures::future::join_all(asked).await;
-    let size = |end: &Wire| LogSize {
-        bytes: end.log_bytes,
-        high_watermark: Offset(end.high_watermark.min(end.log_end)),
-    };
     let sizes = replies.iter().flatten().flat_map(|(id, reply)| {
         reply.partitions.iter().filter_map(move |end| Some(((named(end)?, *id), size(end))))
     });
@@ -90,9 +86,9 @@ pub async fn ask_sizes_of(
     id: BrokerId,
     endpoint: &str,
     partitions: &[TopicPartition],
-) -> Result<Vec<(TopicPartition, u64)>, String> {
+) -> Result<Vec<(TopicPartition, LogSize)>, String> {
     let reply = request(context, id, endpoint, partitions, true).await?;
-    Ok(reply.partitions.iter().filter_map(|end| Some((named(end)?, end.log_bytes))).collect())
+    Ok(reply.partitions.iter().filter_map(|end| Some((named(end)?, size(end)))).collect())
 }
 
 async fn request(
@@ -156,6 +152,10 @@ pub fn answer(broker: &Broker, request: &LogEndsRequest) -> LogEndsReply {
         partitions: request.partitions.iter().filter_map(end).collect(),
         is_older_copy: context.identity.is_older_copy.load(Ordering::Acquire),
     }
+}
+
+fn size(wire: &Wire) -> LogSize {
+    LogSize { bytes: wire.log_bytes, high_watermark: Offset(wire.high_watermark.min(wire.log_end)) }
 }
 
 fn named(wire: &Wire) -> Option<TopicPartition> {

@@ -62,7 +62,7 @@ enum Event {
     Session(SessionEvent),
     Probed { broker: BrokerId, outcome: ProbeOutcome },
     LogEnds { broker: BrokerId, reports: Vec<(TopicPartition, LogEndReport)> },
-    LogSizes { broker: BrokerId, sizes: Vec<(TopicPartition, u64)> },
+    LogSizes { broker: BrokerId, sizes: Vec<(TopicPartition, log_ends::LogSize)> },
     Dismissed { broker: BrokerId },
     Admitted { broker: BrokerId },
 }
@@ -316,7 +316,10 @@ impl Controller {
                 Vec::new()
             }
             Event::LogSizes { broker, sizes } => {
-                core.log_sizes(broker, &sizes, now_ms);
+                let bytes: Vec<_> = sizes.iter().map(|(tp, size)| (*tp, size.bytes)).collect();
+                core.log_sizes(broker, &bytes, now_ms);
+                let positions: Vec<_> = sizes.iter().map(|(tp, size)| (*tp, size.high_watermark)).collect();
+                core.log_positions(broker, &positions);
                 Vec::new()
             }
             Event::Dismissed { broker } => {

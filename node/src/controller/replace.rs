@@ -141,21 +141,30 @@ impl Controller {
 /// the other partitions with a replica less meanwhile.
 fn check_running_replicas(image: &Image, leaving: &[BrokerId]) -> Result<(), ServeError> {
     let mut partitions = Vec::new();
-    let mut topics = BTreeSet::new();
     let mut nodes = BTreeSet::new();
-    for (tp, partition) in image.partitions.iter() {
+    // The topics that have other partitions without a leader, which an election for the whole topic would give up too.
+    let mut mixed = BTreeSet::new();
+    for (tp, partition) in image.partitions.iter().filter(|(_, partition)| partition.leader.is_none()) {
         if leaving.iter().any(|id| partition.replicas.contains(id)) && !has_running_replica(image, partition)
         {
             partitions.push(*tp);
-            topics.insert(topic_name(image, *tp));
             nodes.extend(&partition.replicas);
+        } else {
+            mixed.insert(tp.topic);
         }
     }
     if partitions.is_empty() {
         return Ok(());
     }
-    let commands =
-        topics.iter().take(NAMED).map(|topic| format!("`strandline topic elect-leader {topic} --unclean`"));
+    let mut targets = BTreeSet::new();
+    for tp in &partitions {
+        let topic = topic_name(image, *tp);
+        targets.insert(if mixed.contains(&tp.topic) { format!("{topic}:{}", tp.partition) } else { topic });
+    }
+    let commands = targets
+        .iter()
+        .take(NAMED)
+        .map(|target| format!("`strandline topic elect-leader {target} --unclean`"));
     Err(ServeError::Rejected(Rejection::Invalid(format!(
         "no replica of {} is running, so nothing was changed. If {} can start with the data, do that. Otherwise give up \
          all records of these partitions with {}, and then repeat this command",

@@ -212,6 +212,10 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
         wait_for("a gateway to demand logins", || status(n) == "401");
     }
     let alice = "authorization: Basic YWxpY2U6eA==";
+    // Only the restarted node can check the login, and it may not be in service yet.
+    for n in 0..3 {
+        wait_for("a gateway to accept a login", || status_with(n, alice) == "200");
+    }
     for n in [0, 1, 2].repeat(15) {
         assert_eq!((&*status(n), &*status_with(n, alice)), ("401", "200"), "node {}", n + 1);
     }

@@ -154,10 +154,14 @@ impl Controller {
         }
     }
 
-    /// The reassignments that do not wait for a node that is down. Such a node may never return.
+    /// The reassignments that copy, or wait for their turn. Others may wait for ever, for a replica or for a leader.
     fn running_moves<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = TopicPartition> + 'a {
-        let with_leader = self.index.reassigning.iter().filter(|tp| !self.index.leaderless.contains_key(tp));
-        with_leader.copied().filter(|tp| reassignment::awaited(image, *tp).is_empty())
+        let waits_for_turn =
+            |partition: &Arc<Partition>| !has_begun(partition) && reassignment::could_copy(image, partition);
+        let reassigning = self.index.reassigning.iter().copied();
+        reassigning.filter(move |tp| {
+            self.stalls.is_copying(image, *tp) || image.partition(*tp).is_some_and(waits_for_turn)
+        })
     }
 
     /// Whether partitions have grown or shrunk enough for another look at their sizes.

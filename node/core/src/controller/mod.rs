@@ -157,7 +157,7 @@ pub enum Effect {
     /// [`Controller::log_ends`].
     AskLogEnds { id: BrokerId, endpoint: Arc<str>, partitions: Vec<TopicPartition> },
     /// Ask the broker for the sizes of its logs of these partitions, and pass the answer to
-    /// [`Controller::log_sizes`].
+    /// [`Controller::log_sizes`] and [`Controller::log_positions`].
     AskLogSizes { id: BrokerId, endpoint: Arc<str>, partitions: Vec<TopicPartition> },
     /// Add this broker to Raft as a learner, which has no vote.
     AddLearner { id: BrokerId, endpoint: Arc<str> },

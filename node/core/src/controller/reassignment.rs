@@ -10,7 +10,7 @@
 //!     SetReplicas [2 3 4]          `apply` ends the reassignment
 //! ```
 //!
-//! No replica is removed before its replacement is in sync; a staying replica that is out of sync is not
+//! No replica is removed before its replacement is in sync; a staying replica whose broker is down is not
 //! waited for, and another order of the same replicas waits for nothing. Only partitions that copy take one of the
 //! [`ControllerConfig::max_moves`](super::ControllerConfig::max_moves) places, so moves that cannot continue
 //! do not delay others. Each step names the partition epoch on which it was decided, so a step decided on an
@@ -20,6 +20,7 @@
 
 use super::ranking::target_replicas;
 use super::restoration::{Fitness, Placer};
+use super::stalls::Stalls;
 use super::{Controller, Effect, Subject, propose_all};
 use std::collections::BTreeSet;
 use strandline_metadata::version::{NEW_REPLICAS_SINCE, ORDERED_REASSIGNMENTS_SINCE};
@@ -133,7 +134,7 @@ impl Controller {
         effects: &mut Vec<Effect>,
     ) {
         let mut commands = vec![];
-        let mut copying = copying(image, &self.index.reassigning);
+        let mut copying = copying(image, &self.index.reassigning, &self.stalls);
         for &tp in &self.index.reassigning {
             let Some(partition) = image.partition(tp) else { continue };
             if !has_begun(partition) && abandoned_copies(image, tp, partition).is_empty() {
@@ -203,25 +204,25 @@ fn abandoned_copies(image: &Image, tp: TopicPartition, partition: &Partition) ->
     image.new_replicas(tp).filter(|id| !target_replicas(partition).contains(id)).collect()
 }
 
-/// Whether the replica list, which contains all of `target`, may shrink to it: every target replica is in
-/// sync. Only the new ones must be (KIP-455) if enough replicas are in sync, and if each in-sync replica that goes has
-/// been replaced.
+/// Whether the replica list, which contains all of `target`, may shrink to it: every target replica is in sync. If enough
+/// are, two cases need less. Replicas that are out of sync go once all copies are complete. Others go once their
+/// replacements are in sync (KIP-455), without a wait for a replica that was there before and whose broker is fenced.
 fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: &[BrokerId]) -> bool {
     let in_sync = target.iter().filter(|id| partition.isr.contains(id)).count();
     if in_sync == target.len() {
         return true;
     }
-    // New replicas are at the end. A list that only shrinks has none.
-    let new = partition.replicas.get(target.len()..).unwrap_or_default();
-    let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id));
-    let drops_one_in_sync = partition.isr.iter().any(|id| !target.contains(id));
-    let are_replaced = replaces && new.iter().all(|id| partition.isr.contains(id));
     // Earlier versions do not record which replicas are new.
     let is_copied = image.metadata_version >= NEW_REPLICAS_SINCE
         && !image.new_replicas(tp).any(|id| target.contains(&id));
+    let loses_nothing = is_copied && in_sync == partition.isr.len();
+    // New replicas are at the end.
+    let new = partition.replicas.get(target.len()..).unwrap_or_default();
+    let waits = |id: &BrokerId| !partition.isr.contains(id) && (new.contains(id) || is_alive(image, *id));
+    let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id)) && !target.iter().any(waits);
     let Some(topic) = image.topics.get(&tp.topic) else { return false };
     let needed = TopicSettings::from_configs(&image.agreed_configs(topic), target.len()).min_insync_replicas;
-    (are_replaced || is_copied && !drops_one_in_sync) && in_sync >= needed.min(target.len())
+    (replaces || loses_nothing) && in_sync >= needed.min(target.len())
 }
 
 /// Returns the brokers that are down and for which a reassignment that has begun waits.
@@ -235,9 +236,9 @@ pub fn awaited(image: &Image, tp: TopicPartition) -> Vec<BrokerId> {
 }
 
 /// Number of partitions that copy data now.
-fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>) -> usize {
+fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>, stalls: &Stalls) -> usize {
     let added = image.new_replicas.keys().filter(|tp| !reassigning.contains(*tp));
-    reassigning.iter().chain(added).filter(|tp| copies(image, **tp)).count()
+    reassigning.iter().chain(added).filter(|tp| stalls.is_copying(image, **tp)).count()
 }
 
 /// Whether a partition copies data to a new replica now. Without a leader, or while the new replica's broker is down,
@@ -255,7 +256,7 @@ pub fn copies(image: &Image, tp: TopicPartition) -> bool {
 }
 
 /// Whether a reassignment that has not begun would copy something if it did.
-fn could_copy(image: &Image, partition: &Partition) -> bool {
+pub(super) fn could_copy(image: &Image, partition: &Partition) -> bool {
     let target = partition.reassignment.iter().flatten();
     let mut new = target.copied().filter(|id| !partition.replicas.contains(id));
     partition.leader.is_some() && new.any(|id| is_alive(image, id))

@@ -170,12 +170,14 @@ struct Plan<'a> {
     room: Vec<u64>,
     /// The nodes that take replicas.
     takers: RackGroups,
+    /// See [`Fitness::failed`].
+    failed: &'a BTreeSet<(TopicPartition, BrokerId)>,
     /// Number of changes so far.
     steps: usize,
 }
 
 impl<'a> Plan<'a> {
-    fn new(image: &'a Image, fitness: &Fitness, scope: Scope) -> Self {
+    fn new(image: &'a Image, fitness: &'a Fitness, scope: Scope) -> Self {
         let mut entries = Vec::with_capacity(image.partitions.size());
         let states = NodeState::of_all(image, fitness);
         let mut ranking = Ranking::visiting(image, states, &fitness.space, &mut |nodes, counted| {
@@ -213,7 +215,7 @@ impl<'a> Plan<'a> {
             takers.entry(node.rack).or_default().push(index);
         }
         let room = nodes.iter().map(|node| fitness.space.room(node.state.id).unwrap_or(u64::MAX)).collect();
-        Plan { ranking, entries, held, room, takers, steps: 0 }
+        Plan { ranking, entries, held, room, takers, failed: &fitness.failed, steps: 0 }
     }
 
     fn moves(self) -> Vec<PlannedMove> {
@@ -562,6 +564,7 @@ impl<'a> Plan<'a> {
         entry.may_copy
             && !entry.replicas.contains(&to)
             && fits
+            && !self.failed.contains(&(entry.tp, self.ranking.nodes()[to].state.id))
             && self.ranking.keeps_reserve(to, entry.bytes, reserve)
     }
 

@@ -40,6 +40,8 @@ pub struct Fitness {
     pub lost: BTreeSet<BrokerId>,
     /// Replicas on other brokers that have not worked for as long.
     pub stalled: BTreeSet<(TopicPartition, BrokerId)>,
+    /// The same, and those that were removed for that reason lately. Their brokers do not get these partitions again.
+    pub failed: BTreeSet<(TopicPartition, BrokerId)>,
     /// Brokers that are no place for a new replica at the moment.
     pub unfit: BTreeSet<BrokerId>,
     /// Brokers that have been down for so long that copies to them are begun again elsewhere.
@@ -109,7 +111,9 @@ impl Controller {
         failed_disks.retain(|id| self.is_overdue(*id, now_ms));
         let lost = &self.states.matching(BrokerState::is_given_up) | &failed_disks;
         self.index.set_failed_disks(failed_disks, image, now_ms);
-        let stalled = self.find_stalls(image, now_ms);
+        self.find_stalls(image, now_ms);
+        let stalled = self.stalls.stalled();
+        let failed = self.stalls.failed();
         let mut silent = self.states.matching(BrokerState::is_fenced);
         silent.retain(|id| self.states.outage_ms(*id, now_ms) >= self.config.abandon_copy_after_ms);
         let poor = self.sessions.with_poor_disk();
@@ -122,7 +126,7 @@ impl Controller {
         let moving = self.index.reassigning.iter().chain(image.new_replicas.keys()).copied();
         let moving: BTreeSet<TopicPartition> = moving.collect();
         let space = Space::new(image, self.room.clone(), self.sizes.logs(), moving);
-        Fitness { lost, stalled, unfit, silent, full, refusing, space }
+        Fitness { lost, stalled, failed, unfit, silent, full, refusing, space }
     }
 
     /// Begins reassignments: those that restore replicas, and then those of balancing. `copying` partitions copy data
@@ -172,6 +176,7 @@ impl Controller {
         for (id, partitions) in self.sizes.questions(image, now_ms) {
             let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { continue };
             if self.proposals.is_due(Subject::LogSizes(id), now_ms) {
+                self.stalls.asked(id, &partitions);
                 effects.push(Effect::AskLogSizes { id, endpoint: broker.endpoints.peer.clone(), partitions });
             }
         }
@@ -264,6 +269,8 @@ pub struct Placer<'a> {
     space: Space,
     /// A replica has found no broker, and one was left out because of its disk's room.
     has_lacked_room: bool,
+    /// The plan is for a person, who decides whether to accept fewer replicas.
+    is_for_person: bool,
 }
 
 impl<'a> Placer<'a> {
@@ -275,7 +282,15 @@ impl<'a> Placer<'a> {
     fn with_ranking(image: &'a Image, fitness: &'a Fitness, ranking: Ranking<'a>) -> Self {
         let fit = image.brokers.keys().filter(|id| image.takes_replicas(**id) && !fitness.unfit.contains(id));
         let candidates = fit.filter_map(|id| ranking.index(*id)).collect();
-        Placer { image, fitness, ranking, candidates, space: fitness.space.clone(), has_lacked_room: false }
+        Placer {
+            image,
+            fitness,
+            ranking,
+            candidates,
+            space: fitness.space.clone(),
+            has_lacked_room: false,
+            is_for_person: false,
+        }
     }
 
     /// The broker that should get a replica of a partition that has `staying` and should have `wanted`; `None` if no broker
@@ -291,7 +306,7 @@ impl<'a> Placer<'a> {
         let nodes = self.ranking.nodes();
         let mut free = self.candidates.clone();
         free.retain(|index| {
-            !others.contains(index) && !self.fitness.stalled.contains(&(tp, nodes[*index].state.id))
+            !others.contains(index) && !self.fitness.failed.contains(&(tp, nodes[*index].state.id))
         });
         let able = free.len();
         free.retain(|index| self.space.fits(tp, nodes[*index].state.id));
@@ -360,7 +375,7 @@ impl<'a> Placer<'a> {
             if members.len() >= wanted.min(held.len()) {
                 break;
             }
-            let is_dispensable = self.is_draining(id) && self.may_shorten(tp, held, &members);
+            let is_dispensable = self.is_draining(id) && self.may_shorten(tp, partition, id, &members);
             if !members.contains(&id) && !is_dispensable {
                 members.push(id);
             }
@@ -412,12 +427,21 @@ impl<'a> Placer<'a> {
         fallbacks
     }
 
-    /// Whether a partition may have fewer replicas than before, because no broker can take over from one that
-    /// leaves.
-    fn may_shorten(&self, tp: TopicPartition, held: &[BrokerId], target: &[BrokerId]) -> bool {
+    /// Whether a partition may have fewer replicas than before, because no broker can take over from the one that is
+    /// `leaving`.
+    fn may_shorten(
+        &self,
+        tp: TopicPartition,
+        partition: &Partition,
+        leaving: BrokerId,
+        target: &[BrokerId],
+    ) -> bool {
+        let held = target_replicas(partition);
+        // A drain was accepted because a broker could take over. If that one has died since, a good replica must stay.
+        let may_pass_lost = self.is_for_person || !partition.isr.contains(&leaving);
         // A broker that is away may come back and take the replica, so there is no reason to give up a copy.
         let all_taken = self.image.brokers.values().all(|broker| {
-            let is_lost = broker.fenced && self.fitness.lost.contains(&broker.id);
+            let is_lost = may_pass_lost && broker.fenced && self.fitness.lost.contains(&broker.id);
             let is_barred = broker.draining || self.image.cordoned.contains(&broker.id);
             is_lost || is_barred || target.contains(&broker.id)
         });
@@ -487,9 +511,10 @@ pub struct DrainPlan {
     pub without_room: usize,
 }
 
-/// Plans the moves off broker `id`, as the controller would make them now.
+/// Plans the moves off broker `id`. The controller would make the same, except those that shorten a list only because the
+/// other brokers are lost: see [`removal_commands`].
 pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
-    let mut placer = Placer::new(image, fitness);
+    let mut placer = Placer { is_for_person: true, ..Placer::new(image, fitness) };
     let mut plan = DrainPlan::default();
     for (&tp, partition) in image.partitions.iter() {
         let held = target_replicas(partition);
@@ -508,6 +533,19 @@ pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
         }
     }
     plan
+}
+
+/// Returns the commands by which the removal of a draining broker gives up the replicas that no other one can take.
+pub fn removal_commands(image: &Image, id: BrokerId) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (tp, target) in plan_drain(image, &Fitness::of(image), id).moves {
+        let is_shorter =
+            image.partition(tp).is_some_and(|partition| target.len() < target_replicas(partition).len());
+        if is_shorter && loses_replicas(image, tp, &target) {
+            commands.push(Command::SetReassignment { tp, target: Some(target) });
+        }
+    }
+    commands
 }
 
 /// Whether a partition that gets these replicas has fewer than now, and fewer than it should have. While

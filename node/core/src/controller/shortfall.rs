@@ -181,12 +181,18 @@ impl<'a> Survey<'a> {
                 self.found.add(*reason, Some(*id), tp);
             }
             lasting += match self.image.broker_state(*id) {
-                BrokerState::Up | BrokerState::NearlyFull => usize::from(partition.isr.contains(id)),
+                BrokerState::Up | BrokerState::NearlyFull => {
+                    usize::from(partition.isr.contains(id) || self.image.is_slow(*id))
+                }
                 BrokerState::Away | BrokerState::Awaited => 1,
                 BrokerState::Full | BrokerState::Lost | BrokerState::Replaced => 0,
             };
         }
         if lasting >= self.image.intended_replicas(tp) {
+            return;
+        }
+        let mut takers = self.takers.values().flatten().map(|index| self.ranking.nodes()[*index].state.id);
+        if takers.any(|id| !partition.replicas.contains(&id)) {
             return;
         }
         for &(index, reason) in &self.barred {
@@ -209,16 +215,14 @@ impl<'a> Survey<'a> {
         }
         let is_safer =
             |rack: Option<usize>| replicas.iter().any(|from| self.ranking.is_safer(&replicas, *from, rack));
-        for &(index, reason) in &self.barred {
-            if !replicas.contains(&index) && is_safer(nodes[index].rack) {
-                self.found.add(reason, Some(nodes[index].state.id), tp);
-            }
-        }
         let mut safer = self.takers.iter().filter(|(rack, _)| is_safer(**rack)).flat_map(|(_, nodes)| nodes);
         if !safer.any(|index| !replicas.contains(index)) {
-            return;
-        }
-        if self.image.is_pinned(tp) {
+            for &(index, reason) in &self.barred {
+                if !replicas.contains(&index) && is_safer(nodes[index].rack) {
+                    self.found.add(reason, Some(nodes[index].state.id), tp);
+                }
+            }
+        } else if self.image.is_pinned(tp) {
             self.found.add(Reason::Pinned, None, tp);
         } else if self.balancing != Balancing::On {
             self.found.add(Reason::NotBalancing, None, tp);

@@ -165,11 +165,6 @@ impl LogSizes {
         self.logs.retain(|(tp, _), _| asked.contains_key(tp));
     }
 
-    /// Bytes of one log; 0 if unknown.
-    pub fn of(&self, tp: TopicPartition, id: BrokerId) -> u64 {
-        self.logs.get(&(tp, id)).copied().unwrap_or(0)
-    }
-
     pub fn logs(&self) -> &BTreeMap<(TopicPartition, BrokerId), u64> {
         &self.logs
     }

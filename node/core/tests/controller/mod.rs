@@ -105,6 +105,8 @@ impl Led {
             let behind = self.behind.get(&id.get()).copied().unwrap_or(0);
             let size = |tp| (tp, if is_new(tp) { 0 } else { self.size - behind });
             let sizes: Vec<_> = partitions.into_iter().map(size).collect();
+            let positions: Vec<_> = sizes.iter().map(|(tp, bytes)| (*tp, Offset(*bytes as i64))).collect();
+            self.controller.log_positions(id, &positions);
             return self.controller.log_sizes(id, &sizes, self.now_ms);
         }
         let Effect::AskLogEnds { id, partitions, .. } = question else { panic!("{question:?}") };

@@ -169,15 +169,19 @@ proptest! {
         let moves = plan(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL);
         carry_out(&mut cluster, &moves);
 
+        // Nodes without a rack are avoided if half of the nodes are in several racks. Otherwise each is a rack of its own.
+        let known: Vec<u8> = racks.iter().copied().filter(|rack| *rack > 0).collect();
+        let are_avoided = known.len() * 2 >= racks.len() && BTreeSet::from_iter(&known).len() > 1;
+        let rack = |id: &BrokerId| Some(racks[id.0 as usize - 1]).filter(|rack| *rack > 0).ok_or(*id);
+        let counts = |id: &&BrokerId| !are_avoided || rack(id).is_ok();
         for topic in sizes.keys() {
-            let leads = preferred_leaders(&cluster, *topic);
+            let mut leads = preferred_leaders(&cluster, *topic);
+            leads.retain(|id, _| counts(&id));
             prop_assert!(spread(&leads) <= 1, "{:?}", leads);
         }
-        // A node without a rack is one of its own.
-        let rack = |id: &BrokerId| Some(racks[id.0 as usize - 1]).filter(|rack| *rack > 0).ok_or(*id);
-        let available = cluster.image.brokers.keys().map(rack).collect::<BTreeSet<_>>().len();
+        let available = cluster.image.brokers.keys().filter(counts).map(rack).collect::<BTreeSet<_>>().len();
         for partition in cluster.image.partitions.values() {
-            let used = partition.replicas.iter().map(rack).collect::<BTreeSet<_>>().len();
+            let used = partition.replicas.iter().filter(counts).map(rack).collect::<BTreeSet<_>>().len();
             prop_assert_eq!(used, available.min(partition.replicas.len()));
         }
         prop_assert_eq!(plan(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL), vec![]);

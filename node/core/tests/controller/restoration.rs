@@ -5,8 +5,9 @@ use crate::common::{Cluster, TOPIC, id, ids, tp};
 use strandline_core::controller::ControllerConfig;
 use strandline_core::controller::placement::place;
 use strandline_core::controller::rebalance::PlannedMove;
-use strandline_core::controller::restoration::{Fitness, loses_replicas, plan};
+use strandline_core::controller::restoration::{Fitness, loses_replicas, plan, removal_commands};
 use strandline_metadata::balancing::PlacementRule;
+use strandline_metadata::slow::{SlowCause, SlowChange, Slowness};
 use strandline_metadata::{Command, MetadataVersion};
 
 const THREE: &[u64] = &[1, 2, 3];
@@ -320,4 +321,62 @@ fn a_replica_that_stays_out_of_sync_is_replaced_unless_it_catches_up() {
         }
         assert_eq!(led.replicas(0).contains(&4), !catches_up);
     }
+}
+
+#[test]
+fn the_replicas_of_a_slow_node_are_not_replaced() {
+    let mut cluster = upgraded(4);
+    cluster.topic(&[THREE], &[]);
+    cluster.fence(3);
+    cluster.unfence(3);
+    cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::V14 });
+    let change = SlowChange::Mark(Slowness { cause: SlowCause::Disk, delay_ms: 200 });
+    cluster.apply(Command::SetSlow { id: id(3), change, seen: cluster.image.index });
+    let mut led = led(cluster);
+    for command in led.pass(REPLACE_AFTER_MS + 120_000) {
+        assert!(!matches!(command, Command::SetReassignment { .. }), "{command:?}");
+    }
+}
+
+#[test]
+fn a_copy_that_stalls_is_tried_once_on_each_node() {
+    let mut cluster = upgraded(4);
+    cluster.topic(&[&[1, 2]], &[]);
+    let mut led = led(cluster);
+    led.size = 1_000;
+    led.set_replication(3);
+    let commands = led.carry_on(5 * REPLACE_AFTER_MS);
+    let targets = commands.iter().filter(|command| matches!(command, Command::SetReassignment { .. }));
+    assert_eq!(targets.count(), 2, "{commands:?}");
+}
+
+#[test]
+fn a_drain_whose_target_dies_keeps_the_replica_and_a_removal_gives_it_up() {
+    let mut cluster = upgraded(4);
+    cluster.apply(Command::SetMetadataVersion { version: MetadataVersion::LATEST });
+    cluster.topic(&[THREE], &[]);
+    let mut led = led(cluster);
+    led.drain(3);
+    led.carry_on(2_000);
+    led.fence(4);
+    led.carry_on(REPLACE_AFTER_MS + 10_000);
+    led.finish();
+    assert_eq!(led.replicas(0), THREE);
+    removal_commands(&led.cluster.image, id(3)).into_iter().for_each(|command| led.agree(command));
+    led.finish();
+    assert_eq!(led.replicas(0), [1, 2]);
+}
+
+#[test]
+fn a_shorter_list_waits_for_a_running_replica_that_is_behind() {
+    let mut cluster = upgraded(3);
+    cluster.topic(&[THREE], &[("min.insync.replicas", "1")]);
+    cluster.fence(2);
+    cluster.unfence(2);
+    let mut led = led(cluster);
+    led.agree(Command::OrderReassignment { tp: tp(0), target: Some(ids(&[2, 3])) });
+    led.carry_on(10_000);
+    assert_eq!(led.replicas(0), THREE);
+    led.finish();
+    assert_eq!(led.replicas(0), [2, 3]);
 }

@@ -34,6 +34,16 @@ fn a_poor_spread_is_a_shortfall_only_if_balancing_will_not_mend_it() {
 }
 
 #[test]
+fn a_cordon_is_no_reason_while_another_node_is_free() {
+    let mut cluster = crowded();
+    cluster.join(5, Some("c"));
+    cluster.apply(Command::SetCordoned { id: id(5), cordoned: true });
+    cluster.fence(2);
+    cluster.unfence(2);
+    assert_eq!(reasons(&cluster, Balancing::On, &[]), []);
+}
+
+#[test]
 fn a_node_that_is_down_is_a_shortfall_only_if_it_is_never_replaced() {
     let mut cluster = crowded();
     cluster.fence(2);

@@ -71,7 +71,7 @@ pub(crate) struct Disks {
     behind: BTreeMap<BrokerId, BTreeSet<TopicPartition>>,
     /// The nodes whose disks take no records.
     full: BTreeSet<BrokerId>,
-    /// Replicas that fail until they are deleted.
+    /// Replicas that fail until their nodes restart, even if they are deleted and copied again.
     broken: BTreeSet<(TopicPartition, BrokerId)>,
     /// Partitions whose ISR may have a member that cannot write.
     failing: BTreeSet<TopicPartition>,
@@ -107,6 +107,10 @@ impl Disks {
     pub fn break_replica(&mut self, tp: TopicPartition, id: BrokerId) {
         self.broken.insert((tp, id));
         self.failing.insert(tp);
+    }
+
+    pub fn note_restart(&mut self, id: BrokerId) {
+        self.broken.retain(|(_, node)| *node != id);
     }
 
     /// Returns the broken replicas of a node.
@@ -207,7 +211,6 @@ impl Disks {
             let bytes = self.end_copy(tp, id);
             self.free(id, bytes);
         }
-        self.broken.retain(|(of, id)| *of != tp || kept.contains(id));
         let Some(logs) = self.logs.get_mut(tp) else { return };
         let dropped: Vec<BrokerId> = logs.holders.iter().copied().filter(|id| !kept.contains(id)).collect();
         if dropped.is_empty() {

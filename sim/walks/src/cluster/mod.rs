@@ -20,7 +20,7 @@ use strandline_core::controller::{
 };
 use strandline_core::disk::{DiskHealth, DiskLimits, DiskMonitor, DiskSample};
 use strandline_metadata::{BrokerEndpoints, Command, Delta, Image, MetadataVersion, Response, machine};
-use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
+use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicPartition};
 use uuid::Uuid;
 
 pub(crate) const SECOND_MS: u64 = 1_000;
@@ -442,6 +442,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("the node exists");
         node.epoch = epoch;
         node.process = Process::Running;
+        self.disks.note_restart(id);
     }
 
     fn apply(&mut self, command: &Command) -> Response {
@@ -551,7 +552,11 @@ impl Cluster {
         }
         let Some(controller) = &mut self.controller else { return };
         let sizes = partitions.iter().filter_map(|tp| Some((*tp, self.disks.log_bytes(*tp, id)?)));
-        controller.log_sizes(id, &sizes.collect::<Vec<_>>(), self.now_ms);
+        let sizes: Vec<(TopicPartition, u64)> = sizes.collect();
+        controller.log_sizes(id, &sizes, self.now_ms);
+        // Each byte stands for a record.
+        let positions: Vec<_> = sizes.iter().map(|(tp, bytes)| (*tp, Offset(*bytes as i64))).collect();
+        controller.log_positions(id, &positions);
         self.has_answer = true;
     }
 }

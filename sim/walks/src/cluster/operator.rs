@@ -47,6 +47,7 @@ impl Cluster {
             && let Some(node) = self.nodes.get_mut(&id)
         {
             node.is_leaving = true;
+            self.order(&Command::Batch(restoration::removal_commands(&self.image, id)));
         }
     }
 

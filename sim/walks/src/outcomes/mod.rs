@@ -139,7 +139,9 @@ impl<'a> Trial<'a> {
             }
             return;
         }
-        if self.is_mass_failure && self.is_named(Reason::MassFailure, tp) {
+        if self.is_mass_failure && self.is_named(Reason::MassFailure, tp)
+            || has_only_broken_leader(cluster, tp, partition)
+        {
             return;
         }
         let intended = image.intended_replicas(tp);
@@ -169,7 +171,11 @@ impl<'a> Trial<'a> {
         let mut candidates: Vec<BrokerId> = cluster.nodes.keys().copied().collect();
         candidates.retain(|id| works(cluster, tp, *id));
         candidates.retain(|id| partition.replicas.contains(id) || has_room(cluster, tp, *id));
-        if self.is_named(Reason::Drained, tp) {
+        // The status cannot know that a replica would fail on a free node, and so blames no drain then.
+        let mut free =
+            cluster.nodes.keys().filter(|id| !partition.replicas.contains(id) && !cluster.is_drained(**id));
+        let has_false_hope = free.any(|id| cluster.works(*id) && !works(cluster, tp, *id));
+        if self.is_named(Reason::Drained, tp) || has_false_hope {
             candidates.retain(|id| !cluster.is_drained(*id));
             if candidates.iter().all(|id| cluster.image().standby.contains(id)) {
                 candidates.clear();
@@ -211,9 +217,13 @@ impl<'a> Trial<'a> {
         let target = target_replicas(partition);
         let is_moving = partition.reassignment.is_some() || image.new_replicas.contains_key(&tp);
         let working = target.iter().filter(|id| works(cluster, tp, **id)).count();
-        let mut copies = target.iter().filter(|id| !cluster.disks.has_log(tp, **id));
-        let can_copy = copies.all(|id| works(cluster, tp, *id));
-        if is_moving && can_copy && working >= minimum(image, tp).min(target.len()) {
+        // A replica that works may wait for one that runs and does not, because the partition is safer with it.
+        let drops_one = partition.isr.iter().any(|id| !target.contains(id));
+        let mut awaited = target
+            .iter()
+            .filter(|id| !cluster.disks.has_log(tp, **id) || drops_one && cluster.nodes[*id].is_up());
+        let can_end = awaited.all(|id| works(cluster, tp, *id));
+        if is_moving && can_end && working >= minimum(image, tp).min(target.len()) {
             self.findings
                 .add(Rule::Orders, || format!("{} has not finished its move", describe(cluster, tp)));
         }
@@ -253,6 +263,14 @@ fn placement(cluster: &Cluster, ids: impl IntoIterator<Item = BrokerId>) -> Plac
 
 fn works(cluster: &Cluster, tp: TopicPartition, id: BrokerId) -> bool {
     cluster.works(id) && cluster.disks.can_write(tp, id)
+}
+
+/// Whether the leader cannot open its log, and a person has drained every other replica in sync. Nothing can be copied then,
+/// and the status reports the node as `log-unusable`.
+fn has_only_broken_leader(cluster: &Cluster, tp: TopicPartition, partition: &Partition) -> bool {
+    let is_broken = |id: BrokerId| cluster.works(id) && !works(cluster, tp, id);
+    let may_lead = |id: &BrokerId| works(cluster, tp, *id) && !cluster.image().refuses_leadership(*id);
+    partition.leader.is_some_and(is_broken) && !partition.isr.iter().any(may_lead)
 }
 
 fn has_room(cluster: &Cluster, tp: TopicPartition, id: BrokerId) -> bool {
