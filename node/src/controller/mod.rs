@@ -20,8 +20,6 @@ pub(crate) use admin::removal_cancelled;
 pub use admin::{Created, NewTopic};
 pub use leadership::preferred_leader;
 pub use operations::Move;
-pub(crate) use waits::has_running_replica;
-pub(crate) use wording::topic_name;
 
 use crate::context::Context;
 use crate::env::clock::every;

@@ -362,7 +362,7 @@ pub(super) fn target(partition: &Partition) -> &[BrokerId] {
 }
 
 /// Whether the node of any replica is running.
-pub(crate) fn has_running_replica(image: &Image, partition: &Partition) -> bool {
+pub(super) fn has_running_replica(image: &Image, partition: &Partition) -> bool {
     partition.replicas.iter().any(|id| !is_down(image, *id))
 }
 

@@ -12,7 +12,7 @@ pub(super) fn name(image: &Image, tp: TopicPartition) -> String {
 }
 
 /// The name of a partition's topic, or its id if it has been deleted.
-pub(crate) fn topic_name(image: &Image, tp: TopicPartition) -> String {
+pub(super) fn topic_name(image: &Image, tp: TopicPartition) -> String {
     image.topics.get(&tp.topic).map_or_else(|| tp.topic.to_string(), |topic| topic.name.to_string())
 }
 

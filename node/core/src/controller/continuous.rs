@@ -275,6 +275,6 @@ impl Controller {
 
 /// The states of nodes, as far as a restart or the removal of a replaced node leaves them the same.
 fn lasting_states(nodes: &[NodeState]) -> Vec<NodeState> {
-    let lasting = nodes.iter().filter(|node| !node.is_leaving);
+    let lasting = nodes.iter().filter(|node| node.is_up || !node.is_leaving);
     lasting.map(|node| NodeState { epoch: BrokerEpoch(0), ..node.clone() }).collect()
 }

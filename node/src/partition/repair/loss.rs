@@ -7,7 +7,6 @@
 use super::sources::addressed;
 use super::{DamagedRange, RangeState, Repairer, describe};
 use crate::context::Context;
-use crate::controller::{has_running_replica, topic_name};
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use futures::future::try_join_all;
@@ -41,8 +40,8 @@ pub async fn accept_loss(
         return Err(refused(why.to_owned()));
     }
     let agreed = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
-    if !has_running_replica(image, agreed) {
-        let topic = topic_name(image, tp);
+    if agreed.replicas.iter().all(|id| image.broker_state(*id).is_fenced()) {
+        let topic = &image.topics.get(&tp.topic).ok_or(ServeError::UnknownPartition)?.name;
         let number = tp.partition;
         return Err(refused(format!(
             "no replica of {topic}-{number} is running; nothing was given up. Start one with its data. Only if all are \

@@ -36,7 +36,10 @@ fn the_loss_of_a_node_costs_at_least_the_bytes_that_it_held() {
         walk.play(entry);
     }
     let victim = *walk.cluster.nodes.keys().next_back().unwrap();
-    let held_bytes = walk.cluster.disks.used_bytes(victim);
+    // Nobody can copy an only replica.
+    let logs = walk.cluster.disks.logs.iter().map(|(_, logs)| logs);
+    let copied = logs.filter(|logs| logs.holders.len() > 1 && logs.holders.contains(&victim));
+    let held_bytes: u64 = copied.map(|logs| logs.bytes).sum();
     assert!(held_bytes > 0);
     walk.cluster.stop(victim, crate::cluster::Process::Silent);
     assert!(matches!(walk.settle(), Ending::Rested { .. }));
