@@ -89,6 +89,10 @@ fn a_replaced_node_counts_for_nothing_and_is_removed_at_once() {
         let refusal = create(&mut client(&nodes[0], 3).await, "more", 4).await.error.unwrap();
         assert!(refusal.message.contains("the cluster has 3"), "{refusal:?}");
 
+        let partition = ::strandline_client::TopicPartition::new("t", 0);
+        let refusal = admin.reassign(&partition, vec![4, 1]).await.unwrap_err();
+        assert!(refusal.to_string().contains("node 4 has been down"), "{refusal}");
+
         let began = Instant::now();
         assert_eq!(admin.replace_node(4, None, false).await.unwrap(), []);
         for id in [4, 5] {

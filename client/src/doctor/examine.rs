@@ -28,7 +28,7 @@ pub(super) fn all(facts: &Facts) -> Vec<Finding> {
         let status = facts.survey.nodes.iter().find(|status| status.id == broker.id);
         node(facts, broker, status, &mut findings);
         if let Some(report) = status.and_then(|status| status.report.as_ref()) {
-            of_report(broker.id, report, facts.now_ms, &mut findings);
+            of_report(facts, broker.id, report, &mut findings);
         }
     }
     racks::examine(facts, &evidence, &mut findings);
@@ -277,7 +277,8 @@ fn replaced(facts: &Facts, broker: &Broker, findings: &mut Vec<Finding>) {
     add(findings, &NODE_REPLACED, vec![id], what, cure);
 }
 
-fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Finding>) {
+fn of_report(facts: &Facts, id: u64, report: &NodeReport, findings: &mut Vec<Finding>) {
+    let now_ms = facts.now_ms;
     let disk = &report.disk;
     let kind = match disk.health {
         DiskHealth::Stalled => Some((
@@ -311,7 +312,19 @@ fn of_report(id: u64, report: &NodeReport, now_ms: i64, findings: &mut Vec<Findi
             Some((what, cure)) => (what.to_owned(), capital(cure)),
             None => (space, cure.replace("{id}", &id.to_string())),
         };
-        add(findings, kind, vec![id], format!("on node {id}, {what}"), cure);
+        if disk.health == DiskHealth::Full && partitions::held_by(facts, id) == 0 {
+            // No client fails, and moves or a shorter retention would free nothing.
+            let cure = format!("Free space, or remove the node with `strandline cluster remove-node {id}`");
+            add(
+                findings,
+                &DISK_NEARLY_FULL,
+                vec![id],
+                format!("on node {id}, which has no replica, {what}"),
+                cure,
+            );
+        } else {
+            add(findings, kind, vec![id], format!("on node {id}, {what}"), cure);
+        }
     }
     if disk.orphaned_bytes > 0 {
         add(

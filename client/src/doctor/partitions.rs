@@ -49,13 +49,16 @@ pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec
     let mut spare_cure = None;
     for topic in &facts.survey.topics {
         let mut largest = 0;
-        let mut has_spare = true;
+        // The fewest replicas of a partition that needs all of them.
+        let mut fewest_needed = None;
         for partition in &topic.partitions {
             let name = format!("{}-{}", topic.name, partition.partition);
             let known = evidence.partition(topic, partition);
             let health = cluster.partition(&known);
             largest = largest.max(known.intended);
-            has_spare &= known.minimum < 2 || known.minimum < known.intended;
+            if known.minimum >= known.intended.max(2) {
+                fewest_needed = Some(known.intended.min(fewest_needed.unwrap_or(usize::MAX)));
+            }
             if let Some(leader_and_fault) = partition.leader.zip(health.unserved) {
                 unserved.entry(leader_and_fault).or_default().push(name.clone());
             }
@@ -85,10 +88,10 @@ pub(super) fn examine(facts: &Facts, evidence: &Evidence<'_>, findings: &mut Vec
         if largest == 1 {
             single.push(topic.name.to_string());
         }
-        if !has_spare {
+        if let Some(replicas) = fewest_needed {
             without_spare.push(topic.name.to_string());
             spare_cure
-                .get_or_insert_with(|| gain_spare(facts, &topic.name, largest, configured_minimum(topic)));
+                .get_or_insert_with(|| gain_spare(facts, &topic.name, replicas, configured_minimum(topic)));
         }
     }
     hidden(facts, leaderless.len(), under.len(), findings);

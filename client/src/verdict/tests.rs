@@ -309,6 +309,14 @@ fn a_finding_of_any_critical_kind_makes_the_cluster_unhealthy() {
 }
 
 #[test]
+fn a_full_disk_without_replicas_fails_no_client() {
+    let mut survey = cluster(&["", "", "", "", ""]);
+    report(&mut survey, 5).disk.health = DiskHealth::Full;
+    let verdict = Verdict::of(survey, 0);
+    assert!(verdict.is_healthy() && verdict.node_losses[&1].is_harmless(), "{verdict:?}");
+}
+
+#[test]
 fn a_fault_that_fails_clients_forbids_the_stop_of_other_nodes() {
     let check = |reason: &str, change: fn(&mut Survey)| {
         let mut survey = cluster(&["", "", "", "", ""]);
@@ -318,7 +326,11 @@ fn a_fault_that_fails_clients_forbids_the_stop_of_other_nodes() {
         assert_eq!(verdict.node_losses[&1].other_faults, [reason]);
         assert!(verdict.node_losses[&5].is_harmless(), "its restart may be the cure: {verdict:?}");
     };
-    check("disk full on node 5", |survey| report(survey, 5).disk.health = DiskHealth::Full);
+    check("disk full on node 5", |survey| {
+        report(survey, 5).disk.health = DiskHealth::Full;
+        survey.topics[0].partitions[0].replicas.push(5);
+        survey.topics[0].partitions[0].isr.push(5);
+    });
     check("certificate expired on node 5", |survey| expire(survey, 5));
     check("certificate expired on nodes 4 and 5", |survey| (4..=5).for_each(|id| expire(survey, id)));
     check("advertised address wrong on nodes 4 and 5", |survey| {

@@ -327,6 +327,15 @@ impl Controller {
                     let why = format!("node {leaving} is being removed");
                     return Err(ServeError::Rejected(Rejection::InvalidReplicas(why)));
                 }
+                // The controller would put the replica elsewhere, or do without it.
+                let present = &image.partition(tp).ok_or(ServeError::UnknownPartition)?.replicas;
+                let is_lost =
+                    |id: &&BrokerId| image.broker(**id).is_some() && image.broker_state(**id).is_given_up();
+                if let Some(lost) = target.iter().filter(|id| !present.contains(id)).find(is_lost) {
+                    let why =
+                        format!("node {lost} has been down for too long to get a replica; start it first");
+                    return Err(ServeError::Rejected(Rejection::InvalidReplicas(why)));
+                }
                 // Replicas on their way there have been counted already.
                 let coming = image.partition(tp).and_then(|partition| partition.reassignment.as_ref());
                 let added = target.iter().filter(|id| coming.is_none_or(|coming| !coming.contains(id)));

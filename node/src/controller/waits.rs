@@ -122,8 +122,13 @@ fn start(ids: &[BrokerId]) -> String {
 type Waits = BTreeMap<Obstacle, Vec<TopicPartition>>;
 
 impl Controller {
-    /// Returns what work on replicas waits for, the most urgent first, if the request asks for that.
-    pub async fn waits(&self, request: v1::ListMovesRequest) -> Result<Vec<v1::Wait>, ServeError> {
+    /// Returns what work on replicas waits for, the most urgent first, if the request asks for that. It leaves out the
+    /// topics that the caller may not see.
+    pub async fn waits(
+        &self,
+        request: v1::ListMovesRequest,
+        sees_topic: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Result<Vec<v1::Wait>, ServeError> {
         if !request.waits {
             return Ok(Vec::new());
         }
@@ -132,11 +137,14 @@ impl Controller {
         let mut waits = Vec::new();
         for (obstacle, partitions) in self.find_waits(&image, drained).await? {
             let partitions = partitions.iter().filter_map(|tp| {
-                let topic = image.topics.get(&tp.topic)?.name.to_string();
+                let topic =
+                    image.topics.get(&tp.topic).filter(|topic| sees_topic(&topic.name))?.name.to_string();
                 Some(v1::WaitingPartition { topic, partition: tp.partition.0 })
             });
-            let partitions = partitions.collect();
-            waits.push(v1::Wait { reason: obstacle.reason(), advice: obstacle.advice(), partitions });
+            let partitions: Vec<v1::WaitingPartition> = partitions.collect();
+            if !partitions.is_empty() {
+                waits.push(v1::Wait { reason: obstacle.reason(), advice: obstacle.advice(), partitions });
+            }
         }
         Ok(waits)
     }

@@ -85,7 +85,7 @@ groups:
           description: "An operation has not returned, and the node gives up its leadership. Check the disk and the kernel's log (`dmesg`)."
 
       - alert: StrandlineDiskFull
-        expr: strandline_storage_free_bytes <= strandline_storage_reserved_bytes
+        expr: strandline_storage_free_bytes <= strandline_storage_reserved_bytes unless strandline_replicas == 0
         labels: {severity: critical}
         annotations:
           finding: disk-full

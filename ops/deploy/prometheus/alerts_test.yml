@@ -153,6 +153,9 @@ tests:
     input_series:
       - {series: 'strandline_storage_free_bytes{instance="a"}', values: "5x240"}
       - {series: 'strandline_storage_reserved_bytes{instance="a"}', values: "10x240"}
+      - {series: 'strandline_storage_free_bytes{instance="empty"}', values: "5x240"}
+      - {series: 'strandline_storage_reserved_bytes{instance="empty"}', values: "10x240"}
+      - {series: 'strandline_replicas{instance="empty"}', values: "0x240"}
     promql_expr_test:
       - expr: ALERTS{alertname="StrandlineDiskFull",alertstate="firing"}
         eval_time: 59m

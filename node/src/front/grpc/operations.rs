@@ -237,7 +237,8 @@ impl Operations for OperationsFront {
         let context = self.service.context();
         let balancing = context.image().balancing(context.config.auto_balance_enable).name().to_owned();
         let moves = moves.collect();
-        let waits = self.service.controller.waits(request.into_inner()).await;
+        let (caller, request) = split(request);
+        let waits = self.service.controller.waits(request, &|topic| caller.sees_topic(topic)).await;
         self.answer(waits.map(|waits| ListMovesResponse { error: None, moves, balancing, waits }))
     }
 

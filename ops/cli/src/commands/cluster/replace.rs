@@ -224,6 +224,12 @@ fn unknown(node: u64) -> Failure {
 }
 
 fn how_to_join(node: u64, status: &ClusterStatus) -> String {
+    if find(status, node).is_some() {
+        return format!(
+            "waiting for node {node}, which is down; start it with its data, or if its disk is lost, run `strandline cluster \
+             replace-node {node}` first"
+        );
+    }
     let peers: Vec<&str> =
         status.brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.peer.as_str()).collect();
     format!(

@@ -7,7 +7,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::{Output, grouped};
 use crate::table::table;
 use serde_json::{Value, json};
-use strandline_client::{Admin, PartitionDescription, TopicPartition, UncleanChoice};
+use strandline_client::{Admin, ErrorCode, PartitionDescription, TopicPartition, UncleanChoice};
 
 /// Hand the leadership of a topic, or of one of its partitions, to another replica
 ///
@@ -211,7 +211,12 @@ async fn elect_one(
     admin: &Admin,
 ) -> Result<(), Failure> {
     if found.is_empty() {
-        return Ok(admin.elect_empty(partition, to).await?);
+        return match admin.elect_empty(partition, to).await {
+            // Older nodes take the request for an ordinary unclean election.
+            Err(error) if error.code() == Some(ErrorCode::LeaderNotAvailable) => Err(Failure::from(error)
+                .hint("only nodes of release 7 or later can begin a partition again; upgrade them, or start a replica")),
+            elected => Ok(elected?),
+        };
     }
     if let Some(to) = to.filter(|to| found.iter().all(|choice| choice.node_id != *to)) {
         let failure =
