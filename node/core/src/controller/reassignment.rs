@@ -179,9 +179,11 @@ impl Controller {
         }
         let ready = is_in_sync(image, tp, partition, target);
         let (true, Some(leader)) = (ready, partition.leader) else { return Step::Wait };
-        // Brokers on standby take no leadership from a replica that stays, but are elected when it is removed.
-        let is_on_standby = |id: &BrokerId| image.standby.contains(id) || !partition.isr.contains(id);
-        if !target.contains(&leader) && !target.iter().all(is_on_standby) {
+        // Drained brokers take no leadership from a replica that stays, but are elected when it is removed.
+        let is_drained =
+            |id: &BrokerId| image.standby.contains(id) || image.broker(*id).is_some_and(|it| it.draining);
+        let has_successor = target.iter().any(|id| partition.isr.contains(id) && !is_drained(id));
+        if !target.contains(&leader) && has_successor {
             let able = target
                 .iter()
                 .filter(|id| partition.isr.contains(id))

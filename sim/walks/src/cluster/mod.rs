@@ -376,7 +376,9 @@ impl Cluster {
         self.disks.set_full(id, sample.free_bytes <= sample.reserved_bytes, &self.image);
         let was_full = !node.monitor.health().accepts_records();
         let health = node.monitor.sample(&sample, self.now_ms);
-        if was_full && health.accepts_records() {
+        if !health.accepts_records() {
+            self.orders.forget_leader(id);
+        } else if was_full {
             // Like the return of a node, this is a further cause for moves.
             self.disks.excuse_moves();
         }

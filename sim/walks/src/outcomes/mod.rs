@@ -171,10 +171,11 @@ impl<'a> Trial<'a> {
         let mut candidates: Vec<BrokerId> = cluster.nodes.keys().copied().collect();
         candidates.retain(|id| works(cluster, tp, *id));
         candidates.retain(|id| partition.replicas.contains(id) || has_room(cluster, tp, *id));
-        // The status cannot know that a replica would fail on a free node, and so blames no drain then.
+        // The status cannot know that a replica would fail on a free node or not fit there, and so blames no drain then.
         let mut free =
             cluster.nodes.keys().filter(|id| !partition.replicas.contains(id) && !cluster.is_drained(**id));
-        let has_false_hope = free.any(|id| cluster.works(*id) && !works(cluster, tp, *id));
+        let has_false_hope =
+            free.any(|id| cluster.works(*id) && !(works(cluster, tp, *id) && has_room(cluster, tp, *id)));
         if self.is_named(Reason::Drained, tp) || has_false_hope {
             candidates.retain(|id| !cluster.is_drained(*id));
             if candidates.iter().all(|id| cluster.image().standby.contains(id)) {
