@@ -239,6 +239,8 @@ fn dev_adds_nodes_skips_removed_ones_and_locks_its_directory() {
         let remarks = String::from_utf8_lossy(&removed.stderr);
         assert!(removed.status.success(), "{remarks}");
         assert_eq!(remarks.contains("would have fewer replicas"), loses_replicas, "{remarks}");
+        // The next command must not be under way at this node when it ends.
+        wait_for("the removed node to end", || dev.pid(node.parse().unwrap()).is_none());
     }
     cli.ok(&["topic", "delete", "wide"]);
     let dev = dev.restart_with(4);

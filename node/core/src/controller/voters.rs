@@ -135,7 +135,11 @@ impl Voters {
         if let Some(broker) = image.brokers.values().find(moved) {
             return Some(Effect::MoveMember { id: broker.id, endpoint: broker.endpoints.peer.clone() });
         }
-        let wanted = self.desired_voters(image, membership, sessions, lost, now_ms);
+        let mut wanted = self.desired_voters(image, membership, sessions, lost, now_ms);
+        if wanted.is_disjoint(voters) && wanted.is_subset(&membership.reached) {
+            // Only a voter can take over from this leader, so it keeps its vote until the new ones have theirs.
+            wanted.insert(self.me);
+        }
         let leaves = !wanted.contains(&self.me) || sessions.is_shutting_down(self.me);
         if leaves && voters.contains(&self.me) {
             // A leader does not remove its own vote: it transfers leadership, and the next leader removes it.

@@ -182,7 +182,8 @@ proptest! {
         let available = cluster.image.brokers.keys().filter(counts).map(rack).collect::<BTreeSet<_>>().len();
         for partition in cluster.image.partitions.values() {
             let used = partition.replicas.iter().filter(counts).map(rack).collect::<BTreeSet<_>>().len();
-            prop_assert_eq!(used, available.min(partition.replicas.len()));
+            // A single replica is in one rack, even if that is unknown.
+            prop_assert_eq!(used.max(1), available.min(partition.replicas.len()));
         }
         prop_assert_eq!(plan(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL), vec![]);
     }

@@ -47,6 +47,33 @@ fn voters_grow_with_the_cluster_by_odd_numbers_up_to_five() {
     }
 }
 
+/// Regression test: the leader waited for a voter to hand over to, although none was to stay.
+#[test]
+fn all_voters_can_be_exchanged_at_once() {
+    let mut cluster = Cluster::of(3);
+    for (broker, rack) in [(4, "a"), (5, "b"), (6, "c")] {
+        cluster.join(broker, Some(rack));
+    }
+    let all: BTreeSet<BrokerId> = cluster.image.brokers.keys().copied().collect();
+    let next_change = |me: u64, voters: &[u64]| {
+        let voters: BTreeSet<BrokerId> = ids(voters).into_iter().collect();
+        let membership = Membership {
+            learners: &all - &voters,
+            voters,
+            caught_up: all.clone(),
+            reached: all.clone(),
+            ..Membership::default()
+        };
+        let mut controller = Controller::new(id(me), ControllerConfig::default(), &cluster.image, 0);
+        let mut effects = controller.tick(&cluster.image, &membership, 0);
+        effects.retain(|effect| !matches!(effect, Effect::Probe { .. } | Effect::Propose(_)));
+        effects.pop()
+    };
+    assert_eq!(next_change(1, &[1, 2, 3]), change(&[1, 4, 5, 6]));
+    assert_eq!(next_change(1, &[1, 4, 5, 6]), Some(Effect::TransferLeadership { to: id(4) }));
+    assert_eq!(next_change(4, &[1, 4, 5, 6]), change(&[4, 5, 6]));
+}
+
 #[test]
 fn a_member_that_registered_at_another_address_is_moved_there() {
     let cluster = Cluster::of(3);
