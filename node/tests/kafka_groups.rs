@@ -201,8 +201,8 @@ fn a_topic_accepts_all_keys_of_kafka_and_falls_back_to_broker_defaults() {
         assert_eq!(told(&mut wire, "segment.jitter.ms").await, ("5".to_owned(), 1));
         assert_eq!(
             told(&mut wire, "max.message.bytes").await,
-            ("62914560".to_owned(), 1),
-            "the most there is"
+            ("104857600".to_owned(), 1),
+            "as it was declared"
         );
         let change = async |wire: &mut Wire, key: &str, value: Option<&str>| {
             let operation = i8::from(value.is_none());

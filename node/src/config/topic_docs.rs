@@ -18,7 +18,10 @@ pub fn topic_markdown() -> String {
          which overrides the node's [configuration](configuration.md), which overrides the default on this page.\n\
          `topic describe --defaults` shows the value in effect, and whether it comes from the topic or from a default.\n\n\
          Sizes accept a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and so do times (`ms`, `s`, `min`, `h`, `d`). Kafka's tools\n\
-         change the same settings, but with plain numbers.\n",
+         change the same settings, but with plain numbers.\n\n\
+         Numbers have Kafka's ranges, and read back as you set them. Some take effect only within narrower limits:\n\
+         `max.message.bytes=100MiB` acts as 60 MiB, and `topic describe` shows both numbers. A cluster with a metadata\n\
+         version before 15 stores the number in effect instead; set yours again after `cluster upgrade`.\n",
     );
     for key in TOPIC_CONFIGS {
         write!(page, "\n## `{}`\n\n{}\n\n{}\n", key.name, key.documentation, facts(key))
@@ -43,11 +46,17 @@ fn facts(key: &ConfigKey) -> String {
         write!(facts, ", or [`{}`](configuration.md) of the node", key.broker_key)
             .expect("writing to a string");
     }
+    match key.limits {
+        Some((min, i64::MAX)) => facts += &format!(" · in effect at least {min}"),
+        Some((min, max)) => facts += &format!(" · in effect {min} to {max}"),
+        None => {}
+    }
     facts
 }
 
 fn kind(key: &ConfigKey) -> String {
     match key.kind {
+        ConfigKind::Number { min: i64::MIN, max: i64::MAX } => "number".to_owned(),
         ConfigKind::Number { min, max: i64::MAX } => format!("number, at least {min}"),
         ConfigKind::Number { min, max } => format!("number, {min} to {max}"),
         ConfigKind::Choice(words) => {

@@ -117,7 +117,7 @@ impl Controller {
         }
         let assignments = placed.map_err(placement_error)?;
         let id = TopicId(self.context.fresh_uuid());
-        self.drop_unsupported(&image, &mut settings);
+        self.fit_to_version(&image, &mut settings);
         let command = Command::CreateTopic {
             id,
             name: new.name.as_str().into(),
@@ -291,16 +291,25 @@ impl Controller {
             let alter = Command::AlterTopicConfigs { topic, set: set.clone(), unset: unset.clone() };
             bucket::check_change(&self.context, &image, &alter, validate_only).await?;
         }
-        self.drop_unsupported(&image, &mut set);
+        self.fit_to_version(&image, &mut set);
         unset.retain(|key| known.configs.contains_key(key) || !configs::is_optional(key, ""));
         let alter = Command::AlterTopicConfigs { topic, set, unset };
         let mark = mark_inherited(&image, topic, &inherited);
         Ok((image, alter, mark))
     }
 
-    /// Removes optional settings while nodes of an earlier version may be in the cluster. Those nodes
-    /// would refuse the whole command, and the others would apply it.
-    fn drop_unsupported(&self, image: &Image, set: &mut TopicConfigs) {
+    /// Limits numbers and removes optional settings while nodes of an earlier version may be in the cluster. Those
+    /// nodes would refuse the whole command, and the others would apply it.
+    fn fit_to_version(&self, image: &Image, set: &mut TopicConfigs) {
+        for (key, value) in set.iter_mut() {
+            let stored = Arc::<str>::from(configs::storable(key, value, image.metadata_version));
+            if stored != *value {
+                tracing::warn!(
+                    "{key}={value} is stored as {stored}, because the cluster is not upgraded yet"
+                );
+                *value = stored;
+            }
+        }
         set.retain(|key, value| {
             let is_supported = configs::since(key, Some(value)) <= image.metadata_version;
             let kept = is_supported || !configs::is_optional(key, value);

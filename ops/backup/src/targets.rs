@@ -9,6 +9,7 @@ use crate::retention::keeps_less;
 use crate::{RETENTION, replicas};
 use std::collections::BTreeMap;
 use strandline_client::{Admin, Isolation, OffsetSpec, TopicDescription, TopicPartition, shell};
+use strandline_metadata::configs;
 
 /// Most topics that a message names.
 const NAMES_MAX: usize = 20;
@@ -169,7 +170,8 @@ fn is_alike(topic: &TopicBackup, known: &TopicDescription) -> bool {
         own if RETENTION.contains(&&**key) => {
             own.or(topic.retention.get(key)).is_some_and(|old| !keeps_less(value, old))
         }
-        Some(expected) => expected == value,
+        // A cluster that is not upgraded yet stores the number in effect.
+        Some(expected) => expected == value || configs::in_effect(key, expected) == **value,
         None => SET_BY_CLUSTER.contains(&&**key),
     };
     known.partitions.len() == topic.partitions.len()

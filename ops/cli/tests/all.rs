@@ -14,6 +14,7 @@ mod compaction;
 mod config_check;
 mod config_import;
 mod cures;
+mod declared_numbers;
 mod dedup;
 mod demo;
 mod dev;

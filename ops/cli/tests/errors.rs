@@ -198,7 +198,7 @@ fn a_bad_configuration_of_a_topic_changes_nothing() {
     alter(&["retention.ms=soon"], &["retention.ms", "'soon' is not a whole number"]);
     // All or none: a valid value is not applied if another one is invalid.
     alter(&["retention.bytes=1000000", "flush=perhaps"], &["flush", "ack, interval, os"]);
-    alter(&["min.insync.replicas=0"], &["min.insync.replicas", "'0' is not between 1 and 1000"]);
+    alter(&["min.insync.replicas=0"], &["min.insync.replicas", "'0' is not between 1 and 2147483647"]);
     alter(&["retention.ms=1", "retention.ms=2"], &["retention.ms is given twice"]);
     cli.refuses(&["topic", "alter", "kept"], "", 2, &["--config", "--unset"]);
     let looked = cli.json(&["topic", "create", "new", "--validate-only"]);

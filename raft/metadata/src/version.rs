@@ -33,7 +33,7 @@ impl MetadataVersion {
     pub const V13: Self = Self(13);
     /// Continuous balancing, fenced coordinators, and candidates that a crash does not remove.
     pub const V14: Self = Self(14);
-    /// The recorded states of brokers.
+    /// The recorded states of brokers, and numbers of topic settings in Kafka's whole range.
     pub const V15: Self = Self(15);
     /// The newest version that this build supports.
     pub const LATEST: Self = Self::V15;
@@ -175,6 +175,8 @@ pub const BALANCING_SINCE: MetadataVersion = MetadataVersion::V14;
 
 /// The controller records the state of each broker, and a replaced one counts for nothing.
 pub const BROKER_STATES_SINCE: MetadataVersion = MetadataVersion::V15;
+/// A topic stores a number as it was declared, also beyond the limits within which it takes effect.
+pub const DECLARED_NUMBERS_SINCE: MetadataVersion = MetadataVersion::V15;
 
 impl Default for MetadataVersion {
     fn default() -> Self {

@@ -160,20 +160,20 @@ fn configuration_values_are_checked() {
         ("min.cleanable.dirty.ratio", &["0", "0.01", "0.5", "1.0"], &["-0.1", "1.1", "NaN", "half"]),
         ("min.compaction.lag.ms", &["0", "60000"], &["-1"]),
         ("retention.ms", &["-1", "0", "604800000"], &["-2", "x", "1.5", ""]),
-        ("retention.bytes", &["-1", "1000"], &["-2", "many"]),
-        ("segment.bytes", &["4096", "1073741824"], &["0", "4095", "99999999999"]),
+        ("retention.bytes", &["-2", "-1", "1000"], &["many"]),
+        ("segment.bytes", &["0", "4096", "1073741824"], &["-1", "99999999999"]),
         ("segment.ms", &["1"], &["0", "-1"]),
-        ("max.message.bytes", &["1048588"], &["0", "-1", "1g"]),
+        ("max.message.bytes", &["0", "1048588", "2147483647"], &["-1", "2147483648", "1g"]),
         ("min.insync.replicas", &["1", "3"], &["0", "-1"]),
         ("message.timestamp.type", &["CreateTime", "LogAppendTime"], &["createtime"]),
         ("unclean.leader.election.enable", &["true", "false"], &["1", "yes", "True"]),
         ("flush", &["ack", "interval", "os"], &["always", ""]),
-        ("flush.ms", &["1", "60000"], &["0"]),
+        ("flush.ms", &["0", "1", "60000"], &["-1"]),
         ("compression.type", &["producer", "zstd", "uncompressed"], &["", "ZSTD"]),
         ("segment.jitter.ms", &["0", "1000"], &["-1", "soon"]),
         ("leader.replication.throttled.replicas", &["", "*", "0:1,1:2"], &[]),
         ("remote.storage.enable", &["false", "true"], &["yes"]),
-        ("index.interval.bytes", &["512", "4096"], &["1"]),
+        ("index.interval.bytes", &["0", "512", "4096"], &["-1"]),
     ] {
         let mut world = World::with_partition(&[]);
         for value in good {
@@ -207,6 +207,28 @@ fn every_default_is_a_value_that_its_key_accepts_and_the_table_is_sorted() {
     assert!(configs::has_effect("retention.ms", "1") && configs::has_effect("compression.type", "producer"));
     assert!(!configs::has_effect("preallocate", "true") && configs::has_effect("compression.type", "zstd"));
     assert!(configs::is_optional("segment.jitter.ms", "5") && !configs::is_optional("segment.ms", "5"));
+}
+
+#[test]
+fn a_number_beyond_its_limits_is_stored_as_declared_and_acts_as_the_nearest_limit() {
+    for (key, declared, in_effect) in [
+        ("flush.ms", "0", "1"),
+        ("index.interval.bytes", "0", "512"),
+        ("max.message.bytes", "0", "1024"),
+        ("max.message.bytes", "104857600", "62914560"),
+        ("retention.bytes", "-2", "-1"),
+        ("segment.bytes", "100", "4096"),
+    ] {
+        let world = World::with_partition(&[(key, declared)]);
+        let stored = &world.image.topics.get(&TOPIC).unwrap().configs;
+        assert_eq!(&*stored[key], declared);
+        let limited = [(key.into(), in_effect.into())].into();
+        assert_eq!(TopicSettings::from_configs(stored, 3), TopicSettings::from_configs(&limited, 3), "{key}");
+
+        assert_eq!(configs::storable(key, declared, MetadataVersion::V15), declared);
+        assert_eq!(configs::storable(key, declared, MetadataVersion::V14), in_effect);
+        assert_eq!(configs::since(key, Some(in_effect)), MetadataVersion::V1);
+    }
 }
 
 #[test]
@@ -392,6 +414,13 @@ fn an_older_version_rejects_a_whole_command_that_names_a_newer_setting() {
         (("max.decompressed.message.bytes", "5"), V::V3, V::V4),
         (("remote.copy.lag.bytes", "-1"), V::V3, V::V4),
         (("remote.copy.lag.ms", "5"), V::V3, V::V4),
+        (("flush.ms", "0"), V::V14, V::V15),
+        (("index.interval.bytes", "511"), V::V14, V::V15),
+        (("max.message.bytes", "1023"), V::V14, V::V15),
+        (("max.message.bytes", "62914561"), V::V14, V::V15),
+        (("min.insync.replicas", "1001"), V::V14, V::V15),
+        (("retention.bytes", "-2"), V::V14, V::V15),
+        (("segment.bytes", "4095"), V::V14, V::V15),
     ];
     for (setting, before, since) in stored {
         let mut world = World::with_partition(&[]);

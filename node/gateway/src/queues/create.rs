@@ -14,7 +14,9 @@ pub const DEAD_LETTERS_ENABLE: &str = "errors.deadletterqueue.group.enable";
 const BY_ID: &str = "header:__dlq.errors.id";
 /// Room for a letter's own headers.
 const LETTER_HEADER_BYTES: u64 = 4096;
-/// The largest value of `max.message.bytes`.
+/// The smallest value of `max.message.bytes` that takes effect.
+const MESSAGE_BYTES_MIN: u64 = 1024;
+/// The largest value of `max.message.bytes` that takes effect.
 const MESSAGE_BYTES_MAX: u64 = 60 << 20;
 
 /// A queue to create.
@@ -138,7 +140,7 @@ pub fn for_dead_letters(topic: NewTopic) -> NewTopic {
 pub async fn letter_bytes_max(admin: &Admin, topic: &str) -> Result<u64, OperationError> {
     let limit = admin.topic_configs(topic).await?.into_iter().find(|it| it.name == "max.message.bytes");
     let limit = limit.and_then(|it| it.value.parse().ok()).unwrap_or(MESSAGE_BYTES_MAX);
-    Ok((limit + LETTER_HEADER_BYTES).min(MESSAGE_BYTES_MAX))
+    Ok((limit.max(MESSAGE_BYTES_MIN) + LETTER_HEADER_BYTES).min(MESSAGE_BYTES_MAX))
 }
 
 /// Refuses a queue that is not as requested.

@@ -55,7 +55,8 @@ fn topic_info(image: &Image, topic: &Topic, defaults: &TopicConfigs) -> v1::Topi
 fn max_message_bytes(topic: &Topic, defaults: &TopicConfigs) -> u32 {
     let key = configs::MAX_MESSAGE_BYTES;
     let source = if topic.configs.contains_key(key) { &topic.configs } else { defaults };
-    configs::effective(source, key).and_then(|value| value.parse().ok()).unwrap_or(0)
+    let declared = configs::effective(source, key).unwrap_or_default();
+    configs::in_effect(key, declared).parse().unwrap_or(0)
 }
 
 fn partition_info(number: i32, partition: &Partition) -> v1::PartitionInfo {

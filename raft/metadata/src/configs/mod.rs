@@ -4,6 +4,9 @@
 //! Kafka's other keys ([`STORED_CONFIGS`]) are accepted and stored without effect, because tools set them
 //! together with keys that matter, and a refusal would reject the whole request. [`has_effect`] distinguishes
 //! the two.
+//!
+//! A number has Kafka's range, and is stored as it was declared, because tools compare it with their own. If the broker
+//! supports less, the number is limited where it is used: see [`in_effect`].
 
 mod cluster_defaults;
 mod queues;
@@ -15,12 +18,15 @@ use crate::image::TopicConfigs;
 use crate::rejection::Rejection;
 use crate::tier::TIERS_SINCE;
 use crate::version::MetadataVersion;
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use strandline_record::{Compression, DedupKey, IntakeRules, LogConfig};
 
-pub use crate::version::{CLUSTER_DEFAULTS_SINCE, INTAKE_SINCE, MIN_INSYNC_LIMITED_SINCE};
+pub use crate::version::{
+    CLUSTER_DEFAULTS_SINCE, DECLARED_NUMBERS_SINCE, INTAKE_SINCE, MIN_INSYNC_LIMITED_SINCE,
+};
 pub use cluster_defaults::with_node_default;
 pub use queues::check_dead_letters;
 pub(crate) use queues::check_delay_change;
@@ -44,9 +50,9 @@ pub struct ConfigKey {
     pub is_list: bool,
     /// Set for a key that had no effect in an earlier release, see [`is_optional`].
     is_optional: bool,
-    /// The smallest number that Kafka accepts, if that is below the minimum of `kind`. Kafka's clients get the
-    /// minimum instead of an error.
-    pub kafka_min: Option<i64>,
+    /// The smallest and the largest number that can be in effect, if `kind` accepts more. Metadata versions before
+    /// [`DECLARED_NUMBERS_SINCE`] reject all other numbers, so these limits must not change.
+    pub limits: Option<(i64, i64)>,
     /// The broker key that is this key's default. DescribeConfigs lists it as a synonym.
     pub broker_key: &'static str,
     /// Set if a node's configuration has `broker_key`.
@@ -139,9 +145,22 @@ pub fn since(key: &str, value: Option<&str>) -> MetadataVersion {
         }
         Some(row) if row.name == CLEANUP_POLICY && value == Some("") => MetadataVersion::V13,
         Some(row) if row.name == REMOTE_STORAGE_ENABLE && value == Some("true") => TIERS_SINCE,
+        Some(row) if value.is_some_and(|value| row.in_effect(value) != value) => DECLARED_NUMBERS_SINCE,
         Some(row) => row.since,
         None => MetadataVersion::V1,
     }
+}
+
+/// Returns the value with which the broker works if `key` is set to `value`: for a number beyond the key's
+/// [limits](ConfigKey::limits) the nearest limit, and otherwise `value` itself.
+pub fn in_effect<'a>(key: &str, value: &'a str) -> Cow<'a, str> {
+    row(key).map_or(value.into(), |row| row.in_effect(value))
+}
+
+/// Returns the value to store in a cluster of this metadata version. Nodes of earlier releases reject a number beyond
+/// the key's limits, so it is stored as the value [`in_effect`] until the cluster has been upgraded.
+pub fn storable<'a>(key: &str, value: &'a str, version: MetadataVersion) -> Cow<'a, str> {
+    if version >= DECLARED_NUMBERS_SINCE { value.into() } else { in_effect(key, value) }
 }
 
 /// Like [`find`], without the search for a similar key.
@@ -228,6 +247,14 @@ impl ConfigKey {
     /// Checks whether `value` is valid for this key.
     pub fn check(&self, value: &str) -> Result<(), Rejection> {
         if self.is_list && value.is_empty() { Ok(()) } else { self.kind.check(self.name, value) }
+    }
+
+    fn in_effect<'a>(&self, value: &'a str) -> Cow<'a, str> {
+        let Some((min, max)) = self.limits else { return value.into() };
+        match value.parse::<i64>() {
+            Ok(number) if !(min..=max).contains(&number) => number.clamp(min, max).to_string().into(),
+            _ => value.into(),
+        }
     }
 }
 
@@ -334,7 +361,8 @@ impl TopicSettings {
         let mut settings = Self { tier: tiers::settings(configs), ..Self::default() };
         for row in TOPIC_CONFIGS {
             let value = configs.get(row.name).or_else(|| defaults.get(row.name));
-            (row.fill)(&mut settings, value.map_or(row.default, |value| value));
+            let value = value.map_or(row.default, |value| value);
+            (row.fill)(&mut settings, &row.in_effect(value));
         }
         // The row of gzip's level comes before that of the codec.
         settings.intake.level = match settings.intake.codec {

@@ -152,14 +152,14 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
                 other => unreachable!("flush={other}"),
             }
         }),
-    key("flush.ms", V::V1, at_least(1), "1000")
+    key("flush.ms", V::V1, at_least(0), "1000")
         .doc("Longest time in milliseconds for which a record stays unsynced with flush=interval.")
-        .kafka_min(0)
+        .limited(1, i64::MAX)
         .node_default(Local, "log.flush.interval.ms")
         .fill(|s, v| s.log.flush_interval = Duration::from_millis(number(v) as u64)),
-    key("index.interval.bytes", V::V1, between(512, i32::MAX), "4096")
+    key("index.interval.bytes", V::V1, between(0, i32::MAX), "4096")
         .doc("Bytes of log between two entries of the offset index.")
-        .kafka_min(0)
+        .limited(512, i64::MAX)
         .synonym("log.index.interval.bytes")
         .fill(|s, v| s.log.index_interval_bytes = number(v) as u32),
     key(LOCAL_RETENTION_BYTES, V::V2, at_least(-2), "-2")
@@ -196,12 +196,12 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         .optional()
         .refuses(RecordCheck::Size)
         .fill(|s, v| s.intake.record_bytes_max = v.parse::<usize>().ok().filter(|bytes| *bytes < (256 << 20))),
-    key(MAX_MESSAGE_BYTES, V::V1, between(1024, 60 << 20), "1048588")
+    key(MAX_MESSAGE_BYTES, V::V1, between(0, i32::MAX), "1048588")
         .doc(
-            "Largest accepted record batch in bytes, compressed and including its header. At most \
-            60 MiB, because requests are limited to 64 MiB.",
+            "Largest accepted record batch in bytes, compressed and including its header. No batch may \
+            exceed 60 MiB, because requests are limited to 64 MiB.",
         )
-        .kafka_min(0)
+        .limited(1024, 60 << 20)
         .node_default(Local, "message.max.bytes")
         .fill(|s, v| s.log.max_message_bytes = number(v) as usize),
     // Kafka 4 has an hour, which would refuse records that earlier releases accept.
@@ -273,11 +273,12 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
                 compaction.min_lag_ms = number(v);
             }
         }),
-    key(MIN_INSYNC_REPLICAS, V::V1, between(1, 1000), "2")
+    key(MIN_INSYNC_REPLICAS, V::V1, between(1, i32::MAX), "2")
         .doc(
             "In-sync replicas needed to accept and acknowledge writes with acks=all. Limited to \
             the number of replicas, so it is 1 for a topic with one replica.",
         )
+        .limited(1, 1000)
         .node_default(Agreed, "min.insync.replicas")
         .fill(|s, v| s.min_insync_replicas = number(v) as usize),
     key(REMOTE_COPY_DISABLE, V::V2, Boolean, "false")
@@ -297,12 +298,12 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
             local.retention.ms and local.retention.bytes can remove them from the disks. Cannot be combined \
             with compaction or delivery.delay.max.ms.",
     ),
-    key(RETENTION_BYTES, V::V1, at_least(-1), "-1")
+    key(RETENTION_BYTES, V::V1, at_least(i64::MIN), "-1")
         .doc(
             "The oldest segments are removed while the partition is larger than this many bytes; \
             -1: no limit.",
         )
-        .kafka_min(i64::MIN)
+        .limited(-1, i64::MAX)
         .node_default(Local, "log.retention.bytes")
         .fill(|s, v| s.log.retention_bytes = u64::try_from(number(v)).ok().filter(|_| s.deletes)),
     key(RETENTION_MS, V::V1, at_least(-1), "604800000")
@@ -312,9 +313,9 @@ pub const TOPIC_CONFIGS: &[ConfigKey] = &[
         )
         .node_default(Local, "log.retention.ms")
         .fill(|s, v| s.log.retention_ms = Some(number(v)).filter(|ms| *ms >= 0 && s.deletes)),
-    key("segment.bytes", V::V1, between(4096, i32::MAX), "1073741824")
+    key("segment.bytes", V::V1, between(0, i32::MAX), "1073741824")
         .doc("A segment is closed before it would exceed this many bytes.")
-        .kafka_min(0)
+        .limited(4096, i64::MAX)
         .node_default(Local, "log.segment.bytes")
         .fill(|s, v| s.log.segment_bytes = number(v) as u64),
     key("segment.jitter.ms", V::V2, at_least(0), "0")
@@ -363,7 +364,7 @@ const fn key(name: &'static str, since: V, kind: ConfigKind, default: &'static s
         documentation: "Stored without effect, for tools that set it.",
         is_list: false,
         is_optional: false,
-        kafka_min: None,
+        limits: None,
         broker_key: name,
         node_default: None,
         refuses: None,
@@ -384,8 +385,8 @@ impl ConfigKey {
         Self { is_optional: true, ..self }
     }
 
-    const fn kafka_min(self, min: i64) -> Self {
-        Self { kafka_min: Some(min), ..self }
+    const fn limited(self, min: i64, max: i64) -> Self {
+        Self { limits: Some((min, max)), ..self }
     }
 
     const fn synonym(self, broker_key: &'static str) -> Self {

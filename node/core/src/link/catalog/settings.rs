@@ -37,6 +37,8 @@ pub struct SettingsThere {
     pub own: BTreeSet<String>,
     /// The keys whose values are not built in: those of `own`, and those from the brokers' configuration.
     pub configured: BTreeSet<String>,
+    /// The metadata version of the cluster that stores the copy; `None` stands for the newest.
+    pub copy_version: Option<MetadataVersion>,
 }
 
 /// The settings for a copy.
@@ -63,8 +65,10 @@ impl SettingsThere {
         self.get(key).filter(|_| self.configured.contains(key))
     }
 
-    /// Marks a policy that needs a later metadata version as unknown, so that the copy gets an endless retention.
+    /// Restricts the settings of a copy to what this metadata version stores. A policy that needs a later one is marked
+    /// as unknown, so that the copy gets an endless retention.
     pub fn for_version(mut self, version: MetadataVersion) -> Self {
+        self.copy_version = Some(version);
         if configs::since(CLEANUP_POLICY, self.get(CLEANUP_POLICY)) > version {
             self.values.insert(CLEANUP_POLICY.to_owned(), "none".to_owned());
         }
@@ -79,7 +83,7 @@ impl SettingsThere {
                 // [`Wanted::dropped`] has the topic's own.
                 return (!self.own.contains(key)).then(|| format!("{key}={value} has no equivalent"));
             };
-            let in_force = configs::effective(here, key)?;
+            let in_force = &*configs::in_effect(key, configs::effective(here, key)?);
             let is_same = match key {
                 MIN_INSYNC_REPLICAS => {
                     let limited =
@@ -161,6 +165,8 @@ impl SettingsThere {
                 wanted.dropped.extend(is_own.then(|| key.clone()));
                 continue;
             };
+            let version = self.copy_version.unwrap_or(MetadataVersion::LATEST);
+            let value = Arc::<str>::from(configs::storable(key, &value, version));
             let default = configs::effective(defaults, key).unwrap_or_default();
             let keeps_more = KEEPING.contains(&key.as_str()) && limit(&value) > limit(default);
             let is_equal =
@@ -187,7 +193,8 @@ impl SettingsThere {
             let is_copied = is_shared(key)
                 && !is_only_for_copy(key, self.is_tiered(), configs::is_tiered(own))
                 && inherited.is_none_or(|keys| !keys.contains(key));
-            is_copied && usable(key, value) != self.get(key).and_then(|value| usable(key, value))
+            // The other cluster may have an older metadata version, and then stores the number in effect.
+            is_copied && in_effect(key, value) != self.get(key).and_then(|value| in_effect(key, value))
         };
         own.iter().filter(|(key, value)| differs(key, value)).map(|(key, _)| key.clone()).collect()
     }
@@ -222,6 +229,12 @@ fn is_shared(key: &str) -> bool {
 /// Whether a key has an effect on the copy but none on its original, so that the copy keeps its own value.
 fn is_only_for_copy(key: &str, copy_is_tiered: bool, original_is_tiered: bool) -> bool {
     copy_is_tiered && !original_is_tiered && LOCAL_RETENTION.contains(&key)
+}
+
+/// Returns the value with which a copy works.
+fn in_effect(key: &str, value: &str) -> Option<Arc<str>> {
+    let usable = usable(key, value)?;
+    Some(configs::in_effect(key, &usable).into())
 }
 
 /// Returns the nearest value that this cluster accepts for a copy.

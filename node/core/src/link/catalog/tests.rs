@@ -33,6 +33,7 @@ fn there(id: Option<Uuid>, partitions: usize) -> Option<TopicThere> {
 
 fn settings(own: &[(&str, &str)], defaults: &[(&str, &str)]) -> SettingsThere {
     SettingsThere {
+        copy_version: None,
         configured: own.iter().chain(defaults).map(|(key, _)| (*key).to_owned()).collect(),
         values: own.iter().chain(defaults).map(|(key, value)| (key.to_string(), value.to_string())).collect(),
         own: own.iter().map(|(key, _)| key.to_string()).collect(),
@@ -111,13 +112,31 @@ fn a_copy_gets_the_settings_there_and_the_defaults_that_keep_more() {
     );
     let wanted = there.wanted(&TopicConfigs::new());
     let expected = [
-        ("segment.bytes", "4096"),
+        ("segment.bytes", "14"),
         ("retention.bytes", "9"),
         ("retention.ms", "-1"),
         ("cleanup.policy", "compact"),
     ];
     assert_eq!(wanted.configs, configs(&expected));
     assert_eq!(wanted.dropped, ["confluent.tier.enable"]);
+}
+
+#[test]
+fn a_copy_gets_the_declared_number_as_soon_as_its_cluster_can_store_it() {
+    use strandline_metadata::MetadataVersion as V;
+    let declared = [("max.message.bytes", "104857600")];
+    let limited = [("max.message.bytes", "62914560")];
+    let no_defaults = TopicConfigs::new();
+
+    let before = settings(&declared, &[]).for_version(V::V14);
+    assert_eq!(before.wanted(&no_defaults).configs, configs(&limited));
+    assert_eq!(before.changes(&no_defaults, &configs(&limited), None), Default::default());
+
+    let after = settings(&declared, &[]).for_version(V::V15);
+    assert_eq!(after.changes(&no_defaults, &configs(&limited), None).0, configs(&declared));
+
+    let older_copy = settings(&limited, &[]);
+    assert!(older_copy.lacking(&configs(&declared), None).is_empty());
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! CreateTopics, DeleteTopics, CreatePartitions.
 
 use super::cluster::{refused, topic_ref, twice};
-use super::config_changes::supported_value;
 use super::configs::source_of;
 use super::repeats::once;
 use super::{Code, NONE, broker_ids, text, topic_name};
@@ -82,7 +81,7 @@ fn new_topic(topic: &CreatableTopic, validate_only: bool) -> Result<NewTopic, Se
                 reason: "it has no value".to_owned(),
             }));
         };
-        settings.insert(config.name.to_string(), supported_value(&config.name, value));
+        settings.insert(config.name.to_string(), value.to_string());
     }
     let assignments = assignments(&topic.assignments)?;
     let partitions = topic.num_partitions;

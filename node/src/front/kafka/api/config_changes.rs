@@ -19,24 +19,9 @@ use kafka_protocol::messages::{
 };
 use kafka_protocol::protocol::StrBytes;
 use std::collections::{BTreeMap, BTreeSet};
-use strandline_metadata::configs::{self, ConfigKey, ConfigKind};
+use strandline_metadata::configs;
 use strandline_metadata::{AclOperation, Rejection, Topic};
 use strandline_record::BrokerId;
-
-/// Returns the value to store for one that Kafka accepts. If Kafka allows a wider range of numbers than this
-/// broker supports, the nearest supported number is stored, and shown to clients, instead of failing the
-/// request.
-pub fn supported_value(key: &str, value: &str) -> String {
-    let Some(&ConfigKey { kind: ConfigKind::Number { min, max }, kafka_min, .. }) = configs::row(key) else {
-        return value.to_owned();
-    };
-    let lowest = kafka_min.unwrap_or(min);
-    let highest = if max <= i64::from(i32::MAX) { i64::from(i32::MAX) } else { max };
-    match value.trim().parse::<i64>() {
-        Ok(number) if (lowest..=highest).contains(&number) => number.clamp(min, max).to_string(),
-        _ => value.to_owned(),
-    }
-}
 
 /// Keys to set, and keys to reset.
 type Change = (BTreeMap<String, String>, Vec<String>);
@@ -137,7 +122,7 @@ pub async fn alter(call: &Call, request: AlterConfigsRequest) -> AlterConfigsRes
                     .configs
                     .iter()
                     .map(|config| match &config.value {
-                        Some(value) => Ok((config.name.to_string(), supported_value(&config.name, value))),
+                        Some(value) => Ok((config.name.to_string(), value.to_string())),
                         None => Err(without_value(&config.name)),
                     })
                     .collect();
@@ -218,7 +203,7 @@ fn changes(topic: &Topic, operations: &[Operation<'_>]) -> Result<Change, ServeE
         }
         let value = || value.ok_or_else(|| without_value(key));
         match *operation {
-            SET => drop(set.insert((*key).to_owned(), supported_value(key, value()?))),
+            SET => drop(set.insert((*key).to_owned(), value()?.to_owned())),
             // An unknown key is never set, so there is nothing to delete.
             DELETE if configs::row(key).is_none() => {}
             DELETE => unset.push((*key).to_owned()),
@@ -261,22 +246,5 @@ mod tests {
         assert_eq!(edited("delete", "delete, compact", true), "delete,compact");
         assert_eq!(edited("compact,delete", "compact", false), "delete");
         assert_eq!(edited("delete", "delete", false), "");
-    }
-
-    #[test]
-    fn numbers_outside_the_supported_range_become_the_nearest_supported_ones() {
-        for (key, asked, stored) in [
-            ("max.message.bytes", "104857600", "62914560"),
-            ("max.message.bytes", "0", "1024"),
-            ("max.message.bytes", "-1", "-1"),
-            ("segment.bytes", "100", "4096"),
-            ("retention.bytes", "-2", "-1"),
-            ("retention.ms", "-2", "-2"),
-            ("retention.ms", "5", "5"),
-            ("cleanup.policy", "compact", "compact"),
-            ("no.such.key", "1", "1"),
-        ] {
-            assert_eq!(supported_value(key, asked), stored, "{key}={asked}");
-        }
     }
 }

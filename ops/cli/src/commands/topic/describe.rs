@@ -12,6 +12,7 @@ use strandline_client::{
     Admin, Isolation, ListedOffset, OffsetSpec, PartitionDescription, TopicConfig, TopicDescription,
     TopicPartition,
 };
+use strandline_metadata::configs::{self, MIN_INSYNC_REPLICAS};
 use strandline_node::config::STORED_ONLY;
 
 /// Settings that are listed even with their default value, because they decide which records are kept.
@@ -174,7 +175,7 @@ fn document(
         .map(|c| {
             json!({
                 "name": c.name, "value": c.value, "default": c.is_default, "has_effect": has_effect(c),
-                "type": c.value_type,
+                "in_effect": in_effect(c, topic), "type": c.value_type,
                 "documentation": c.documentation,
             })
         })
@@ -186,6 +187,16 @@ fn document(
 /// of their documentation.
 fn has_effect(config: &TopicConfig) -> bool {
     !config.documentation.starts_with(STORED_ONLY)
+}
+
+/// Returns the value with which the nodes work. It differs from the declared one if that is beyond the key's limits.
+fn in_effect(config: &TopicConfig, topic: &TopicDescription) -> String {
+    let limited = configs::in_effect(&config.name, &config.value);
+    let replicas = topic.partitions.iter().map(|p| p.replicas.len()).max().unwrap_or(usize::MAX);
+    if config.name == MIN_INSYNC_REPLICAS && limited.parse().is_ok_and(|minimum: usize| minimum > replicas) {
+        return replicas.to_string();
+    }
+    limited.into_owned()
 }
 
 fn page(topic: &TopicDescription, configs: &[TopicConfig], offsets: &Offsets, intended: &Intended) -> String {
@@ -233,7 +244,12 @@ fn page(topic: &TopicDescription, configs: &[TopicConfig], offsets: &Offsets, in
             (false, true) => "topic",
             (false, false) => "topic, without effect",
         };
-        [c.name.clone(), c.value.clone(), from.to_owned()]
+        let mut from = from.to_owned();
+        let in_effect = in_effect(c, topic);
+        if in_effect != c.value {
+            from += &format!(", acts as {in_effect}");
+        }
+        [c.name.clone(), c.value.clone(), from]
     });
     format!("{summary}\n{partitions}\n\n{}", table(["config", "value", "from"], rows))
 }
