@@ -62,6 +62,10 @@ def topic(system: System, name: str, partitions: int = PARTITIONS, config: str |
     keys = [word for setting in config.split(",") for word in ("-c", setting)] if config else []
     run(librdkafka("create", system, name, "-p", partitions, "-R", REPLICAS, *keys))
     yield name
+    delete_topic(system, name)
+
+
+def delete_topic(system: System, name: str) -> None:
     try:
         run(librdkafka("delete", system, name))
     except RuntimeError as error:

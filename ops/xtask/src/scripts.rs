@@ -51,6 +51,7 @@ pub const CHECKS: &[(&str, &str)] = &[
 pub const TOOLS: &[(&str, &str)] = &[
     (".ci/run", "the checks for each change"),
     (".ci/full", "all other checks; --list names its steps"),
+    ("ops/bench/bystander", "the p99 of a modest client beside others that flood, stall and misbehave"),
     ("ops/bench/clients", "the processor time of the SDK, compared with rust-rdkafka"),
     ("ops/bench/compare", "throughput and latency, compared with other brokers"),
     ("ops/bench/costs", "messages, wake-ups, system calls and allocations of one request"),

@@ -1,19 +1,20 @@
 """A connection with several requests in flight, which copies neither batches nor responses."""
 import socket
 import struct
+from contextlib import suppress
 from typing import Self
 
 from harness import wire
 
 TIMEOUT_SECONDS = 30
 RESPONSE_BYTES_MAX = 64 << 20
-CLIENT_ID = wire.text("thin")
 
 
 class Connection:
     """Fails if the broker is silent for `TIMEOUT_SECONDS`. Closes when its context ends."""
 
-    def __init__(self, address: wire.Address) -> None:
+    def __init__(self, address: wire.Address, client_id: str = "thin") -> None:
+        self._client_id = wire.text(client_id)
         self._socket = socket.create_connection(address, TIMEOUT_SECONDS)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._buffer = bytearray()
@@ -29,6 +30,15 @@ class Connection:
     def fileno(self) -> int:
         return self._socket.fileno()
 
+    def wait_without_limit(self) -> None:
+        """Removes the timeout. Only `interrupt` ends a wait then."""
+        self._socket.settimeout(None)
+
+    def interrupt(self) -> None:
+        """Lets the calls of other threads fail."""
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
+
     @property
     def in_flight(self) -> int:
         """The number of requests without a response."""
@@ -36,7 +46,7 @@ class Connection:
 
     def send(self, key: int, version: int, body: bytes, batch: bytes = b"") -> None:
         """Sends a request that consists of `body` and then `batch`."""
-        request = struct.pack(">hhi", key, version, self._sent) + CLIENT_ID + body
+        request = struct.pack(">hhi", key, version, self._sent) + self._client_id + body
         length = struct.pack(">i", len(request) + len(batch))
         # MSG_MORE keeps a small request in one packet, so that the broker wakes up once.
         self._socket.sendall(length + request, socket.MSG_MORE if batch else 0)

@@ -23,6 +23,8 @@ RECORDS_PER_BATCH = 507
 BATCHES_IN_FLIGHT = 4
 # Kafka serves one request of a connection at a time. With few connections, single records would mostly wait for each other.
 CONNECTIONS_PER_LEADER = 16
+# A node lets clients take turns, and tells them apart by their ids.
+PACED_CLIENT_ID = "thin-paced"
 
 
 def never() -> bool:
@@ -71,7 +73,7 @@ class PacedProducer:
         with ExitStack() as stack:
             connections = {}
             for address in set(self._leaders.values()):
-                opened = [stack.enter_context(Connection(address)) for _ in range(CONNECTIONS_PER_LEADER)]
+                opened = [stack.enter_context(Connection(address, PACED_CLIENT_ID)) for _ in range(CONNECTIONS_PER_LEADER)]
                 connections[address] = itertools.cycle(opened)
             schedule = Schedule(self._rate)
             for number in range(round(seconds * self._rate)):
@@ -134,14 +136,19 @@ def random_batch(records: int, record_bytes: int) -> bytes:
     return batches.batch([(None, os.urandom(record_bytes)) for _ in range(records)])
 
 
-def send_batch(connection: Connection, topic: str, partition: int, batch: bytes) -> None:
-    options = struct.pack(">hhi", NO_TRANSACTION, ACKS_ALL, 1000 * TIMEOUT_SECONDS)
+def send_batch(connection: Connection, topic: str, partition: int, batch: bytes, timeout_ms: int = 1000 * TIMEOUT_SECONDS) -> None:
+    options = struct.pack(">hhi", NO_TRANSACTION, ACKS_ALL, timeout_ms)
     topics = one_topic(topic, [struct.pack(">ii", partition, len(batch))])
     connection.send(PRODUCE, PRODUCE_VERSION, options + topics, batch)
 
 
 def receive_acknowledgement(connection: Connection) -> None:
+    partition, error = receive_result(connection)
+    require_success(f"Produce to partition {partition}", error)
+
+
+def receive_result(connection: Connection) -> tuple[int, ...]:
+    """Returns the partition and the error code of the oldest request in flight."""
     response = connection.receive()
     response.enter_topic()
-    partition, error = response.numbers("ih")
-    require_success(f"Produce to partition {partition}", error)
+    return response.numbers("ih")
