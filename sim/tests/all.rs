@@ -1,6 +1,7 @@
 //! The integration tests of the crate in one program, since each program links everything again.
 
 mod access;
+mod bystander;
 mod cluster;
 mod in_turmoil;
 mod orders;

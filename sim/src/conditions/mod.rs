@@ -22,6 +22,7 @@ pub(crate) mod lost_zone;
 pub(crate) mod missing_listener;
 mod missing_volume;
 pub(crate) mod moved_addresses;
+pub mod neighbours;
 mod older_copy;
 mod operator;
 mod overloaded_disks;
@@ -122,6 +123,7 @@ pub const ALL: &[(usize, Condition)] = &[
     (2, lost_segments::LOST_SEGMENTS),
     (2, slower_follower::SLOWER_FOLLOWER),
     (2, replaced_nodes::REPLACED_NODES),
+    (3, neighbours::NEIGHBOURS),
     // These end the first cluster in their checks.
     (2, lost_majority::LOST_MAJORITY),
     (2, restored_application::RESTORED_APPLICATION),

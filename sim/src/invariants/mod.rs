@@ -67,6 +67,7 @@ pub(crate) mod i58_true_findings;
 mod i59_true_verdict;
 pub(crate) mod i60_live_members;
 pub(crate) mod i61_marks;
+pub(crate) mod i62_bystander;
 pub mod ledger;
 pub mod link_ledger;
 pub mod link_oracle;

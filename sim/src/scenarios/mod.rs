@@ -15,6 +15,7 @@ mod links;
 mod log_start;
 mod logs;
 mod metadata;
+mod neighbours;
 mod network;
 mod operations;
 mod outcomes;
@@ -180,6 +181,11 @@ static SCENARIOS: &[Scenario] = &[
     audited::MISSING_LISTENER,
     audited::LOST_SEGMENTS,
     audited::SLOWER_FOLLOWER,
+    neighbours::STALLED_BACKFILL,
+    neighbours::FLOODED_LEADER,
+    neighbours::FLOODED_FOLLOWERS,
+    neighbours::PRODUCER_CHURN,
+    neighbours::STALLED_READER,
 ];
 
 /// All scenarios, ordered by hazard.
@@ -244,7 +250,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     /// Number of hazards in `ops/docs/internals/hazards.md`.
-    const HAZARDS: u8 = 78;
+    const HAZARDS: u8 = 79;
 
     #[test]
     fn every_hazard_has_a_scenario_or_a_reason() {

@@ -17,6 +17,9 @@ pub enum AdminCommand {
         replication: i32,
         configs: Vec<(String, String)>,
     },
+    DeleteTopic {
+        name: String,
+    },
     Reassign {
         tp: Tp,
         replicas: Vec<u64>,
@@ -195,6 +198,7 @@ async fn carry_out(client: &Client, command: &AdminCommand, at: &mut String) -> 
             }
             admin.create_topic(topic).await.map(|_| ()).map_err(text)
         }
+        AdminCommand::DeleteTopic { name } => admin.delete_topic(&name).await.map_err(text),
         AdminCommand::Reassign { tp, replicas } => {
             admin.reassign(&TopicPartition::new(tp.topic, tp.partition), replicas).await.map_err(text)
         }

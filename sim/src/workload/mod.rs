@@ -1,5 +1,6 @@
 //! Clients of a run. They use the ordinary SDK, except those in [`kafka`] and [`http`], and record everything
-//! they attempt and are told in the history. The [`applications`] report to invariants of their own.
+//! they attempt and are told in the history. The [`applications`] report to invariants of their own, and the
+//! [`neighbours`] record nothing.
 
 pub mod access;
 pub mod admin;
@@ -9,6 +10,7 @@ pub(crate) mod consume;
 pub mod group;
 pub mod http;
 pub mod kafka;
+pub mod neighbours;
 pub mod offsets;
 pub mod operator;
 pub mod produce;

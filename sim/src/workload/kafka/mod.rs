@@ -34,8 +34,10 @@ mod session;
 mod share;
 mod transactional;
 
+pub(super) use batch::Identity;
 pub(super) use cluster::open;
 pub(super) use committed::CommittedReader;
+pub(super) use encode::{Fields, encode};
 pub use invalid_producer::{INVALID_PRODUCER, KafkaInvalidProducer};
 pub use produce::KafkaProducer;
 pub use read::KafkaReader;
