@@ -218,6 +218,9 @@ impl Operations for Service {
         describe_nodes: DescribeNodesRequest -> DescribeNodesResponse = |state, _asked| {
             state.nodes.pop_front().unwrap_or_default()
         };
+        describe_bottlenecks: DescribeBottlenecksRequest -> DescribeBottlenecksResponse = |_state, _asked| {
+            DescribeBottlenecksResponse::default()
+        };
         set_replication: SetReplicationRequest -> MovesResponse;
         describe_replication: DescribeReplicationRequest -> DescribeReplicationResponse;
         rebalance: RebalanceRequest -> MovesResponse;

@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_client::{Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription};
+use strandline_limits::Bottlenecks;
 use strandline_metrics::Source;
 use tokio::sync::{Mutex, Semaphore};
 
@@ -90,6 +91,11 @@ pub trait OwnNode: Debug + Send + Sync {
 
     /// Reports that the response for an `Idempotency-Key` was dropped within its window.
     fn response_evicted(&self) {}
+
+    /// The node's record of limits that have held clients back. `None` until the node has started.
+    fn bottlenecks(&self) -> Option<&Bottlenecks> {
+        None
+    }
 
     /// The configuration keys of this release. Nodes report only the values that differ from the defaults.
     fn config_keys(&self) -> Vec<ConfigKey> {

@@ -40,3 +40,4 @@ pub use operation_error::{OperationCause, OperationError};
 pub use private_producers::checks_records;
 pub use server::serve;
 pub use strandline_input as input;
+pub use strandline_limits::Bottlenecks;

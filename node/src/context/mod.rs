@@ -40,6 +40,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_bucket::Bucket;
+use strandline_limits::Bottlenecks;
 use strandline_metadata::tier::TIERS_SINCE;
 use strandline_metadata::version::NODE_TOPIC_DEFAULTS_SINCE;
 use strandline_metadata::{Image, TopicConfigs};
@@ -91,6 +92,8 @@ pub struct Context {
     pub contacts: Contacts,
     /// Conditions that last and need an operator.
     pub problems: Problems,
+    /// Limits that have held clients back, with their owners. No decision depends on them.
+    pub bottlenecks: Bottlenecks,
     /// Other nodes that came back without their data directory.
     pub wiped_nodes: WipedNodes,
     /// Tells this process apart from others that run as the same node.
@@ -171,6 +174,7 @@ impl Context {
             contacts: Contacts::default(),
             meters: Meters::default(),
             problems: Problems::default(),
+            bottlenecks: Bottlenecks::default(),
             wiped_nodes: WipedNodes::default(),
             identity,
             cluster_id: OnceLock::new(),

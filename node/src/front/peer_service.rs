@@ -273,8 +273,14 @@ impl Peer for PeerService {
     }
 
     async fn report(&self, request: Request<ReportRequest>) -> Result<Response<ReportReply>, Status> {
-        let report =
-            crate::health::report::own(&self.broker, request.get_ref().figures).encode_to_vec().into();
+        let ReportRequest { figures, only_bottlenecks } = request.into_inner();
+        let report = if only_bottlenecks {
+            let bottlenecks = crate::health::bottlenecks::own(self.context());
+            strandline_wire::v1::NodeReport { bottlenecks, ..Default::default() }
+        } else {
+            crate::health::report::own(&self.broker, figures)
+        };
+        let report = report.encode_to_vec().into();
         let disk_room_bytes = Some(self.context().disk.room_bytes());
         Ok(Response::new(ReportReply { report, disk_room_bytes }))
     }

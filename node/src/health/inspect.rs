@@ -124,6 +124,11 @@ impl Inspect {
         self.context.meters.evicted_responses.inc();
     }
 
+    /// The node's record of limits that have held clients back, to which the gateway in this process adds its own.
+    pub fn bottlenecks(&self) -> &strandline_limits::Bottlenecks {
+        &self.context.bottlenecks
+    }
+
     /// Voters and learners of the metadata, as this node knows them.
     pub fn membership(&self) -> strandline_raft::Membership {
         self.context.raft.membership()

@@ -1,5 +1,6 @@
 //! Everything that a node says about itself: the health of its disk, its report, metrics and log lines.
 
+pub mod bottlenecks;
 pub mod cluster_log;
 pub mod delays;
 pub mod disk;

@@ -5,15 +5,21 @@ use crate::context::Context;
 use crate::net::strangers;
 use crate::partition::broker::Broker;
 use crate::partition::repair::RangeState;
+use prost::Message;
 use std::collections::BTreeMap;
+use std::time::Duration;
 use strandline_raft::MemberProgress;
+use strandline_record::BrokerId;
 use strandline_wire::health::REPORT_LIST_MAX;
+use strandline_wire::peer::ReportRequest;
 use strandline_wire::v1::{
     DamagedRange, LaggingReplica, ListenerReport, MetadataMember, NodeReport, TopicFigures, UnopenedLog,
 };
 
 /// Most damaged ranges in one report.
 const RANGES_MAX: usize = REPORT_LIST_MAX;
+/// Time for another node to report about itself.
+const REPORT_DEADLINE: Duration = Duration::from_millis(1500);
 
 /// Returns the report of this node. Figures are optional, because gathering them visits every partition.
 pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
@@ -50,6 +56,26 @@ pub fn own(broker: &Broker, with_figures: bool) -> NodeReport {
         unopened: unopened(broker),
         lagging: if with_figures { lagging(broker) } else { Vec::new() },
         topics: if with_figures { topics(broker) } else { BTreeMap::new() },
+        bottlenecks: Vec::new(),
+    }
+}
+
+/// Asks another node for its report. The error says in words why there is none.
+pub async fn of_peer(
+    context: &Context,
+    id: BrokerId,
+    address: &str,
+    request: ReportRequest,
+) -> Result<NodeReport, String> {
+    let ask = async { context.peers.client(id, address)?.report(request).await };
+    match tokio::time::timeout(REPORT_DEADLINE, ask).await {
+        Ok(Ok(reply)) => NodeReport::decode(reply.into_inner().report)
+            .map_err(|error| format!("its report cannot be read: {error}")),
+        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
+            Err(strandline_wire::health::RELEASE_WITHOUT_REPORT.to_owned())
+        }
+        Ok(Err(status)) => Err(format!("no connection to {address}: {}", status.message())),
+        Err(_) => Err(format!("no response from {address} within {} ms", REPORT_DEADLINE.as_millis())),
     }
 }
 
@@ -163,7 +189,6 @@ fn differing(config: &NodeConfig) -> BTreeMap<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_record::BrokerId;
 
     #[test]
     fn a_report_has_the_changed_configuration_without_passwords() {

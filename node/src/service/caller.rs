@@ -8,6 +8,7 @@ use crate::context::meters::Requests;
 use crate::error::ServeError;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::ClientName;
 use strandline_metadata::{AclOperation, Command, Image, ResourceType, Topic};
 use strandline_record::TopicId;
 
@@ -38,6 +39,16 @@ impl Caller {
 
     pub fn identity(&self) -> &Identity {
         self.rights.identity()
+    }
+
+    /// Returns the name under which the client's use of shared resources is counted. It copies no text.
+    pub fn name(&self) -> ClientName {
+        let who = self.identity();
+        ClientName {
+            user: who.principal.clone(),
+            client_id: self.client_id.clone(),
+            address: who.host.clone(),
+        }
     }
 
     /// Whether the client has a right. Nothing is audited, so this is for filtering lists.

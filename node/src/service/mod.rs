@@ -14,6 +14,7 @@
 //!
 //! `ops/docs/internals/design/clients.md` lists where the protocols differ on purpose.
 
+mod bottlenecks;
 mod caller;
 pub mod cluster;
 mod groups;

@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use strandline_client::{Client, ClientBuilder};
 use strandline_demo::Demonstration;
 use strandline_gateway::extension::GatewayExtension;
-use strandline_gateway::{AccessConfig, ConfigKey, GatewayConfig};
+use strandline_gateway::{AccessConfig, Bottlenecks, ConfigKey, GatewayConfig};
 use strandline_node::config::{ClientAuthentication, HostPort, KEYS, NodeConfig, TlsListener};
 use strandline_node::inspect::Inspect;
 
@@ -27,6 +27,10 @@ impl strandline_gateway::OwnNode for OwnNode {
         if let Some(node) = self.0.get() {
             node.response_evicted();
         }
+    }
+
+    fn bottlenecks(&self) -> Option<&Bottlenecks> {
+        self.0.get().map(Inspect::bottlenecks)
     }
 
     fn metadata_index(&self) -> Option<u64> {

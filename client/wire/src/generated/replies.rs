@@ -22,6 +22,7 @@ macro_rules! for_replies {
             DeleteRecordsResponse { log_start_offset }
             DeleteSchemasResponse { }
             DeleteUserResponse { }
+            DescribeBottlenecksResponse { }
             DescribeElectionResponse { }
             DescribeGroupConfigsResponse { }
             DescribeGroupResponse { }

@@ -460,8 +460,12 @@ pub struct LogEnd {
 /// A request for the node's report about itself.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportRequest {
+    /// whether the report should have figures
     #[prost(bool, tag = "1")]
     pub figures: bool,
+    /// whether it should have the bottlenecks, and nothing else
+    #[prost(bool, tag = "2")]
+    pub only_bottlenecks: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportReply {

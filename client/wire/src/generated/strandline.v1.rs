@@ -1507,6 +1507,9 @@ pub struct NodeReport {
         ::prost::alloc::string::String,
         TopicFigures,
     >,
+    /// only between nodes, on request
+    #[prost(message, repeated, tag = "27")]
+    pub bottlenecks: ::prost::alloc::vec::Vec<Bottleneck>,
 }
 /// The size of a topic's replicas on one node, and their traffic since the node's start.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1672,6 +1675,82 @@ pub struct NodeAnswer {
     /// up, nearly-full, full, away, awaited, lost or replaced; empty from an older release
     #[prost(string, tag = "9")]
     pub state: ::prost::alloc::string::String,
+}
+/// Without topics and group, it asks for all bottlenecks that the caller may see.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeBottlenecksRequest {
+    /// only those that hold back clients of these topics
+    #[prost(string, repeated, tag = "1")]
+    pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// only those that hold back this group, which reads `topics`
+    #[prost(string, optional, tag = "2")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DescribeBottlenecksResponse {
+    #[prost(message, optional, tag = "1")]
+    pub error: ::core::option::Option<Error>,
+    /// the worst first; at most 1000
+    #[prost(message, repeated, tag = "2")]
+    pub bottlenecks: ::prost::alloc::vec::Vec<Bottleneck>,
+    /// nodes in service that have not responded
+    #[prost(uint64, repeated, tag = "3")]
+    pub silent_nodes: ::prost::alloc::vec::Vec<u64>,
+}
+/// A limit that has held clients back on one node within the last minute.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Bottleneck {
+    #[prost(uint64, tag = "1")]
+    pub node_id: u64,
+    /// such as write-memory
+    #[prost(string, tag = "2")]
+    pub limit: ::prost::alloc::string::String,
+    /// the limit in words, with its configuration key
+    #[prost(string, tag = "3")]
+    pub description: ::prost::alloc::string::String,
+    /// absent: no party can be named
+    #[prost(message, optional, tag = "4")]
+    pub owner: ::core::option::Option<BottleneckOwner>,
+    /// without topic and group, any client of the node may be held back
+    #[prost(string, optional, tag = "5")]
+    pub topic: ::core::option::Option<::prost::alloc::string::String>,
+    #[prost(int32, optional, tag = "6")]
+    pub partition: ::core::option::Option<i32>,
+    #[prost(string, optional, tag = "7")]
+    pub group: ::core::option::Option<::prost::alloc::string::String>,
+    /// number of requests that have waited
+    #[prost(uint64, tag = "8")]
+    pub delayed: u64,
+    /// number of requests or connections
+    #[prost(uint64, tag = "9")]
+    pub refused: u64,
+    #[prost(uint64, tag = "10")]
+    pub total_wait_ms: u64,
+    #[prost(uint64, tag = "11")]
+    pub longest_wait_ms: u64,
+    /// time since it last held a request back
+    #[prost(uint64, tag = "12")]
+    pub quiet_ms: u64,
+}
+/// The party that has used up a limit, or for which others wait. Texts that are not known are empty.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BottleneckOwner {
+    /// the owner is this node, and no client
+    #[prost(uint64, optional, tag = "1")]
+    pub node_id: ::core::option::Option<u64>,
+    /// such as User:alice
+    #[prost(string, tag = "2")]
+    pub principal: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub client_id: ::prost::alloc::string::String,
+    /// IP address
+    #[prost(string, tag = "4")]
+    pub address: ::prost::alloc::string::String,
+    #[prost(string, tag = "5")]
+    pub transactional_id: ::prost::alloc::string::String,
+    /// the owner is another client, whose names the caller may not see
+    #[prost(bool, tag = "6")]
+    pub hidden: bool,
 }
 /// A change of the replicas of one partition. The first node of each list is the preferred leader.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2022,6 +2101,8 @@ impl DiskHealth {
 }
 crate::rpc::stubs::message!(DescribeNodesRequest);
 crate::rpc::stubs::message!(DescribeNodesResponse);
+crate::rpc::stubs::message!(DescribeBottlenecksRequest);
+crate::rpc::stubs::message!(DescribeBottlenecksResponse);
 crate::rpc::stubs::message!(SetReplicationRequest);
 crate::rpc::stubs::message!(MovesResponse);
 crate::rpc::stubs::message!(DescribeReplicationRequest);
@@ -2050,6 +2131,9 @@ crate::rpc::stubs::service! {
     "strandline.v1.Operations"; #[doc = "Asks every registered node for its report."]
     unary describe_nodes(DescribeNodesRequest) -> DescribeNodesResponse,
     DescribeNodesStream, "/strandline.v1.Operations/DescribeNodes"; #[doc =
+    "Returns the limits that have held clients back, and who had used them up."] unary
+    describe_bottlenecks(DescribeBottlenecksRequest) -> DescribeBottlenecksResponse,
+    DescribeBottlenecksStream, "/strandline.v1.Operations/DescribeBottlenecks"; #[doc =
     "Sets how many replicas a topic, or one of its partitions, should have."] unary
     set_replication(SetReplicationRequest) -> MovesResponse, SetReplicationStream,
     "/strandline.v1.Operations/SetReplication"; unary

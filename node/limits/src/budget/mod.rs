@@ -23,7 +23,7 @@ mod reservation;
 
 pub use reservation::{InFlight, Part, Position, Recipient, Reservation};
 
-use crate::CloseReason;
+use crate::{ClientName, CloseReason, Owner};
 use parking_lot::Mutex;
 use pools::Pools;
 use std::collections::BTreeMap;
@@ -36,6 +36,8 @@ use tokio::time::Instant;
 const STALL: Duration = Duration::from_secs(5);
 /// Interval between checks for such recipients, while others wait.
 const STALL_CHECK: Duration = Duration::from_millis(250);
+/// Time for which the largest holder is remembered, because thousands of waiting reads may ask for it.
+const HOLDER_KEPT: Duration = Duration::from_millis(100);
 
 /// The memory for responses of one node or gateway.
 #[derive(Clone, Debug)]
@@ -52,12 +54,23 @@ struct Shared {
 #[derive(Debug)]
 struct State {
     pools: Pools,
-    /// Responses that are being written, by number, with the time at which each was complete.
-    in_flight: BTreeMap<u64, (Recipient, Instant)>,
+    /// Responses that are being written, by number.
+    in_flight: BTreeMap<u64, Response>,
+    /// The last result of [`Budget::largest_holder`], with its time.
+    largest_holder: Option<(Owner, Instant)>,
     next_response: u64,
     waits: u64,
     waited: Duration,
     shortened: u64,
+}
+
+/// A response that is being written.
+#[derive(Debug)]
+struct Response {
+    recipient: Recipient,
+    /// The time at which it was complete.
+    sent: Instant,
+    bytes: usize,
 }
 
 /// The use of a [`Budget`], for metrics.
@@ -84,6 +97,7 @@ impl Budget {
         let state = State {
             pools: Pools::new(bytes),
             in_flight: BTreeMap::new(),
+            largest_holder: None,
             next_response: 0,
             waits: 0,
             waited: Duration::ZERO,
@@ -110,6 +124,26 @@ impl Budget {
         }
     }
 
+    /// Returns the client whose unwritten responses hold most memory, among the [named](Recipient::set_client) ones.
+    pub fn largest_holder(&self) -> Owner {
+        let mut state = self.0.state.lock();
+        if let Some((owner, found)) = &state.largest_holder
+            && found.elapsed() < HOLDER_KEPT
+        {
+            return owner.clone();
+        }
+        let mut held = BTreeMap::<ClientName, usize>::new();
+        for response in state.in_flight.values() {
+            if let Some(client) = response.recipient.client() {
+                *held.entry(client).or_default() += response.bytes;
+            }
+        }
+        let largest = held.into_iter().max_by_key(|(_, bytes)| *bytes);
+        let owner = largest.map_or(Owner::Unknown, |(client, _)| Owner::Client(client));
+        state.largest_holder = Some((owner.clone(), Instant::now()));
+        owner
+    }
+
     /// Disconnects recipients that have stopped reading: after `idle`, or after 5 s while others wait for memory.
     pub async fn watch(&self, idle: Duration) -> ! {
         loop {
@@ -131,7 +165,7 @@ impl Budget {
         let state = self.0.state.lock();
         let now = Instant::now();
         let is_wanted = is_wanted || state.pools.waiting() > 0;
-        for (recipient, sent) in state.in_flight.values() {
+        for Response { recipient, sent, .. } in state.in_flight.values() {
             let stalled = now.saturating_duration_since(recipient.last_progress().max(*sent));
             if stalled >= idle {
                 recipient.disconnect(CloseReason::Unread);

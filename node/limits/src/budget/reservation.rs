@@ -1,8 +1,8 @@
 //! The memory of one response, from its first read until it is written.
 
-use super::Budget;
 use super::pools::Pool;
-use crate::{CloseReason, Disconnect};
+use super::{Budget, Response};
+use crate::{ClientName, CloseReason, Disconnect};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use std::sync::Arc;
@@ -23,6 +23,7 @@ pub struct Recipient(Arc<RecipientState>);
 #[derive(Debug)]
 struct RecipientState {
     connection: Disconnect,
+    client: Mutex<Option<ClientName>>,
     last_progress: Mutex<Instant>,
     is_prompt: AtomicBool,
 }
@@ -31,7 +32,21 @@ impl Recipient {
     /// If the recipient stops reading, the budget closes `connection`.
     pub fn new(connection: Disconnect) -> Self {
         let last_progress = Mutex::new(Instant::now());
-        Recipient(Arc::new(RecipientState { connection, last_progress, is_prompt: AtomicBool::new(false) }))
+        Recipient(Arc::new(RecipientState {
+            connection,
+            client: Mutex::default(),
+            last_progress,
+            is_prompt: AtomicBool::new(false),
+        }))
+    }
+
+    /// Names the client that reads the responses, for [`Budget::largest_holder`].
+    pub fn set_client(&self, client: ClientName) {
+        *self.0.client.lock() = Some(client);
+    }
+
+    pub(super) fn client(&self) -> Option<ClientName> {
+        self.0.client.lock().clone()
     }
 
     /// Notes that some bytes were written to the recipient.
@@ -129,14 +144,17 @@ impl Reservation {
 
     /// Completes the response. Returns `None` if it holds no memory.
     pub fn send(self) -> Option<InFlight> {
-        if *self.held.lock() == [0; 3] {
+        let bytes: usize = self.held.lock().iter().sum();
+        if bytes == 0 {
             return None;
         }
         let number = {
             let mut state = self.budget.0.state.lock();
             let number = state.next_response;
             state.next_response += 1;
-            state.in_flight.insert(number, (self.recipient.clone(), Instant::now()));
+            state
+                .in_flight
+                .insert(number, Response { recipient: self.recipient.clone(), sent: Instant::now(), bytes });
             number
         };
         Some(InFlight(Arc::new(Sent { number, reservation: self })))
@@ -253,7 +271,7 @@ impl InFlight {
 impl Drop for Sent {
     fn drop(&mut self) {
         let written = self.reservation.budget.0.state.lock().in_flight.remove(&self.number);
-        if let Some((recipient, sent)) = written {
+        if let Some(Response { recipient, sent, .. }) = written {
             recipient.0.is_prompt.store(sent.elapsed() < PROMPT, Ordering::Relaxed);
         }
     }

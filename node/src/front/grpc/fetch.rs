@@ -38,6 +38,7 @@ pub fn serve(
     mut requests: Streaming<v1::FetchRequest>,
 ) -> mpsc::Receiver<Outgoing> {
     let recipient = Recipient::new(connection);
+    recipient.set_client(login.caller.name());
     // Small, so that a response is built only when the client has taken the previous ones.
     let (tx, rx) = mpsc::channel(2);
     crate::env::spawn(async move {

@@ -11,7 +11,6 @@ use crate::error::ServeError;
 use crate::health::report;
 use crate::partition::repair;
 use crate::service::{Caller, Service};
-use prost::Message;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +25,6 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response};
 
-/// Time for another node to report about itself.
-const REPORT_DEADLINE: Duration = Duration::from_millis(1500);
 /// Time for a drained node to leave Raft.
 const LEAVE_DEADLINE: Duration = Duration::from_secs(60);
 
@@ -135,25 +132,6 @@ fn shortfalls(caller: &Caller, image: &Image) -> Vec<Shortfall> {
     listed
 }
 
-/// Asks a node for its report. The error says in words why there is none.
-async fn report_of(
-    context: &Context,
-    id: BrokerId,
-    address: &str,
-    figures: bool,
-) -> Result<NodeReport, String> {
-    let ask = async { context.peers.client(id, address)?.report(ReportRequest { figures }).await };
-    match tokio::time::timeout(REPORT_DEADLINE, ask).await {
-        Ok(Ok(reply)) => NodeReport::decode(reply.into_inner().report)
-            .map_err(|error| format!("its report cannot be read: {error}")),
-        Ok(Err(status)) if status.code() == tonic::Code::Unimplemented => {
-            Err(strandline_wire::health::RELEASE_WITHOUT_REPORT.to_owned())
-        }
-        Ok(Err(status)) => Err(format!("no connection to {address}: {}", status.message())),
-        Err(_) => Err(format!("no response from {address} within {} ms", REPORT_DEADLINE.as_millis())),
-    }
-}
-
 impl Operations for OperationsFront {
     async fn describe_nodes(&self, request: Request<DescribeNodesRequest>) -> Answer<DescribeNodesResponse> {
         let (caller, DescribeNodesRequest { figures, shortfalls: wants_shortfalls }) = split(request);
@@ -176,7 +154,8 @@ impl Operations for OperationsFront {
                     // A machine that is gone would delay every status until the deadline.
                     Err("it has been replaced, and is not asked".to_owned())
                 } else {
-                    report_of(context, broker.id, &broker.endpoints.peer, figures).await
+                    let request = ReportRequest { figures, only_bottlenecks: false };
+                    report::of_peer(context, broker.id, &broker.endpoints.peer, request).await
                 };
                 let unreachable = report.as_ref().err().cloned().unwrap_or_default();
                 NodeAnswer {
@@ -195,6 +174,14 @@ impl Operations for OperationsFront {
         let nodes = futures::future::join_all(asked).await;
         let shortfalls = if wants_shortfalls { shortfalls(&caller, &image) } else { Vec::new() };
         Ok(Response::new(DescribeNodesResponse { error: None, nodes, shortfalls }))
+    }
+
+    async fn describe_bottlenecks(
+        &self,
+        request: Request<DescribeBottlenecksRequest>,
+    ) -> Answer<DescribeBottlenecksResponse> {
+        let (caller, DescribeBottlenecksRequest { topics, group }) = split(request);
+        self.answer(caller.describe_bottlenecks(&topics, group.as_deref()).await)
     }
 
     async fn set_replication(&self, request: Request<SetReplicationRequest>) -> Answer<MovesResponse> {

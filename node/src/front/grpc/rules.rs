@@ -65,6 +65,8 @@ const TABLE: &[(&str, &[(&str, Needs)])] = &[
         "strandline.v1.Operations",
         &[
             ("DescribeNodes", Cluster(Describe)),
+            // The service shows only the topics, groups and clients that the caller may see.
+            ("DescribeBottlenecks", Login),
             ("SetReplication", Cluster(MOVE_PARTITIONS)),
             ("DescribeReplication", Login),
             ("Rebalance", Cluster(MOVE_PARTITIONS)),
