@@ -313,7 +313,8 @@ impl From<i64> for OffsetAndMetadata {
 /// A position in a partition, given as an offset or by its meaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
-    /// The log start offset, which is the first offset that can be read.
+    /// The log start offset, which is the first offset that can be read. If it moves before a reader has fetched its
+    /// first record, the reader begins at the new one.
     Earliest,
     /// The offset at which the next record becomes readable: the stable end or, with
     /// [`Isolation::Uncommitted`](crate::Isolation::Uncommitted), the high watermark. They differ only while a
@@ -329,6 +330,13 @@ pub enum OffsetSpec {
 }
 
 impl OffsetSpec {
+    /// Whether a reader begins at `log_start` in place of `offset`, which was looked up for this specification. Records
+    /// may be deleted between the lookup and the first fetch, and a reader that has asked for the first existing record
+    /// misses nothing then. Only for readers that have not fetched a record yet.
+    pub(crate) fn begins_at_log_start(self, offset: i64, log_start: i64) -> bool {
+        matches!(self, OffsetSpec::Earliest | OffsetSpec::Timestamp(_)) && offset < log_start
+    }
+
     pub(crate) fn wire(self) -> i64 {
         match self {
             OffsetSpec::Latest => -1,

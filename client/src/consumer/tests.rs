@@ -273,3 +273,21 @@ async fn position_and_processed_offset_pass_markers_and_aborted_records_while_th
     assert!(consumer.recv().now_or_never().is_none());
     assert_eq!((consumer.position(&tp()), processed(&consumer)), (Some(10), 10));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_seek_to_the_earliest_offset_skips_only_what_is_deleted_before_the_first_fetch() {
+    for reset in [AutoOffsetReset::Error, AutoOffsetReset::Latest] {
+        let (broker, _server, client) = crate::mock::Broker::start();
+        broker.create("t", &[10]);
+        broker.state.lock().deletions = 3;
+        let mut consumer = client.build().unwrap().consumer().auto_offset_reset(reset).build().unwrap();
+        consumer.assign([tp()]).unwrap();
+        consumer.seek(&tp(), OffsetSpec::Earliest).unwrap();
+        if reset == AutoOffsetReset::Error {
+            // The assignment came before the seek.
+            let error = consumer.recv().await.unwrap().unwrap_err();
+            assert_eq!(error.kind(), &crate::ErrorKind::NoOffset(tp()));
+        }
+        assert_eq!(next(&mut consumer).await, 3);
+    }
+}

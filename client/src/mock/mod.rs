@@ -64,6 +64,10 @@ pub(crate) struct State {
     pub(crate) is_idempotent: bool,
     /// The error that each fetch gets.
     pub(crate) fetch_refusal: Option<ErrorCode>,
+    /// The log start offset of all partitions.
+    pub(crate) log_start: i64,
+    /// Number of further fetches before each of which the log start moves by one record.
+    pub(crate) deletions: usize,
     /// Base offsets by partition, producer id and base sequence.
     appended: BTreeMap<(i32, i64, i32), i64>,
     /// Number of producer ids that were handed out.
@@ -179,7 +183,7 @@ impl Broker {
     }
 
     pub(crate) fn end(&self, name: &str, partition: usize) -> i64 {
-        self.state.lock().topics[name].ends[partition]
+        self.state.lock().end(name, partition)
     }
 
     pub(crate) fn committed(&self, name: &str, partition: i32) -> Option<i64> {
@@ -230,6 +234,10 @@ fn id_bytes(id: u8) -> Bytes {
 }
 
 impl State {
+    pub(crate) fn end(&self, name: &str, partition: usize) -> i64 {
+        self.topics[name].ends[partition]
+    }
+
     fn find(&mut self, topic_id: &Bytes, partition: i32) -> Option<&mut i64> {
         let topic = self.topics.values_mut().find(|topic| id_bytes(topic.id) == *topic_id)?;
         topic.ends.get_mut(usize::try_from(partition).ok()?)
@@ -267,6 +275,11 @@ impl State {
                 FetchPartitionResult { error: error(ErrorCode::InvalidRequest), ..Default::default() };
             return FetchResponse { request_id: request.request_id, partitions: vec![failed] };
         }
+        if self.deletions > 0 {
+            self.deletions -= 1;
+            self.log_start += 1;
+        }
+        let log_start = self.log_start;
         let read = |wanted: &FetchPartition| {
             let mut result = FetchPartitionResult {
                 topic_id: wanted.topic_id.clone(),
@@ -281,7 +294,9 @@ impl State {
                 None => result.error = error(ErrorCode::UnknownTopicOrPartition),
                 Some(end) => {
                     result.high_watermark = *end;
+                    result.log_start_offset = log_start;
                     match *end - wanted.offset {
+                        _ if wanted.offset < log_start => result.error = error(ErrorCode::OffsetOutOfRange),
                         0 => return None,
                         new @ 1.. => result.batches = batches(wanted.offset, 1, &[new as usize]),
                         _ => result.error = error(ErrorCode::OffsetOutOfRange),

@@ -147,6 +147,7 @@ impl Strandline for Service {
         self.0.fault("list_offsets").await;
         let mut state = self.0.state.lock();
         let written_ms = state.written_ms;
+        let log_start = state.log_start;
         let find = |asked: ListOffsetsPartition| {
             let end = state.find(&asked.topic_id, asked.partition).copied();
             ListOffsetsResult {
@@ -154,9 +155,9 @@ impl Strandline for Service {
                 partition: asked.partition,
                 error: if end.is_none() { error(ErrorCode::UnknownTopicOrPartition) } else { None },
                 offset: match asked.timestamp_ms {
-                    -2 => 0,
+                    -2 => log_start,
                     -1 => end.unwrap_or(-1),
-                    since if since <= written_ms => 0,
+                    since if since <= written_ms => log_start,
                     _ => -1,
                 },
                 ..Default::default()

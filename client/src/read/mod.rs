@@ -70,7 +70,8 @@ impl Client {
     /// [`Consumer`](crate::Consumer), which fetches ahead.
     ///
     /// # Errors
-    /// * [`ErrorKind::OffsetOutOfRange`]: the offset is not in the log; the error has the log's bounds.
+    /// * [`ErrorKind::OffsetOutOfRange`]: the offset is not in the log; the error has the log's bounds. A read from
+    ///   [`OffsetSpec::Earliest`] or a timestamp follows a log start that moves meanwhile.
     /// * [`ErrorKind::Corrupt`]: a batch is damaged.
     /// * `UNKNOWN_TOPIC_OR_PARTITION`: the topic does not exist.
     /// * [`ErrorKind::Invalid`]: the topic has no such partition.
@@ -88,28 +89,24 @@ impl Client {
             // The broker must answer before the client's own time-out.
             let left = end.saturating_duration_since(Instant::now());
             let wait = left.min(self.inner.options.request_timeout / 2);
-            let page =
-                deadline::until(end + timeout, self.fetch_once(partition, offset, options, wait)).await?;
+            let fetch = self.fetch_batches(partition, offset, options.max_bytes, wait);
+            let result = deadline::until(end + timeout, fetch).await?;
+            // A producer may add aborted records as fast as they are skipped, and records may be deleted as fast. The last
+            // fetch needs time, too.
+            let is_late = Instant::now().saturating_duration_since(end) >= timeout / 2;
+            if result.error.is_some() && from.begins_at_log_start(offset, result.log_start_offset) && !is_late
+            {
+                offset = result.log_start_offset;
+                continue;
+            }
+            let page = page(partition, offset, options, result, &self.decoding)?;
             let progress = page.next_offset > offset;
             offset = page.next_offset;
-            // A producer may add aborted records as fast as they are skipped. The last fetch needs time, too.
-            let is_over =
-                wait == left && !progress || Instant::now().saturating_duration_since(end) >= timeout / 2;
+            let is_over = wait == left && !progress || is_late;
             if !page.records.is_empty() || is_over || options.max_records == 0 {
                 return Ok(page);
             }
         }
-    }
-
-    async fn fetch_once(
-        &self,
-        tp: &TopicPartition,
-        offset: i64,
-        options: ReadOptions,
-        wait: Duration,
-    ) -> Result<Page> {
-        let result = self.fetch_batches(tp, offset, options.max_bytes, wait).await?;
-        page(tp, offset, options, result, &self.decoding)
     }
 
     /// Fetches batches of one partition from its leader. An offset outside of the log is an error in the

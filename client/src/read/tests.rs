@@ -55,3 +55,21 @@ fn a_page_passes_markers_and_aborted_records_and_ends_at_the_stable_end() {
     assert_eq!(read(0, 2, result.clone()).unwrap(), (vec![1, 2], 6));
     assert_eq!(read(7, 500, result).unwrap(), (vec![], 10));
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_read_follows_a_moving_log_start_unless_it_names_an_offset() {
+    for (from, first) in
+        [(OffsetSpec::Earliest, Some(3)), (OffsetSpec::Timestamp(0), Some(3)), (OffsetSpec::Offset(0), None)]
+    {
+        let (broker, _server, client) = crate::mock::Broker::start();
+        broker.create("t", &[10]);
+        broker.state.lock().deletions = 3;
+        let client = client.build().unwrap();
+        match client.read(&TopicPartition::new("t", 0), from, ReadOptions::default()).await {
+            Ok(page) => assert_eq!(Some(page.records[0].offset), first, "{from:?}"),
+            Err(error) => {
+                assert_eq!((error.code(), first), (Some(ErrorCode::OffsetOutOfRange), None), "{error}")
+            }
+        }
+    }
+}

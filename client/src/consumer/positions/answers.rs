@@ -130,6 +130,7 @@ impl Positions {
         }
         slot.hot = from.is_some();
         if let Some(from) = from {
+            slot.looked_up_for = None;
             let bytes = answer.batches.slice(from..covered);
             self.buffered += bytes.len();
             self.bytes_fetched += bytes.len() as u64;
@@ -165,6 +166,12 @@ impl Positions {
         let reset = self.reset;
         let Some(slot) = self.current(tp, incarnation) else { return };
         let position = slot.progress.position();
+        if let Some(spec) = slot.looked_up_for
+            && spec.begins_at_log_start(position, log_start)
+        {
+            self.start_for(tp, spec, log_start);
+            return;
+        }
         if (log_start..=high_watermark).contains(&position) {
             // Only records that were fetched ahead are gone.
             self.resume_at_position(tp);

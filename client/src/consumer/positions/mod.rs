@@ -61,6 +61,8 @@ struct Slot {
     is_new: bool,
     /// Whether the application has sought an offset that is not known yet.
     is_seeking: bool,
+    /// The specification for which the position was looked up, until the first records have been fetched.
+    looked_up_for: Option<OffsetSpec>,
     /// Id of the stream that hands out its records instead of the consumer.
     stream: Option<u64>,
     /// Whether a lookup or a fetch is in progress.
@@ -193,6 +195,7 @@ impl Positions {
                     in_group: committed,
                     is_new: false,
                     is_seeking: false,
+                    looked_up_for: None,
                     stream: None,
                     busy: false,
                     progress: Progress::new(-1, -1, self.acknowledged_singly),
@@ -313,6 +316,13 @@ impl Positions {
         self.fetch_from(tp, offset, epoch);
         let slot = self.slots.get_mut(tp).expect("the caller checked");
         slot.progress = slot.progress.moved_to(offset, epoch);
+        slot.looked_up_for = None;
+    }
+
+    /// Moves the position to `offset`, which `spec` refers to at the moment.
+    fn start_for(&mut self, tp: &TopicPartition, spec: OffsetSpec, offset: i64) {
+        self.start_at(tp, offset, -1);
+        self.slots.get_mut(tp).expect("the caller checked").looked_up_for = Some(spec);
     }
 
     /// Drops the buffered chunks and fetches from `offset`.
@@ -533,8 +543,10 @@ impl Positions {
     }
 
     pub(crate) fn looked_up(&mut self, tp: &TopicPartition, incarnation: u64, offset: i64) {
-        if self.current(tp, incarnation).is_some() {
-            self.start_at(tp, offset, -1);
+        if let Some(slot) = self.current(tp, incarnation)
+            && let ReadState::NeedsLookup(spec) = slot.state
+        {
+            self.start_for(tp, spec, offset);
         }
     }
 

@@ -189,6 +189,51 @@ async fn an_offset_that_retention_removed_is_an_error_or_a_reset_forward() {
     assert_eq!(positions.take_lookups(Instant::now(), 9)[0].2, OffsetSpec::Earliest);
 }
 
+/// Returns positions after a seek to `spec`, whose lookup has found offset 5.
+fn after_lookup(reset: AutoOffsetReset, spec: OffsetSpec) -> Positions {
+    let mut positions = at(reset, 50);
+    positions.seek(&tp(0), spec);
+    let (partition, incarnation, _) = positions.take_lookups(Instant::now(), 9).remove(0);
+    positions.looked_up(&partition, incarnation, 5);
+    positions
+}
+
+fn refuse_below(positions: &mut Positions, log_start: i64) {
+    let want = want(positions);
+    positions.out_of_range(&want.partition, want.incarnation, log_start, 200);
+}
+
+#[tokio::test]
+async fn a_seek_to_the_first_record_follows_the_log_start_with_every_reset_policy() {
+    for reset in [AutoOffsetReset::Error, AutoOffsetReset::Earliest, AutoOffsetReset::Latest] {
+        for spec in [OffsetSpec::Earliest, OffsetSpec::Timestamp(0)] {
+            let mut positions = after_lookup(reset, spec);
+            refuse_below(&mut positions, 6);
+            // A broker leaves a partition out if the response has no room for it.
+            fetch(&mut positions, &Fetched::default());
+            refuse_below(&mut positions, 8);
+            assert!(positions.take_error().is_none());
+            assert_eq!(want(&positions).offset, 8);
+            fetch(&mut positions, &fetched(batches(8, 1, &[2])));
+            assert_eq!(hand_out(&mut positions), [8, 9]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn deleted_records_are_reported_once_reading_has_begun_or_after_another_seek() {
+    let mut begun = after_lookup(AutoOffsetReset::Error, OffsetSpec::Earliest);
+    fetch(&mut begun, &fetched(batches(5, 1, &[2])));
+    hand_out(&mut begun);
+    let mut at_offset = after_lookup(AutoOffsetReset::Error, OffsetSpec::Earliest);
+    at_offset.seek(&tp(0), OffsetSpec::Offset(5));
+    let at_end = after_lookup(AutoOffsetReset::Error, OffsetSpec::Latest);
+    for mut positions in [begun, at_offset, at_end] {
+        refuse_below(&mut positions, 100);
+        assert!(matches!(positions.take_error().unwrap().kind(), ErrorKind::OffsetOutOfRange { .. }));
+    }
+}
+
 #[tokio::test]
 async fn a_position_past_the_end_never_goes_back_silently() {
     let mut positions = at(AutoOffsetReset::Latest, 300);

@@ -277,10 +277,7 @@ async fn start(
     let Some(group) = &args.group else {
         let starts: Vec<(TopicPartition, OffsetSpec)> = match args.from {
             Start::At(spec) => partitions.iter().map(|tp| (tp.clone(), spec)).collect(),
-            Start::Last(count) => {
-                let offsets = tail::offsets(client, ends, count).await?;
-                offsets.into_iter().map(|(tp, offset)| (tp, OffsetSpec::Offset(offset))).collect()
-            }
+            Start::Last(count) => tail::starts(client, ends, count).await?,
         };
         // If retention has removed the offset, the user must know instead of missing records.
         let consumer = builder.auto_offset_reset(AutoOffsetReset::Error).build()?;

@@ -42,12 +42,12 @@ impl FromStr for Start {
 /// Timestamp and offset of the last records of each partition, in the order of the log.
 type Tails = BTreeMap<TopicPartition, VecDeque<(i64, i64)>>;
 
-/// Returns the offset of each partition, so that `count` records are left before the ends.
-pub async fn offsets(
+/// Returns the start in each partition, so that `count` records are left before the ends.
+pub async fn starts(
     client: &Client,
     ends: &Ends,
     count: usize,
-) -> Result<BTreeMap<TopicPartition, i64>, Failure> {
+) -> Result<Vec<(TopicPartition, OffsetSpec)>, Failure> {
     let mut starts = ends.offsets().clone();
     let earliest: Vec<_> = starts.keys().map(|tp| (tp.clone(), OffsetSpec::Earliest)).collect();
     let earliest = client.admin().list_offsets(earliest).await?;
@@ -63,11 +63,18 @@ pub async fn offsets(
             }
         }
         if windows.is_empty() {
-            return Ok(newest(tails, ends.offsets().clone(), count));
+            break;
         }
         tails.extend(read(client, &windows, ends.clone(), count).await?);
         window = window.saturating_mul(GROWTH);
     }
+    let mut specs = Vec::new();
+    for (tp, offset) in newest(tails, ends.offsets().clone(), count) {
+        // A partition that is read as a whole begins at its log start, also if that has moved meanwhile.
+        let is_whole = earliest.get(&tp).is_some_and(|listed| listed.offset == Some(offset));
+        specs.push((tp, if is_whole { OffsetSpec::Earliest } else { OffsetSpec::Offset(offset) }));
+    }
+    Ok(specs)
 }
 
 /// Reads partitions from these offsets to their ends, and keeps the last `count` records of each.
