@@ -102,6 +102,8 @@ struct Channels {
     /// The other end is held by a task of that runtime, and closes when the runtime ends.
     alive: oneshot::Sender<()>,
     by_address: BTreeMap<Arc<str>, PooledChannel>,
+    /// Held during a lookup of metadata. Each runtime has its own, because the tasks of an idle one stand still.
+    lookup_lock: Arc<tokio::sync::Mutex<()>>,
 }
 
 struct PooledChannel {
@@ -129,7 +131,12 @@ impl Channels {
                 runtime.spawn(async move {
                     let _ = ended.await;
                 });
-                all.push(Channels { runtime: runtime.id(), alive, by_address: BTreeMap::new() });
+                all.push(Channels {
+                    runtime: runtime.id(),
+                    alive,
+                    by_address: BTreeMap::new(),
+                    lookup_lock: Arc::default(),
+                });
                 all.len() - 1
             }
         };
@@ -226,6 +233,11 @@ impl Pool {
         let pooled = PooledChannel { channel: channel.clone(), created: Instant::now() };
         channels.by_address.insert(address.into(), pooled);
         Ok(channel)
+    }
+
+    /// Returns the lock for lookups of metadata in the current runtime.
+    pub(crate) fn lookup_lock(&self) -> Result<Arc<tokio::sync::Mutex<()>>> {
+        Ok(Channels::current(&mut self.channels.lock())?.lookup_lock.clone())
     }
 
     /// Opens a byte stream without TLS and without a login.

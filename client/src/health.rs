@@ -45,6 +45,8 @@ pub(crate) struct Health {
     doubted: Mutex<BTreeMap<Arc<str>, Instant>>,
     retries: Mutex<Option<Retries>>,
     pub(crate) fenced: crate::silence::FencedBrokers,
+    /// Set while the latest metadata is from a broker that is cut off.
+    pub(crate) unconfirmed: Mutex<Option<crate::unconfirmed::Unconfirmed>>,
     pub(crate) addresses: crate::advertised::Addresses,
 }
 

@@ -8,6 +8,7 @@ use crate::gateway::Behalf;
 use crate::health::Health;
 use crate::metadata::{Metadata, Route, TopicDescription};
 use crate::types::TopicId;
+use crate::unconfirmed::Warn;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_wire::v1;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 /// A function that returns the time in milliseconds since the Unix epoch.
@@ -39,9 +40,11 @@ pub(crate) struct Options {
     pub(crate) seed: u64,
     /// Whether connections can be made in any runtime, which is true for real TCP.
     pub(crate) real_network: bool,
+    pub(crate) on_unconfirmed_topics: Option<Warn>,
 }
 
 /// A client's state, and the user for whom it acts.
+#[derive(Clone)]
 pub(crate) struct Inner {
     pub(crate) state: Arc<State>,
     pub(crate) behalf: Behalf,
@@ -62,8 +65,6 @@ pub(crate) struct State {
     pub(crate) pool: Pool,
     /// Incremented at every change of `metadata`.
     version: watch::Sender<u64>,
-    /// Held during a refresh.
-    pub(crate) refreshing: tokio::sync::Mutex<()>,
     refreshes: Mutex<Refreshes>,
     rng: Mutex<StdRng>,
     forks: AtomicU64,
@@ -98,7 +99,6 @@ impl State {
             clock,
             metadata: Mutex::default(),
             version: watch::channel(0).0,
-            refreshing: tokio::sync::Mutex::new(()),
             refreshes: Mutex::default(),
             coordinators: Mutex::default(),
             commits: Arc::default(),
@@ -233,7 +233,8 @@ impl Inner {
         }
     }
 
-    /// Asks one broker after another until one returns metadata that is at least as new as the known one.
+    /// Asks one broker after another until one returns metadata that is at least as new as the known one. The
+    /// response of a broker that is cut off counts only if [no other one is better](Self::best_response).
     pub(crate) fn fetch_metadata<'a>(
         &'a self,
         request: &'a v1::MetadataRequest,
@@ -252,25 +253,12 @@ impl Inner {
             let began = Instant::now();
             let mut candidates = self.candidates();
             candidates.sort_by_key(|address| avoided == Some(&**address));
-            for (asked_before, address) in candidates.into_iter().enumerate() {
+            for (asked_before, address) in candidates.iter().enumerate() {
                 // If the first broker was late, the cause may be a slow majority, for which the next one waits too.
                 let is_slow = request.confirmed && began.elapsed() >= METADATA_TIMEOUT;
                 let timeout = if is_slow { SLOW_MAJORITY_TIMEOUT } else { METADATA_TIMEOUT };
-                let call = async {
-                    let mut wire = self.wire(&address)?;
-                    let timeout = timeout.min(self.options.request_timeout);
-                    let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
-                    self.observe(&address, outcome.as_ref().ok());
-                    match outcome {
-                        Ok(Ok(answer)) => Ok(answer.into_inner()),
-                        Ok(Err(status)) => Err(Error::from_status(&status, &address)),
-                        Err(_) => {
-                            Err(Error::timed_out(format!("{address} did not respond within {timeout:?}")))
-                        }
-                    }
-                };
-                match call.await {
-                    Ok(answer) => {
+                match self.ask_for_metadata(address, request, timeout).await {
+                    Ok(mut answer) => {
                         if answer.brokers.is_empty() {
                             last = Error::new(
                                 ErrorKind::Broker(ErrorCode::ClusterNotReady),
@@ -278,11 +266,16 @@ impl Inner {
                             );
                             continue;
                         }
+                        if answer.unconfirmed {
+                            let failed = &candidates[..asked_before];
+                            answer = self.best_response(request, address, answer, failed).await;
+                        }
                         let newer = self.metadata.lock().update(&answer)?;
                         if newer {
                             self.metadata.lock().note_time(&answer, Instant::now());
                             self.pool.expect_cluster(&answer.cluster_id);
                             self.forget_old_channels();
+                            self.note_confirmation(request, &answer);
                             self.version.send_modify(|version| *version += 1);
                             return Ok(answer);
                         }
@@ -309,6 +302,24 @@ impl Inner {
                 false => Err(last.context("no broker returned the cluster's metadata")),
             }
         })
+    }
+
+    /// Asks one broker, and leaves the cache as it is.
+    pub(crate) async fn ask_for_metadata(
+        &self,
+        address: &str,
+        request: &v1::MetadataRequest,
+        timeout: Duration,
+    ) -> Result<v1::MetadataResponse> {
+        let mut wire = self.wire(address)?;
+        let timeout = timeout.min(self.options.request_timeout);
+        let outcome = tokio::time::timeout(timeout, wire.metadata(request.clone())).await;
+        self.observe(address, outcome.as_ref().ok());
+        match outcome {
+            Ok(Ok(answer)) => Ok(answer.into_inner()),
+            Ok(Err(status)) => Err(Error::from_status(&status, address)),
+            Err(_) => Err(Error::timed_out(format!("{address} did not respond within {timeout:?}"))),
+        }
     }
 
     fn forget_old_channels(&self) {
@@ -339,26 +350,45 @@ impl Inner {
                 refreshes.wanted.extend(more.iter().cloned());
                 refreshes.begun
             };
-            let _one_at_a_time = self.refreshing.lock().await;
-            let (number, mut topics) = {
-                let mut refreshes = self.refreshes.lock();
-                if let Some((number, result)) = &refreshes.last
-                    && *number > before
-                    && has_topics(result, more)
-                {
-                    return result.clone();
-                }
-                refreshes.begun += 1;
-                (refreshes.begun, std::mem::take(&mut refreshes.wanted))
-            };
-            topics.extend(more.iter().cloned());
-            topics.extend(self.metadata.lock().topic_names());
-            let request = v1::MetadataRequest { topics: topics.into_iter().collect(), ..Default::default() };
             // The callers of a gateway share the result.
-            let result = self.acting_for(Behalf::Own).fetch_metadata(&request).await.map(Arc::new);
-            self.refreshes.lock().last = Some((number, result.clone()));
-            result
+            let own = self.acting_for(Behalf::Own);
+            let more = more.to_vec();
+            self.one_at_a_time(async move { own.refresh_after(before, &more).await }).await
         })
+    }
+
+    /// Returns the result of a refresh with a higher number than `before`, and makes one if there is none.
+    async fn refresh_after(&self, before: u64, more: &[String]) -> Result<Arc<v1::MetadataResponse>> {
+        let (number, mut topics) = {
+            let mut refreshes = self.refreshes.lock();
+            if let Some((number, result)) = &refreshes.last
+                && *number > before
+                && has_topics(result, more)
+            {
+                return result.clone();
+            }
+            refreshes.begun += 1;
+            (refreshes.begun, std::mem::take(&mut refreshes.wanted))
+        };
+        topics.extend(more.iter().cloned());
+        topics.extend(self.metadata.lock().topic_names());
+        let request = v1::MetadataRequest { topics: topics.into_iter().collect(), ..Default::default() };
+        let result = self.fetch_metadata(&request).await.map(Arc::new);
+        self.refreshes.lock().last = Some((number, result.clone()));
+        result
+    }
+
+    /// Runs a lookup of metadata after the earlier ones have ended, so that it can use their results.
+    pub(crate) async fn one_at_a_time<T: Send + 'static>(
+        &self,
+        lookup: impl Future<Output = Result<T>> + Send + 'static,
+    ) -> Result<T> {
+        let lock = self.pool.lookup_lock()?;
+        let result = run_in_task(async move {
+            let _held = lock.lock().await;
+            lookup.await
+        });
+        result.await.unwrap_or_else(|| Err(Error::connection("the task that looked up metadata has ended")))
     }
 
     /// Returns the number of partitions of a topic as far as it is known, or 0 if it does not exist.
@@ -381,6 +411,19 @@ impl Inner {
 fn has_topics(result: &Result<Arc<v1::MetadataResponse>>, topics: &[String]) -> bool {
     let has = |answer: &v1::MetadataResponse, name: &String| answer.topics.iter().any(|t| t.name == *name);
     result.as_ref().map_or(true, |answer| topics.iter().all(|name| has(answer, name)))
+}
+
+/// Runs work for which other callers may wait. In the caller's own future it would stop, with the locks that it holds,
+/// whenever the application does not poll that future. Dropping the future still cancels the work. Returns `None` if
+/// the work has panicked or its runtime has ended.
+pub(crate) async fn run_in_task<T: Send + 'static>(
+    work: impl Future<Output = T> + Send + 'static,
+) -> Option<T> {
+    let (sender, result) = oneshot::channel();
+    let _task = Task::spawn(async move {
+        let _ = sender.send(work.await);
+    });
+    result.await.ok()
 }
 
 /// A background task that is aborted when this is dropped.
@@ -451,6 +494,36 @@ mod tests {
         let error = read(&client).await.unwrap_err();
         assert!(begun.elapsed() < Duration::from_secs(1), "{:?}", begun.elapsed());
         assert_eq!(error.kind(), &ErrorKind::TimedOut, "{error}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_lookup_that_is_not_polled_delays_no_other_caller() {
+        for may_create in [false, true] {
+            let (broker, _server, client) = Broker::start();
+            broker.create("t", &[1]);
+            broker.create("other", &[0]);
+            let client = client.build().unwrap();
+            let mut parked = std::pin::pin!(client.inner.topic("other", may_create));
+            assert!(futures::FutureExt::now_or_never(&mut parked).is_none());
+            assert_eq!(read(&client).await.unwrap(), 1);
+            assert_eq!(parked.await.unwrap().partitions.len(), 1);
+        }
+    }
+
+    #[test]
+    fn a_lookup_in_an_idle_runtime_delays_no_other_runtime() {
+        let home = Runtime::new().unwrap();
+        let (broker, _server, client) = home.block_on(async { Broker::start() });
+        broker.create("t", &[1]);
+        let client = client.build().unwrap();
+        let idle = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let (began, has_begun) = tokio::sync::oneshot::channel();
+        let endless = client.inner.one_at_a_time::<()>(async move {
+            began.send(()).unwrap();
+            std::future::pending().await
+        });
+        let _parked = idle.block_on(futures::future::select(Box::pin(endless), has_begun));
+        assert_eq!(home.block_on(read(&client)).unwrap(), 1);
     }
 
     #[test]

@@ -44,6 +44,7 @@ mod telemetry;
 mod tests;
 mod tls;
 mod types;
+mod unconfirmed;
 mod verdict;
 
 pub use admin::Admin;

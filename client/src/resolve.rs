@@ -148,26 +148,15 @@ impl Inner {
 
     /// Asks the brokers once.
     async fn ask(&self, name: &str, need: Need, confirmed: bool) -> Result<Arc<TopicDescription>> {
-        let topics = vec![name.to_owned()];
-        let answer = if need.create || confirmed {
-            let _one_at_a_time = if confirmed { None } else { Some(self.refreshing.lock().await) };
-            if let Some(topic) = self.cached(name, need) {
-                // Another caller has looked it up in the meantime.
-                return Ok(topic);
-            }
-            // The flags apply to all topics of a request, so it names no others.
-            let request = v1::MetadataRequest {
-                topics,
-                allow_auto_create: need.create,
-                confirmed,
-                ..Default::default()
-            };
-            Arc::new(self.fetch_metadata(&request).await?)
+        if confirmed {
+            self.ask_alone(name, need, true).await?;
+        } else if need.create {
+            let inner = self.clone();
+            let name = name.to_owned();
+            self.one_at_a_time(async move { inner.ask_alone(&name, need, false).await }).await?;
         } else {
-            self.refreshed(&topics).await?
-        };
-        if let Some(info) = answer.topics.iter().find(|topic| topic.name == name) {
-            TopicDescription::parse(info)?;
+            let answer = self.refreshed(&[name.to_owned()]).await?;
+            check_topic(&answer, name)?;
         }
         // A later answer may have replaced the topic, or removed it.
         self.metadata.lock().topic(name).ok_or_else(|| {
@@ -175,6 +164,29 @@ impl Inner {
             Error::new(ErrorKind::Broker(ErrorCode::UnknownTopicOrPartition), message)
         })
     }
+
+    /// Asks about one topic in a request of its own, because the flags apply to all topics of a request.
+    async fn ask_alone(&self, name: &str, need: Need, confirmed: bool) -> Result<()> {
+        if self.cached(name, need).is_some() {
+            // Another caller has looked it up in the meantime.
+            return Ok(());
+        }
+        let request = v1::MetadataRequest {
+            topics: vec![name.to_owned()],
+            allow_auto_create: need.create,
+            confirmed,
+            ..Default::default()
+        };
+        check_topic(&self.fetch_metadata(&request).await?, name)
+    }
+}
+
+/// Returns the error that a response has for a topic.
+fn check_topic(answer: &v1::MetadataResponse, name: &str) -> Result<()> {
+    if let Some(info) = answer.topics.iter().find(|topic| topic.name == name) {
+        TopicDescription::parse(info)?;
+    }
+    Ok(())
 }
 
 fn no_partition(topic: &TopicDescription, need: Need) -> Error {

@@ -2,7 +2,7 @@
 //! waiting for a while asks another broker about it. Streams have their own probes.
 
 use crate::error::{Error, ErrorCode, ErrorKind};
-use crate::inner::Inner;
+use crate::inner::{Inner, run_in_task};
 use std::time::Duration;
 use strandline_wire::v1;
 use tokio::time::Instant;
@@ -39,6 +39,12 @@ impl Inner {
 
     /// The index of another broker's metadata, if the broker at `address` is fenced in it.
     async fn fenced_at(&self, address: &str) -> Option<u64> {
+        let inner = self.clone();
+        let address = address.to_owned();
+        run_in_task(async move { inner.fenced_in_shared_view(&address).await }).await?
+    }
+
+    async fn fenced_in_shared_view(&self, address: &str) -> Option<u64> {
         let mut latest = self.health.fenced.lock().await;
         if latest.as_ref().is_none_or(|(at, _)| at.elapsed() >= SHARED_FOR) {
             let other = self.candidates().into_iter().find(|other| **other != *address)?;

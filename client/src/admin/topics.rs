@@ -159,7 +159,8 @@ impl Admin {
         Ok(topics)
     }
 
-    /// Returns the current description of a topic.
+    /// Returns the current description of a topic. If only a broker that is cut off from its cluster responds, it may be
+    /// out of date, and [`Client::unconfirmed_metadata`](crate::Client::unconfirmed_metadata) says so.
     ///
     /// # Errors
     /// `UNKNOWN_TOPIC_OR_PARTITION`.

@@ -13,6 +13,7 @@ use crate::metadata::TopicDescription;
 use crate::resolve::Need;
 use crate::tls::{Tls, TlsClient};
 use crate::types::bounded;
+use crate::unconfirmed::Warn;
 use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fmt;
@@ -61,6 +62,7 @@ pub struct ClientBuilder {
     retry: BackoffPolicy,
     seed: Option<u64>,
     clock: Clock,
+    on_unconfirmed_topics: Option<Warn>,
 }
 
 impl fmt::Debug for ClientBuilder {
@@ -158,6 +160,14 @@ impl ClientBuilder {
         self
     }
 
+    /// Sets a function that gets the [warning](Client::unconfirmed_metadata) each time that the client takes topics from
+    /// a broker that is cut off, before any call uses them. Not part of the stable interface.
+    #[doc(hidden)]
+    pub fn on_unconfirmed_topics(mut self, warn: impl Fn(&str) + Send + Sync + 'static) -> Self {
+        self.on_unconfirmed_topics = Some(Arc::new(warn));
+        self
+    }
+
     /// Creates the client without connecting to any broker.
     ///
     /// # Errors
@@ -195,6 +205,7 @@ impl ClientBuilder {
                     retry: self.retry,
                     seed,
                     real_network,
+                    on_unconfirmed_topics: self.on_unconfirmed_topics,
                 },
                 pool,
                 self.clock,
@@ -263,6 +274,7 @@ impl Client {
             retry: BackoffPolicy { first: Duration::from_millis(20), max: Duration::from_millis(250) },
             seed: None,
             clock: Arc::new(system_clock),
+            on_unconfirmed_topics: None,
         }
     }
 

@@ -3,9 +3,10 @@
 use crate::error::login::{NotSent, RENEWED};
 use crate::error::{Error, ErrorKind, Result};
 use crate::files;
+use crate::inner::Task;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt, Shared};
 use parking_lot::Mutex;
 use std::fmt;
 use std::future::Future;
@@ -15,7 +16,7 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_wire::{CALLER_HEADER, CLUSTER_HEADER, NODE_HEADER};
-use tokio::task::JoinSet;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::codegen::http::{HeaderValue, Request, Response, header};
@@ -243,7 +244,7 @@ pub(crate) struct Login {
     credentials: Credentials,
     /// `None` for credentials that change.
     fixed: Option<HeaderValue>,
-    tokens: tokio::sync::Mutex<Tokens>,
+    tokens: Mutex<Tokens>,
     refused: Mutex<Option<Refused>>,
 }
 
@@ -257,13 +258,44 @@ struct Refused {
 #[derive(Default)]
 struct Tokens {
     current: Option<Current>,
-    /// At most one task, which fetches the next token. It continues when the calls that wait for it give up,
-    /// so that a slow provider is not started again and again.
-    next: JoinSet<Result<Current, StdError>>,
-    /// Start of that task.
-    asked_at: Option<Instant>,
+    /// The task that fetches the next token. It continues when the calls that wait for it give up, so that a slow
+    /// provider is not started again and again.
+    next: Option<(Task, Renewal)>,
+    /// Number of renewals so far.
+    renewals: u64,
 }
 
+/// A request for the next token. Calls wait for it without a lock, so a call that is not polled delays no other one.
+#[derive(Clone)]
+struct Renewal {
+    number: u64,
+    asked_at: Instant,
+    /// The token, or the text of the error.
+    result: Shared<oneshot::Receiver<Result<Current, String>>>,
+}
+
+impl Tokens {
+    /// Returns the renewal in progress, or starts one.
+    fn renewal(&mut self, credentials: &Credentials, now: Instant) -> Renewal {
+        // If no call has waited for an older one, its token may have expired since.
+        if let Some((_, renewal)) = &self.next
+            && now < renewal.asked_at + PROVIDER_TIMEOUT
+        {
+            return renewal.clone();
+        }
+        let fetch = credentials.clone().fetch();
+        let (sender, result) = oneshot::channel();
+        let task = Task::spawn(async move {
+            let _ = sender.send(fetch.await.map_err(|error| error.to_string()));
+        });
+        self.renewals += 1;
+        let renewal = Renewal { number: self.renewals, asked_at: now, result: result.shared() };
+        self.next = Some((task, renewal.clone()));
+        renewal
+    }
+}
+
+#[derive(Clone)]
 struct Current {
     header: HeaderValue,
     renew_at: Instant,
@@ -274,14 +306,14 @@ struct Current {
 impl Login {
     pub(crate) fn new(credentials: Credentials) -> Result<Self> {
         let fixed = credentials.fixed_header()?;
-        Ok(Login { credentials, fixed, tokens: tokio::sync::Mutex::default(), refused: Mutex::default() })
+        Ok(Login { credentials, fixed, tokens: Mutex::default(), refused: Mutex::default() })
     }
 
     /// Returns a copy without a token.
     pub(crate) fn fresh(&self) -> Self {
         let credentials = self.credentials.clone();
         let fixed = self.fixed.clone();
-        Login { credentials, fixed, tokens: tokio::sync::Mutex::default(), refused: Mutex::default() }
+        Login { credentials, fixed, tokens: Mutex::default(), refused: Mutex::default() }
     }
 
     async fn header(&self) -> Result<HeaderValue, Status> {
@@ -298,50 +330,58 @@ impl Login {
 
     /// Returns the current token, or the next one when that is due.
     async fn token(&self) -> Result<HeaderValue, Status> {
-        let mut tokens = self.tokens.lock().await;
-        let tokens = &mut *tokens;
         let now = Instant::now();
-        let is_valid =
-            |token: &Current| token.expires_at.is_none_or(|at| now < at) && !self.was_refused(token);
-        let mut valid = tokens.current.as_mut().filter(|token| is_valid(token));
-        if let Some(token) = valid.as_ref().filter(|token| now < token.renew_at) {
-            return Ok(token.header.clone());
-        }
-        // No call has waited for this task's token, which may have expired since.
-        if tokens.asked_at.is_some_and(|at| now >= at + PROVIDER_TIMEOUT) {
-            tokens.next = JoinSet::new();
-        }
-        if tokens.next.is_empty() {
-            tokens.next.spawn(self.credentials.clone().fetch());
-            tokens.asked_at = Some(now);
-        }
-        let next = tokens.next.join_next();
+        let (valid, renewal) = {
+            let mut tokens = self.tokens.lock();
+            let valid = tokens.current.as_ref().filter(|token| self.is_valid(token, now));
+            if let Some(token) = valid.filter(|token| now < token.renew_at) {
+                return Ok(token.header.clone());
+            }
+            let valid = valid.map(|token| token.header.clone());
+            (valid, tokens.renewal(&self.credentials, now))
+        };
         let fetched = match &valid {
-            None => next.await,
-            Some(token) => {
-                let until = tokens.asked_at.unwrap_or(now) + RENEWAL_WAIT;
-                match tokio::time::timeout_at(until, next).await {
+            None => renewal.result.await,
+            Some(header) => {
+                match tokio::time::timeout_at(renewal.asked_at + RENEWAL_WAIT, renewal.result).await {
                     Ok(fetched) => fetched,
-                    Err(_) => return Ok(token.header.clone()),
+                    Err(_) => return Ok(header.clone()),
                 }
             }
         };
-        // The task itself fails if the provider panics, or if its runtime has ended.
-        match fetched.expect("a task was started").unwrap_or_else(|error| Err(error.into())) {
+        let fetched = fetched.unwrap_or_else(|_| {
+            Err("its provider has panicked, has not responded in time, or its runtime has ended".to_owned())
+        });
+        self.end_renewal(renewal.number, &fetched, now);
+        match fetched {
+            Ok(next) => Ok(next.header),
+            Err(error) => valid.ok_or_else(|| no_token(error)),
+        }
+    }
+
+    fn is_valid(&self, token: &Current, now: Instant) -> bool {
+        token.expires_at.is_none_or(|at| now < at) && !self.was_refused(token)
+    }
+
+    /// Stores the result of a renewal, unless another call that waited for it has done so.
+    fn end_renewal(&self, number: u64, fetched: &Result<Current, String>, now: Instant) {
+        let mut tokens = self.tokens.lock();
+        if tokens.next.take_if(|(_, renewal)| renewal.number == number).is_none() {
+            return;
+        }
+        match fetched {
             Ok(next) => {
                 if let Some(refused) = &mut *self.refused.lock() {
                     refused.is_newest |= refused.header == next.header;
                 }
-                Ok(tokens.current.insert(next).header.clone())
+                tokens.current = Some(next.clone());
             }
-            Err(error) => match &mut valid {
-                Some(token) => {
+            Err(error) => {
+                if let Some(token) = tokens.current.as_mut().filter(|token| self.is_valid(token, now)) {
                     tracing::warn!(%error, "could not renew the token; the old one stays in use");
                     token.renew_at = now + RENEW_AGAIN;
-                    Ok(token.header.clone())
                 }
-                None => Err(no_token(error)),
-            },
+            }
         }
     }
 

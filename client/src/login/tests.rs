@@ -118,6 +118,15 @@ async fn a_provider_that_hangs_is_called_again() {
     assert_eq!(asked.load(Ordering::Relaxed), 2);
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_call_that_is_not_polled_keeps_the_token_from_no_other_call() {
+    let login = Login::new(Credentials::token_provider(|| async { Ok(Token::new("t")) })).unwrap();
+    let mut parked = std::pin::pin!(login.header());
+    assert!((&mut parked).now_or_never().is_none());
+    assert_eq!(login.header().await.unwrap(), "Bearer t");
+    assert_eq!(parked.await.unwrap(), "Bearer t");
+}
+
 #[test]
 fn a_refused_login_is_final_and_had_no_effect() {
     let error = refusal(&Status::unauthenticated("wrong password"), "n:1").unwrap();

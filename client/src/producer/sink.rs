@@ -3,12 +3,12 @@
 use super::{DeliveryHandle, Producer};
 use crate::error::{Error, Result};
 use crate::types::Record;
-use futures::future::BoxFuture;
 use futures::{FutureExt, Sink};
 use std::collections::VecDeque;
 use std::fmt;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
+use tokio::task::{JoinHandle, coop};
 
 /// Maximum number of records whose results a sink has not seen. Usually the producer's buffer is full earlier.
 const UNSETTLED_MAX: usize = 1 << 20;
@@ -32,8 +32,8 @@ const UNSETTLED_MAX: usize = 1 << 20;
 #[must_use = "a sink sends nothing by itself"]
 pub struct ProducerSink {
     producer: Producer,
-    /// The call for the last record, until that is in a batch.
-    sending: Option<BoxFuture<'static, Result<DeliveryHandle>>>,
+    /// The task that adds the last record to a batch, if that has to wait for a lookup or for memory.
+    sending: Option<JoinHandle<Result<DeliveryHandle>>>,
     unsettled: VecDeque<DeliveryHandle>,
     /// Whether a record may be in a batch that lingers.
     may_linger: bool,
@@ -53,10 +53,16 @@ impl ProducerSink {
         if let Some(sending) = &mut self.sending {
             let sent = ready!(sending.poll_unpin(cx));
             self.sending = None;
-            self.unsettled.push_back(sent?);
-            self.may_linger = true;
+            // The task itself fails if the producer's runtime has ended.
+            let sent = sent.map_err(|_| Error::closed("producer"))?;
+            self.add_unsettled(sent?);
         }
         Poll::Ready(Ok(()))
+    }
+
+    fn add_unsettled(&mut self, handle: DeliveryHandle) {
+        self.unsettled.push_back(handle);
+        self.may_linger = true;
     }
 
     /// Waits until at most `left` records are not settled. Returns the first failure.
@@ -77,6 +83,8 @@ impl Sink<Record> for ProducerSink {
 
     fn poll_ready(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         let this = self.get_mut();
+        // A loop that only feeds must yield now and then, which `start_send` cannot do.
+        ready!(pin!(coop::consume_budget()).poll(cx));
         ready!(this.poll_sent(cx))?;
         this.poll_settled(cx, UNSETTLED_MAX - 1)
     }
@@ -87,12 +95,14 @@ impl Sink<Record> for ProducerSink {
             return Err(Error::invalid("the sink is not ready for a record; call poll_ready first"));
         }
         let producer = this.producer.clone();
-        this.sending = Some(Box::pin(async move { producer.send(record).await }));
-        // The record must not wait for the next call, which may come much later. That call polls again if need be.
-        match this.poll_sent(&mut Context::from_waker(std::task::Waker::noop())) {
-            Poll::Ready(result) => result,
-            Poll::Pending => Ok(()),
+        let mut sending = Box::pin(coop::unconstrained(async move { producer.send(record).await }));
+        match (&mut sending).now_or_never() {
+            Some(sent) => this.add_unsettled(sent?),
+            // The next call may come much later. Until then, the record would hold its part of the producer's buffer,
+            // and use up its delivery timeout.
+            None => this.sending = Some(this.producer.inner.runtime.spawn(sending)),
         }
+        Ok(())
     }
 
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {

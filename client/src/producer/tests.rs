@@ -412,3 +412,34 @@ async fn the_methods_of_a_sink_do_not_hide_those_of_a_borrowed_producer() {
     let handle = producer.send(Record::to("t")).await.unwrap();
     assert_eq!(handle.await.unwrap().offset, Some(1));
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_sink_delays_neither_other_producers_nor_its_own_record() {
+    use futures::SinkExt;
+    for may_create in [false, true] {
+        let (broker, _server, client) = Broker::start();
+        broker.create("audit", &[0]);
+        broker.create("orders", &[0]);
+        let client = client.connect().await.unwrap();
+        let mut sink = client.producer().auto_create_topics(may_create).build().unwrap().sink();
+        sink.feed(Record::to("audit")).await.unwrap();
+
+        let other = client.producer().build().unwrap();
+        assert_eq!(other.send_and_wait(Record::to("orders")).await.unwrap().offset, Some(0));
+        broker.until("the sink's record is stored", |state| state.end("audit", 0) == 1).await;
+        sink.flush().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_idle_sink_holds_no_part_of_a_shared_buffer() {
+    use futures::SinkExt;
+    let (broker, _server, client) = Broker::start();
+    broker.create("t", &[0]);
+    let producer = client.build().unwrap().producer().batch_bytes(4096).buffer_bytes(16_384).build().unwrap();
+    let large = || Record::to("t").value(vec![0u8; 10_000]);
+    let mut sink = producer.sink();
+    sink.feed(large()).await.unwrap();
+    assert_eq!(producer.send_and_wait(large()).await.unwrap().offset, Some(1));
+    sink.flush().await.unwrap();
+}

@@ -397,6 +397,9 @@ pub struct MetadataResponse {
     pub brokers: ::prost::alloc::vec::Vec<BrokerInfo>,
     #[prost(message, repeated, tag = "5")]
     pub topics: ::prost::alloc::vec::Vec<TopicInfo>,
+    /// the node is cut off, so the others may have newer metadata; ask them first
+    #[prost(bool, tag = "6")]
+    pub unconfirmed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BrokerInfo {

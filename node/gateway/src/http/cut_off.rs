@@ -1,5 +1,6 @@
 //! Sends callers away while the node of this gateway is cut off from the cluster. Their requests would wait until their
-//! timeout, although another node could serve them. Reads of what this node has still succeed.
+//! timeout, although another node could serve them. Reads of what this node has still succeed, with a header that says
+//! that their topics and partitions may be out of date.
 
 use super::problem::Problem;
 use super::registry;
@@ -15,6 +16,8 @@ use std::time::Duration;
 const CHANGE_PATIENCE: Duration = Duration::from_millis(250);
 const READ_PATIENCE: Duration = Duration::from_secs(5);
 const DETAIL: &str = "this node is cut off from the majority of the cluster";
+/// Header of a response that may lack topics or partitions.
+const UNCONFIRMED: &str = "strandline-unconfirmed-metadata";
 
 pub(super) async fn sent_away<F: Future<Output = Response>>(
     app: &AppState,
@@ -27,7 +30,7 @@ pub(super) async fn sent_away<F: Future<Output = Response>>(
     let changes =
         !(request.method().is_safe() || matches!(path, "/login" | "/logout") || path.ends_with("/search"));
     if !(changes || path == "/consume" || path.ends_with("/records")) {
-        return next(request).await;
+        return mark_if_unconfirmed(app, next(request).await);
     }
     if changes && is_cut_off() {
         return refusal(false, path, request.headers());
@@ -42,9 +45,17 @@ pub(super) async fn sent_away<F: Future<Output = Response>>(
     };
     tokio::select! {
         biased;
-        response = next(request) => response,
+        response = next(request) => if changes { response } else { mark_if_unconfirmed(app, response) },
         () = becomes_cut_off => refusal(changes, path, &HeaderMap::new()),
     }
+}
+
+/// Marks a response if the gateway's metadata is from a node that is cut off. That need not be the gateway's own node.
+fn mark_if_unconfirmed(app: &AppState, mut response: Response) -> Response {
+    if app.own_client.unconfirmed_metadata().is_some() {
+        response.headers_mut().insert(UNCONFIRMED, HeaderValue::from_static("true"));
+    }
+    response
 }
 
 fn refusal(may_have_happened: bool, path: &str, headers: &HeaderMap) -> Response {

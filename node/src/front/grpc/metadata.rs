@@ -105,6 +105,8 @@ pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataR
             .map(|(_, broker)| broker_info(&caller.service, image, broker))
             .collect(),
         topics,
+        // A request for confirmed metadata gets here only after a majority has confirmed it.
+        unconfirmed: !request.confirmed && context.contacts.cut_off().is_some(),
     }
 }
 

@@ -42,7 +42,8 @@ use crate::signals::Signals;
 use futures::future::LocalBoxFuture;
 use queue::QueueCommand;
 use std::collections::BTreeSet;
-use std::sync::Mutex;
+use std::io::Write as _;
+use std::sync::{Mutex, Once};
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder};
 
@@ -141,8 +142,25 @@ fn no_partition(topic: &str, wrong: i32, count: usize) -> Failure {
 
 /// Options of the client for the cluster that `--bootstrap` names.
 fn client(global: &Global) -> Result<ClientBuilder, Failure> {
+    let out = Output { json: global.json };
     let client = global.client()?.client_id("strandline-cli");
+    let client = client.on_unconfirmed_topics(move |warning| warn_of_unconfirmed_topics(warning, out));
     Ok(client.request_timeout(global.timeout).operation_timeout(global.timeout))
+}
+
+/// Says once that the command may act on an old list of topics or partitions. Scripts must learn that too, so it is
+/// also said with `--json`.
+fn warn_of_unconfirmed_topics(warning: &str, out: Output) {
+    static SAID: Once = Once::new();
+    SAID.call_once(|| {
+        let line = if out.json {
+            serde_json::json!({ "warning": warning }).to_string()
+        } else {
+            format!("warning: {warning}")
+        };
+        // A lost warning is no reason for the command to fail.
+        let _ = writeln!(std::io::stderr(), "{line}");
+    });
 }
 
 /// Names the flag if a client cannot be built because of its addresses. Errors about files name the file.

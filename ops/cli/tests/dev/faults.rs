@@ -1,6 +1,6 @@
 //! `strandline dev --faults`, through `strandline fault` and through the route.
 
-use crate::common::{Dev, GUARD, free_ports, http, partitions, process_state, wait_for};
+use crate::common::{Cli, Dev, GUARD, free_ports, http, partitions, process_state, wait_for};
 use bytes::Bytes;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::MetadataResponsePartition;
@@ -179,6 +179,38 @@ fn an_isolated_leader_acknowledges_nothing_and_learns_nothing() {
     assert!(!cluster.answers_http(isolated));
     cluster.heal();
     assert_eq!(cluster.dev.cli().read("orders"), "before\nafter\n");
+}
+
+#[test]
+#[cfg_attr(not(target_os = "linux"), ignore = "isolation needs Linux")]
+fn commands_and_routes_cover_all_partitions_through_an_isolated_node_or_warn() {
+    const UNCONFIRMED: &str = "strandline-unconfirmed-metadata";
+    let cluster = Faulty::with_orders(3);
+    let through = |node: u16| Cli { bootstrap: format!("127.0.0.1:{}", cluster.dev.grpc_port + node - 1) };
+    cluster.fault("isolate 3 --wait");
+    // The gateway of the isolated node reaches no other node.
+    let describe_at = |node: u16| http::get(&cluster.dev.http(node), "/v1/topics/orders");
+    wait_for("the node to notice", || describe_at(3).header(UNCONFIRMED) == Some("true"));
+    describe_at(3).expect(200);
+    assert_eq!(describe_at(1).header(UNCONFIRMED), None);
+
+    through(1).ok(&["topic", "add-partitions", "orders", "--partitions", "2"]);
+    through(1).produce_ok(&["orders", "--partition", "1"], "after\n");
+    for _ in 0..8 {
+        let read = through(3).run(&["consume", "orders", "--exit-at-end"]);
+        let mut records: Vec<&str> = str::from_utf8(&read.stdout).unwrap().lines().collect();
+        records.sort_unstable();
+        // On a busy machine, the other nodes may respond too late.
+        let has_warned = String::from_utf8_lossy(&read.stderr).contains("warning: the node at");
+        assert!(records == ["after", "before"] || has_warned, "{read:?}");
+    }
+
+    cluster.fault("kill 1");
+    cluster.fault("kill 2");
+    let listed = through(3).run(&["topic", "list", "--json"]);
+    assert!(listed.status.success(), "{listed:?}");
+    let said: Value = serde_json::from_slice(&listed.stderr).unwrap();
+    assert!(said["warning"].as_str().unwrap().contains("is cut off"), "{said}");
 }
 
 #[test]
