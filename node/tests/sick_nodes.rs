@@ -2,18 +2,20 @@
 
 use crate::common::transactional::Transactional;
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster, fetch_from};
+use crate::common::{Node, client, cluster, fetch_from, sdk};
 use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::{self, MetadataRequest};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use strandline_client::{OffsetSpec, ReadOptions, TopicPartition};
 use strandline_kafka::requests::{create_topic, produce, produced};
 use strandline_metadata::Partition;
 use strandline_metadata::slow::SlowCause;
 use strandline_metadata::transactions::TransactionFlow;
 use strandline_node::inspect::Inspect;
 use strandline_record::BrokerId;
+use strandline_storage::disk::sim::{SimFault, SimOp};
 use strandline_testbed::{block_on, elapsed, run_for};
 use strandline_wire::v1;
 
@@ -155,6 +157,72 @@ fn a_node_that_is_cut_off_refuses_writes_names_its_successor_and_can_still_be_re
 
     run_for(10 * SECOND);
     assert_eq!((trio.named().0, trio.write(-1)), (3, 0));
+}
+
+#[test]
+fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_and_says_so() {
+    let trio = Trio::start();
+    assert_eq!(trio.write(-1), 0);
+    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(20 * SECOND));
+    let others_return = elapsed() + 20 * SECOND;
+    run_for(5 * SECOND);
+    let client = sdk(&trio.first().grpc());
+    let admin = client.admin();
+    assert_eq!(block_on(admin.describe_topic("t")).unwrap().partitions.len(), 1);
+    assert!(client.unconfirmed_metadata().unwrap().contains(&trio.first().grpc()));
+
+    // Further lookups do not wait for the other nodes again.
+    let began = elapsed();
+    block_on(admin.list_topics()).unwrap();
+    let page =
+        block_on(client.read(&TopicPartition::new("t", 0), OffsetSpec::Earliest, ReadOptions::default()));
+    assert_eq!(page.unwrap().records.len(), 1);
+    assert!(elapsed() - began < SECOND, "{:?}", elapsed() - began);
+
+    // The first node responds at once, and the others while the client waits for them.
+    run_for(others_return - elapsed() - SLOW);
+    let later = sdk(&trio.first().grpc());
+    block_on(later.admin().describe_topic("t")).unwrap();
+    assert!(elapsed() + QUICK >= others_return, "it has taken the first response");
+    assert_eq!(later.unconfirmed_metadata(), None);
+
+    run_for(30 * SECOND);
+    block_on(admin.describe_topic("t")).unwrap();
+    assert_eq!(client.unconfirmed_metadata(), None);
+}
+
+#[test]
+fn a_follower_that_cannot_truncate_its_log_wakes_its_readers_and_tries_again() {
+    let trio = Trio::start();
+    assert_eq!(trio.write(-1), 0);
+    // The first node gets records that its successor lacks.
+    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(SECOND));
+    assert_eq!([trio.write(1), trio.write(1), trio.write(1)], [0; 3]);
+    trio.first().hang(10 * SECOND);
+    run_for(8 * SECOND);
+    assert_eq!(trio.write(-1), 0);
+
+    // A truncation reads the log to find the batch at which it cuts.
+    let fault = SimFault::enomem(SimOp::Read).on("logs/").always();
+    let failures = fault.hits();
+    trio.first().disk.inject(fault);
+    let began = elapsed();
+    while failures.count() == 0 {
+        assert!(elapsed() - began < 30 * SECOND, "the node has not tried to truncate its log");
+        run_for(QUICK);
+    }
+    let view = trio.views[trio.order[0]].get().unwrap();
+    let tp = *view.image().partitions.keys().next().unwrap();
+    for _ in 0..2 {
+        let before = failures.count();
+        let wake_up = view.next_wake_up(tp).unwrap();
+        block_on(async { tokio::time::timeout(5 * SECOND, wake_up).await }).expect("the reader is woken");
+        assert!(failures.count() > before, "a failed truncation has woken it");
+    }
+
+    trio.first().disk.clear_faults();
+    run_for(20 * SECOND);
+    assert!(trio.partition().isr.contains(&trio.first_id()));
 }
 
 #[test]

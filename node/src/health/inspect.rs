@@ -9,6 +9,7 @@ use crate::error::ServeError;
 use crate::link::Links;
 use crate::net::addresses::Addresses;
 use crate::net::internal::{self, InternalListener};
+use crate::partition::FetchWaiter;
 use crate::partition::broker::Broker;
 use crate::share::Shares;
 use std::io;
@@ -146,6 +147,14 @@ impl Inspect {
     /// Offsets of every replica on this node, in the order of [`TopicPartition`].
     pub fn partitions(&self) -> Vec<PartitionOffsets> {
         self.broker.partitions().iter().map(|partition| partition.offsets()).collect()
+    }
+
+    /// Completes when this node's replica next wakes the readers that wait for it. Returns `None` if this node has no
+    /// such replica.
+    pub fn next_wake_up(&self, tp: TopicPartition) -> Option<impl Future<Output = ()> + use<>> {
+        let waiter = FetchWaiter::new();
+        self.broker.partition(tp)?.wake_on_change(&waiter);
+        Some(async move { waiter.woken().await })
     }
 
     /// Bytes that are used or reserved in the cache of the bucket.
