@@ -136,6 +136,14 @@ pub enum ServeError {
     ShuttingDown,
     #[error("too many record bytes wait for acknowledgement; try again")]
     Throttled,
+    #[error(
+        "the disk of this node is behind, and the request got no room in the journal in time; nothing was appended, try again"
+    )]
+    JournalFull,
+    #[error(
+        "too many batches of this client wait for their acknowledgement; nothing was appended, try again"
+    )]
+    TooManyUnanswered,
     #[error("this client has used its byte quota for the next {} s; try again later", .0.as_secs())]
     OverQuota(std::time::Duration),
     /// An access rule is missing, or denies the request.

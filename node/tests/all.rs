@@ -40,6 +40,7 @@ mod listener_config;
 mod listeners;
 mod lost_partitions;
 mod metadata_damage;
+mod neighbours;
 mod peer_listener;
 mod placement;
 mod power_loss;

@@ -332,7 +332,7 @@ node_config! {
         scrub_bytes_per_second: u64 = 4 * MIB, "scrub.bytes.per.second", "4MiB";
     }
     "Requests" {
-        /// Maximum record bytes on this node that wait for acknowledgement. Further produce requests wait.
+        /// Maximum record bytes that wait for the disk of this node. Further writes and replication wait, and take turns.
         produce_inflight_max_bytes: u64 = 64 * MIB, "produce.inflight.max.bytes", "64MiB" [MIB];
         /// Maximum size of a fetch response, even if the client asks for more. A single larger batch is still
         /// returned whole. Clients of the SDK get at most 60 MiB at once.

@@ -6,11 +6,13 @@ pub mod clock_watch;
 pub mod contacts;
 pub mod disk;
 pub mod identity;
+pub mod journal_room;
 mod log_ends;
 pub mod meters;
 mod responses;
 pub mod throttle;
 mod transaction_meters;
+pub mod unanswered;
 mod wiped_nodes;
 
 use crate::access::Access;
@@ -30,6 +32,7 @@ use crate::remote::Remote;
 use contacts::Contacts;
 use disk::NodeDisk;
 use identity::Identity;
+use journal_room::JournalRoom;
 use log_ends::DurableLogEnds;
 use meters::Meters;
 use parking_lot::Mutex;
@@ -49,6 +52,7 @@ use strandline_record::{BrokerEpoch, BrokerId};
 use strandline_storage::Store;
 use throttle::CopyLimits;
 use tokio_util::sync::CancellationToken;
+use unanswered::UnansweredBatches;
 use uuid::Uuid;
 use wiped_nodes::WipedNodes;
 
@@ -72,6 +76,10 @@ pub struct Context {
     pub reads: Arc<DiskReads>,
     /// Threads for topics with `compression.type`, which start with the first such batch.
     pub compressors: std::sync::OnceLock<Pool>,
+    /// The queue of writes while the disk is behind.
+    pub journal_room: JournalRoom,
+    /// The bound on batches that wait for their acknowledgement.
+    pub unanswered: UnansweredBatches,
     /// Limits for copying partitions to new replicas.
     pub copying: CopyLimits,
     /// Logins and rights of clients.
@@ -151,11 +159,15 @@ impl Context {
         let reads = Arc::new(DiskReads::new(&*env.workers()));
         let clock = Arc::new(Clock::new(env.clone(), &store));
         let access = Arc::new(Access::new(&config, &env, &reads, &metadata, &clock, secret_seed));
+        let inflight_max_bytes = config.produce_inflight_max_bytes as usize;
+        let journal = store.clone();
         Arc::new(Context {
             id: config.node_id,
             topic_defaults: [config.topic_defaults(), TopicConfigs::new()],
             registry: Registry::new(&config, &env, &access, &metadata, &clock, &stopping),
             remote: Remote::new(&config, bucket, env.tier_sizes(), &stopping),
+            journal_room: JournalRoom::new(inflight_max_bytes, move || journal.journal_pending_bytes()),
+            unanswered: UnansweredBatches::new(inflight_max_bytes),
             copying: CopyLimits::new(config.replica_copy_bytes_per_second),
             responses: strandline_limits::Budget::new(config.node_response_bytes()),
             disk: NodeDisk::new(&config, &store),

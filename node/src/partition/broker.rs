@@ -16,14 +16,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::{Delta, Image};
 use strandline_record::{PartitionId, TopicPartition};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Notify;
 
 /// Shortest and longest pause between attempts to open a log.
 const OPEN_RETRY_MS: u64 = 500;
 const OPEN_RETRY_MAX_MS: u64 = 30_000;
-
-/// The produce budget is counted in units of this many bytes, so that it fits a semaphore.
-const BUDGET_UNIT: usize = 1024;
 
 #[derive(Debug)]
 pub struct Broker {
@@ -37,15 +34,6 @@ pub struct Broker {
     schedule: Arc<Schedule>,
     fetchers: Arc<Fetchers>,
     confirmations: Arc<Confirmations>,
-    produce_budget: Arc<Semaphore>,
-    large_produce_budget: Arc<Semaphore>,
-    produce_budget_units: u32,
-}
-
-/// A part of `produce.inflight.max.bytes`, returned when it is dropped.
-pub struct ProduceRoom {
-    _common: OwnedSemaphorePermit,
-    _large: Option<OwnedSemaphorePermit>,
 }
 
 /// Error of a partition that cannot be opened, and the time of the next attempt.
@@ -65,9 +53,7 @@ impl Unopened {
 
 impl Broker {
     pub fn new(context: Arc<Context>) -> Arc<Self> {
-        let units = (context.config.produce_inflight_max_bytes as usize / BUDGET_UNIT)
-            .clamp(1, u32::MAX as usize / 2);
-        Arc::new(Broker {
+        let broker = Arc::new(Broker {
             fetchers: Fetchers::new(context.clone()),
             confirmations: Arc::default(),
             context,
@@ -76,10 +62,15 @@ impl Broker {
             keyed: Mutex::default(),
             has_keyed: Notify::new(),
             schedule: Arc::default(),
-            produce_budget: Arc::new(Semaphore::new(units)),
-            large_produce_budget: Arc::new(Semaphore::new(units - units / 4)),
-            produce_budget_units: units as u32,
-        })
+        });
+        let weak = Arc::downgrade(&broker);
+        broker.context.store.after_flush_listeners(move || {
+            if let Some(broker) = weak.upgrade() {
+                broker.fetchers.acknowledge();
+                broker.context.journal_room.flushed();
+            }
+        });
+        broker
     }
 
     pub fn context(&self) -> &Arc<Context> {
@@ -171,22 +162,6 @@ impl Broker {
         if let Some(partition) = tp.and_then(|tp| self.partition(tp)) {
             partition.meters().fetched.add(records, bytes);
         }
-    }
-
-    /// Waits until `bytes` more may wait for acknowledgement, and reserves them until the permit is dropped.
-    /// A larger request than its share of the budget waits for all of that.
-    ///
-    /// Large requests together get three quarters of it, so that small ones pass while they are checked and written.
-    pub async fn produce_budget(&self, bytes: usize) -> ProduceRoom {
-        const OPEN: &str = "the budget is never closed";
-        let all = self.produce_budget_units;
-        let units = (bytes.div_ceil(BUDGET_UNIT) as u32).clamp(1, all - all / 4);
-        let mut large = None;
-        if bytes >= strandline_storage::LARGE_WRITE_BYTES {
-            large = Some(self.large_produce_budget.clone().acquire_many_owned(units).await.expect(OPEN));
-        }
-        let common = self.produce_budget.clone().acquire_many_owned(units).await.expect(OPEN);
-        ProduceRoom { _common: common, _large: large }
     }
 
     /// Applies a metadata change: each affected partition gets its new role, and leaders write the markers of

@@ -14,9 +14,6 @@ use strandline_wire::peer::{ReplicaDataPartition, ReplicaFetchPartition};
 const QUIET_MS: u64 = 5;
 /// Largest response after which the next request may wait for the flush, in bytes.
 const QUIET_BYTES_MAX: usize = 64 << 10;
-/// While more bytes than this wait for the journal, a partition with bulk asks for more only after its flush. So the
-/// backlog of a few partitions stays below the limit at which the whole stream stops.
-const BACKLOG_BYTES: usize = 24 << 20;
 
 pub struct Following {
     pub core: Follower,
@@ -285,8 +282,10 @@ impl Partition {
                     self.context.problems.clear(&over);
                 }
                 let awaits_flush = state.settings.log.flush == FlushMode::Ack;
-                let is_ahead_of_disk = batches.len() >= LARGE_WRITE_BYTES
-                    && self.context.store.journal_pending_bytes() > BACKLOG_BYTES;
+                // Bulk then asks for more only after its flush. So a few partitions do not fill the journal, which
+                // would make the whole stream wait.
+                let is_ahead_of_disk =
+                    batches.len() >= LARGE_WRITE_BYTES && self.context.journal_room.is_filling();
                 match appended {
                     Ok(_)
                         if awaits_flush

@@ -3,6 +3,7 @@
 
 use super::admission::Postponed;
 use super::feed::Feed;
+use super::late_writes::ObservedWait;
 use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
 use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
@@ -29,6 +30,13 @@ pub struct Waiting {
     pub produced: Produced,
     pub deadline_ms: u64,
     pub completion: Completion,
+    pub observed: ObservedWait,
+}
+
+impl Waiting {
+    pub fn new(end: Offset, produced: Produced, deadline_ms: u64, completion: Completion) -> Self {
+        Waiting { end, produced, deadline_ms, completion, observed: ObservedWait::default() }
+    }
 }
 
 impl Leading {

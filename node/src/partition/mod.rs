@@ -38,6 +38,7 @@ mod flush;
 mod follower_reads;
 mod following;
 mod invariants;
+mod late_writes;
 mod leading;
 mod link;
 mod lookup;

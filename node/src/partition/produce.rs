@@ -8,6 +8,7 @@ use super::fence::FenceCheck;
 use super::leading::Waiting;
 use super::transactions::repetition;
 use super::{DeferredActions, Enlistment, Partition, RoleState, State};
+use crate::context::unanswered::Unanswered;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
@@ -220,7 +221,7 @@ impl State {
         if let RoleState::Leader(leading) = &mut self.role
             && !leading.core.is_acknowledged(acks, end)
         {
-            leading.wait(acks, Waiting { end, produced: answer, deadline_ms, completion });
+            leading.wait(acks, Waiting::new(end, answer, deadline_ms, completion));
         } else {
             deferred.done.push((completion, Ok(answer)));
         }
@@ -317,14 +318,26 @@ struct CallState {
     results: Vec<Option<ProduceResult>>,
     missing: usize,
     done: Option<OnDone>,
+    unanswered: Option<Unanswered>,
 }
 
 impl ProduceCall {
     /// `done` is called exactly once, on the thread that reports the last of `batches` (> 0) results.
     pub fn new(batches: usize, done: OnDone) -> Arc<Self> {
         assert!(batches > 0, "a request without batches is answered by its front");
-        let state = CallState { results: vec![None; batches], missing: batches, done: Some(done) };
+        let state =
+            CallState { results: vec![None; batches], missing: batches, done: Some(done), unanswered: None };
         Arc::new(ProduceCall { state: Mutex::new(state) })
+    }
+
+    /// The number of batches of the request. Call it before any has its result.
+    pub fn batches(&self) -> usize {
+        self.state.lock().missing
+    }
+
+    /// Keeps the batches counted until all have their results.
+    pub fn count_as(&self, unanswered: Unanswered) {
+        self.state.lock().unanswered = Some(unanswered);
     }
 
     /// Returns the handle with which batch `slot` reports its result.
@@ -340,6 +353,7 @@ impl ProduceCall {
         if state.missing == 0 {
             let results = std::mem::take(&mut state.results).into_iter().flatten().collect();
             let done = state.done.take();
+            state.unanswered = None;
             drop(state);
             if let Some(done) = done {
                 done(results);

@@ -148,6 +148,7 @@ impl Partition {
     fn tick_role(&self, state: &mut State, now_ms: u64, deferred: &mut DeferredActions) -> Effects {
         match &mut state.role {
             RoleState::Leader(leading) => {
+                self.report_late_writes(leading, now_ms);
                 leading.take_expired(now_ms, &mut deferred.done);
                 if self.is_cut_off() {
                     leading.take_all(&mut deferred.done);

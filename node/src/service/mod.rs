@@ -14,6 +14,7 @@
 //!
 //! `ops/docs/internals/design/clients.md` lists where the protocols differ on purpose.
 
+mod appends;
 mod bottlenecks;
 mod caller;
 pub mod cluster;
@@ -27,10 +28,11 @@ mod shares;
 mod topics;
 pub mod transactions;
 
+pub use appends::Appends;
 pub use caller::{Caller, TopicRef};
 pub use groups::{OffsetChange, OffsetToCommit};
 pub use overdraft::Overdraft;
-pub use records::{Appends, FetchWait, Replicas};
+pub use records::{FetchWait, Replicas};
 
 use crate::config::{Listener, ListenerProtocol};
 use crate::context::Context;

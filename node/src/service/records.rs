@@ -1,4 +1,4 @@
-//! Operations on the records of partitions: produce, fetch, offsets, deletion, and the ids of producers.
+//! Operations on the records of partitions: fetch, offsets, deletion, and the ids of producers.
 //!
 //! Produce and fetch check the same few topics thousands of times a second, so each front remembers these
 //! decisions until the rules change: for a Kafka connection by name, for a gRPC stream by id.
@@ -6,132 +6,24 @@
 use super::{Caller, Service, TopicRef};
 use crate::access::Resource;
 use crate::error::ServeError;
-use crate::partition::broker::ProduceRoom;
-use crate::partition::{
-    Acks, Completion, Enlistment, FetchWaiter, Partition, ProduceCall, ProduceScope, TransactionFlow,
-};
+use crate::partition::{FetchWaiter, Partition};
 use crate::remote::{LOAD_WAIT, Load};
-use bytes::Bytes;
 use futures::future::select_all;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_metadata::AclOperation::{self, IdempotentWrite, Write};
 use strandline_record::{Isolation, LeaderEpoch, Offset, PartitionId, TopicId, TopicPartition};
-use strandline_storage::LARGE_WRITE_BYTES;
 use tokio::time::Instant;
 
-/// While more bytes than this wait for the journal, no further large produce request is admitted.
-const MAX_PENDING_FOR_LARGE: usize = 56 << 20;
-/// The same for small requests, which must not wait for bulk.
-const MAX_PENDING_FOR_SMALL: usize = 64 << 20;
-const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
 const MAX_FETCH_WAIT: Duration = Duration::from_secs(60);
 /// Partitions of one request that are searched at the same time, if searches may wait for a bucket.
 const REMOTE_LOOKUPS_AT_ONCE: usize = 16;
 
 impl Service {
-    /// Waits until the node has room for the `bytes` of a produce request, and reserves it until the permit is
-    /// dropped. The front does not read from the client meanwhile.
-    pub async fn admit_produce(&self, bytes: usize) -> ProduceRoom {
-        let budget = self.broker.produce_budget(bytes).await;
-        let pending_max =
-            if bytes < LARGE_WRITE_BYTES { MAX_PENDING_FOR_SMALL } else { MAX_PENDING_FOR_LARGE };
-        // Requests that are already answered (acks below all, or timed out) may still wait for the disk.
-        while self.context().store.journal_pending_bytes() > pending_max {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-        budget
-    }
-
     /// Number of partitions of one request whose offsets are looked up at the same time.
     pub fn lookups_at_once(&self) -> usize {
         if self.context().image().tiers.logs.is_empty() { 1 } else { REMOTE_LOOKUPS_AT_ONCE }
     }
-
-    /// Returns the time at which a produce request that starts now times out.
-    pub fn produce_deadline_ms(&self, timeout: Duration) -> u64 {
-        self.context().now_ms() + timeout.min(MAX_PRODUCE_TIMEOUT).as_millis() as u64
-    }
-}
-
-/// Appends the batches of one admitted produce request, in order.
-pub struct Appends<'a> {
-    service: &'a Service,
-    acks: Acks,
-    deadline_ms: u64,
-    results: Arc<ProduceCall>,
-    scope: ProduceScope,
-    appended: usize,
-}
-
-impl<'a> Appends<'a> {
-    const BATCHES_MAX: usize = 100_000;
-
-    /// `results` expects one result for each call of [`Appends::append`].
-    pub fn new(service: &'a Service, acks: Acks, timeout: Duration, results: Arc<ProduceCall>) -> Self {
-        let deadline_ms = service.produce_deadline_ms(timeout);
-        Appends { service, acks, deadline_ms, results, scope: ProduceScope::default(), appended: 0 }
-    }
-
-    /// Prepares the batches of a request that names a transactional id. Call it once, before the first
-    /// [`Appends::append`], with the batches that the client may write. A failure is reported by each `append`.
-    /// The batches are acknowledged by all in-sync replicas, whatever the request asks for.
-    ///
-    /// The front must not begin a later request of the same connection until the batches are appended.
-    pub async fn enlist<'b>(
-        &mut self,
-        flow: TransactionFlow,
-        transactional_id: &str,
-        batches: impl Iterator<Item = (TopicPartition, &'b Bytes)>,
-    ) {
-        // A commit must not outlast records that only one replica had.
-        self.acks = Acks::All;
-        self.scope.transaction =
-            Some(Enlistment::new(&self.service.broker, flow, transactional_id, batches).await);
-    }
-
-    /// Lets the log keep the buffer of the request's only batch, which fills it, and saves a copy.
-    pub fn give_up_buffer(&mut self) {
-        self.scope.gives_up_buffer = true;
-    }
-
-    /// Appends the next batch to a partition that the client may write to, or fails it with the error.
-    /// Returns the error of a batch that has failed at once. The results of the request have it too.
-    pub async fn append(
-        &mut self,
-        to: Result<TopicPartition, ServeError>,
-        epoch: Option<LeaderEpoch>,
-        batch: Bytes,
-    ) -> Option<ServeError> {
-        let completion = self.results.completion(self.appended);
-        self.appended += 1;
-        if self.appended > Self::BATCHES_MAX {
-            let why = format!("a request may have {} batches", Self::BATCHES_MAX);
-            return Some(refuse(completion, ServeError::InvalidRequest(why)));
-        }
-        match to.and_then(|tp| self.service.broker.partition_or_error(tp)) {
-            Ok(partition) => {
-                let acks = self.acks;
-                let deadline_ms = self.deadline_ms;
-                let append = std::pin::pin!(partition.produce(
-                    batch,
-                    acks,
-                    epoch,
-                    deadline_ms,
-                    &mut self.scope,
-                    completion
-                ));
-                strandline_limits::aside::on_demand(append).await
-            }
-            Err(error) => Some(refuse(completion, error)),
-        }
-    }
-}
-
-/// Reports `error` as the result of a batch, and returns it.
-fn refuse(completion: Completion, error: ServeError) -> ServeError {
-    completion.complete(Err(error.clone()));
-    error
 }
 
 /// The wait of one fetch request: watch the partitions, read them, and repeat until [`FetchWait::is_over`].

@@ -5,12 +5,14 @@
 
 use super::status::named;
 use crate::context::Context;
+use crate::context::journal_room::Lane;
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use crate::partition::{Acks, Partition, ProduceCall, ProduceScope};
 use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::Owner;
 use strandline_metadata::configs::{CLEANUP_POLICY, DEAD_LETTERS_ENABLE, DEDUP_KEY, DELIVERY_DELAY_MAX_MS};
 use strandline_metadata::share::{DEAD_LETTER_COPY, ShareSettings};
 use strandline_metadata::{Image, TopicSettings};
@@ -212,12 +214,17 @@ pub async fn append(broker: &Broker, request: WriteLettersRequest) -> Result<Wri
     let appended = async {
         let tp = named(&request.topic_id, request.partition).ok_or(ServeError::UnknownPartition)?;
         let partition = broker.partition_or_error(tp)?;
-        let _budget = broker.produce_budget(request.batch.len()).await;
+        let context = broker.context();
+        let bytes = request.batch.len();
+        let mut room = context.journal_room.ask(Lane::of_request(bytes), Owner::Node(context.id.0), bytes);
+        let granted = tokio::time::timeout(Duration::from_millis(APPEND_MS), room.granted()).await;
+        granted.map_err(|_| ServeError::JournalFull)?;
         let (sender, results) = oneshot::channel();
         let done = ProduceCall::new(1, Box::new(move |results| drop(sender.send(results)))).completion(0);
-        let deadline_ms = broker.context().now_ms() + APPEND_MS;
+        let deadline_ms = context.now_ms() + APPEND_MS;
         let mut scope = ProduceScope::for_dead_letters();
         partition.produce(request.batch, Acks::All, None, deadline_ms, &mut scope, done).await;
+        drop(room);
         results.await.ok().and_then(|mut results| results.pop()).unwrap_or(Err(ServeError::Deposed))
     };
     match appended.await {

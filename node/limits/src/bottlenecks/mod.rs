@@ -168,7 +168,8 @@ impl Bottlenecks {
         recent
     }
 
-    fn add(&self, bottleneck: Bottleneck, more: Impact) {
+    /// Adds to the impact of a bottleneck, for a caller that sums up many waits itself.
+    pub fn add(&self, bottleneck: Bottleneck, more: Impact) {
         let bottleneck = bottleneck.shortened();
         let now = Instant::now();
         let mut limits = self.0.lock();

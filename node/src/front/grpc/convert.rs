@@ -134,6 +134,7 @@ fn code(error: &ServeError) -> ErrorCode {
         }
         ServeError::LinksUnavailable | ServeError::LinkRefused(_) => ErrorCode::Rejected,
         ServeError::QueuesUnavailable | ServeError::InvalidRecordState(_) => ErrorCode::Rejected,
+        ServeError::JournalFull | ServeError::TooManyUnanswered => ErrorCode::Throttled,
         ServeError::QueueFull(_) => ErrorCode::Throttled,
         ServeError::InvalidTimestamp(_) => ErrorCode::InvalidRecord,
         ServeError::OtherCluster(_) => ErrorCode::RequestTimedOut,

@@ -1,7 +1,7 @@
 //! The produce stream: requests are decoded, appended on the same task, and answered as their batches become
-//! durable. Three limits slow down a client that is too fast: the requests in flight on the stream, the bytes
-//! in flight on the whole node, and the quota of its user. Beyond any of them the stream is not read, so that
-//! HTTP/2 flow control stops the client.
+//! durable. Three limits slow down a client that is too fast: the quota of its user, the requests in flight on the
+//! stream, and the room in the node's journal. Beyond any of them the stream is not read, so that HTTP/2 flow control
+//! stops the client.
 
 use super::answer::Reply;
 use super::body::Pause;
@@ -13,7 +13,6 @@ use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::spans;
 use crate::net;
-use crate::partition::broker::ProduceRoom;
 use crate::partition::{Acks, ProduceCall, ProduceResult, TransactionFlow};
 use crate::service::{Appends, Overdraft, Service};
 use bytes::Bytes;
@@ -22,6 +21,7 @@ use futures::stream::Map;
 use http_body::{Body as _, Frame};
 use parking_lot::Mutex;
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
@@ -161,11 +161,13 @@ async fn read(
         let Some(admitted) = admitted else { return Ok(()) };
         // The end of the login does not interrupt this: some batches may be appended while one waits for a schema.
         let is_long = admitted.request.partitions.len() > LONG_LIST;
-        aside::run_if(is_long, pin!(start(&service, &mut rights, admitted))).await;
+        if aside::run_if(is_long, pin!(start(&service, &mut rights, admitted, tx))).await.is_break() {
+            return Ok(());
+        }
     }
 }
 
-/// A request that has waited for the three limits.
+/// A request that has waited for its quota and for a place on the stream.
 struct AdmittedRequest {
     request: v1::ProduceRequest,
     /// Set if the user's quota refuses the request.
@@ -174,7 +176,7 @@ struct AdmittedRequest {
     responder: Responder,
 }
 
-/// Sends the response to one request, and holds the request's share of the limits until then.
+/// Sends the response to one request, and holds the request's place on the stream until then.
 struct Responder {
     context: Arc<Context>,
     began: Instant,
@@ -182,7 +184,6 @@ struct Responder {
     throttle: Duration,
     tx: mpsc::Sender<Answer>,
     slot: OwnedSemaphorePermit,
-    room: ProduceRoom,
 }
 
 impl Responder {
@@ -192,12 +193,11 @@ impl Responder {
         self.context.meters.grpc.produce.took.record(self.began.elapsed());
         // Fails only when the client is gone.
         let _ = self.tx.try_send(Ok((response, self.slot)));
-        drop(self.room);
     }
 }
 
-/// Reads the next request, and waits for the user's quota, for a place on the stream and for room on the node. Returns
-/// `None` if the client has ended the stream or is gone.
+/// Reads the next request, and waits for the user's quota and for a place on the stream. Returns `None` if
+/// the client has ended the stream or is gone.
 async fn admit(
     service: &Service,
     requests: &mut Reader,
@@ -228,7 +228,6 @@ async fn admit(
         let first = request.partitions.first()?;
         convert::topic_partition(&first.topic_id, first.partition).ok()
     });
-    let room = service.admit_produce(bytes).await;
 
     // Other clients of the user add to the debt, so the next request may wait as long as this one did.
     let mut throttle = match &turn {
@@ -236,8 +235,7 @@ async fn admit(
         Err(_) => MAX_THROTTLE,
     };
     throttle += overdraft.owed().unwrap_or_default();
-    let responder =
-        Responder { context: service.context().clone(), began, throttle, tx: tx.clone(), slot, room };
+    let responder = Responder { context: service.context().clone(), began, throttle, tx: tx.clone(), slot };
     Ok(Some(AdmittedRequest { request, refusal: turn.err(), span, responder }))
 }
 
@@ -248,7 +246,13 @@ pub(super) fn timeout_of(timeout_ms: u32) -> Duration {
     }
 }
 
-async fn start(service: &Service, rights: &mut StreamRights, admitted: AdmittedRequest) {
+/// Appends the batches of a request. Breaks if the client has gone while the request waited for room in the journal.
+async fn start(
+    service: &Service,
+    rights: &mut StreamRights,
+    admitted: AdmittedRequest,
+    tx: &mpsc::Sender<Answer>,
+) -> ControlFlow<()> {
     let AdmittedRequest { request, mut refusal, span, responder } = admitted;
     let request_id = request.request_id;
     let count = request.partitions.len();
@@ -271,7 +275,8 @@ async fn start(service: &Service, rights: &mut StreamRights, admitted: AdmittedR
                 })
                 .collect(),
         };
-        return responder.send(request_id, partitions);
+        responder.send(request_id, partitions);
+        return ControlFlow::Continue(());
     }
     let acks = match request.acks() {
         v1::Acks::All => Acks::All,
@@ -308,6 +313,12 @@ async fn start(service: &Service, rights: &mut StreamRights, admitted: AdmittedR
     } else {
         enlist(&mut appends, rights, &request).await.err()
     };
+    let bytes = request.partitions.iter().map(|wanted| wanted.batches.len()).sum();
+    let first = &request.partitions[0];
+    let first = convert::topic_partition(&first.topic_id, first.partition).ok();
+    if !appends.admit(rights.login.caller.name(), bytes, first, tx.closed()).await {
+        return ControlFlow::Break(());
+    }
     for wanted in request.partitions {
         let to = match &refusal {
             None => rights.partition(&wanted.topic_id, wanted.partition),
@@ -315,6 +326,7 @@ async fn start(service: &Service, rights: &mut StreamRights, admitted: AdmittedR
         };
         appends.append(to, convert::epoch_of(wanted.leader_epoch), wanted.batches).await;
     }
+    ControlFlow::Continue(())
 }
 
 /// Adds the partitions that the client may write to, to its transaction. An error refuses all batches.

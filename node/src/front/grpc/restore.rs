@@ -34,7 +34,11 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         sleep(UPLOADS_PAUSE).await;
     }
     caller.turn_to_write(request.batches.len(), MAX_THROTTLE, None, std::future::pending()).await?;
-    let _budget = caller.service.admit_produce(request.batches.len()).await;
+    let timeout = Some(timeout_of(request.timeout_ms));
+    let room = caller
+        .service
+        .journal_room(caller.name(), request.batches.len(), Some(partition.tp()), timeout)
+        .await?;
     let deadline_ms = caller.service.produce_deadline_ms(timeout_of(request.timeout_ms));
     let backup = BackupBatches {
         batches: request.batches,
@@ -57,6 +61,7 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         deadline_ms,
         call.completion(0),
     );
+    drop((room, backup));
     let results = result.await.map_err(|_| ServeError::Deposed)?;
     results.into_iter().next().unwrap_or(Err(ServeError::Deposed)).map(|_| ())
 }

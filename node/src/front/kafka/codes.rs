@@ -48,7 +48,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::ShuttingDown => NotLeaderOrFollower,
         ServeError::Throttled => ThrottlingQuotaExceeded,
         // Producers of every library repeat a request after this code, but not all after the one above.
-        ServeError::OverQuota(_) => RequestTimedOut,
+        ServeError::OverQuota(_) | ServeError::JournalFull | ServeError::TooManyUnanswered => RequestTimedOut,
         ServeError::Denied { resource, .. } => denied(*resource),
         ServeError::InvalidRequest(_) => InvalidRequest,
         ServeError::InvalidPartitions(_) => InvalidPartitions,

@@ -234,7 +234,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         }
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
-            let starting = Box::pin(produce::start(call, &mut overdraft, &mut refusals));
+            let starting = Box::pin(produce::start(call, &mut overdraft, &mut refusals, frames.closed()));
             responses.during(pin!(aside::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {

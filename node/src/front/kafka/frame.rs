@@ -128,6 +128,16 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Ok(self.declared()?.is_some_and(|len| self.buffer.len() >= LENGTH_BYTES + len))
     }
 
+    /// Waits until the client has closed the connection. That cannot be seen behind a further request. Cancel safe.
+    pub async fn closed(&mut self) {
+        if self.buffer.is_empty()
+            && let Err(FrameError::Closed | FrameError::Io(_)) = self.read_some().await
+        {
+            return;
+        }
+        std::future::pending().await
+    }
+
     /// Returns the next frame without its length, if it has arrived, with its part of the budget.
     pub fn take(&mut self) -> Option<(Bytes, Held)> {
         if !self.is_ready() {

@@ -28,8 +28,6 @@ const RESPONSE_BYTES_MIN: usize = 16 << 10;
 /// Limits for one partition in a response, when copying and when comparing.
 const COPY_BYTES: i32 = 4 << 20;
 const COMPARE_BYTES: i32 = 512 << 10;
-/// No fetch begins while more bytes than this wait for the journal. Producers are held back only above it.
-const JOURNAL_PENDING_MAX: usize = 48 << 20;
 /// Time for which the broker may wait for records. An idle copy is known to be complete up to twice this time ago.
 const IDLE_WAIT: Duration = Duration::from_millis(250);
 /// The same while another partition will soon want its turn, and the pause when none wants anything.
@@ -102,8 +100,6 @@ impl Fetcher {
                 self.rest(&session).await?;
             } else if let Some(pause) = self.puller.throttle.pause() {
                 sleep(pause).await;
-            } else if links.context.store.journal_pending_bytes() > JOURNAL_PENDING_MAX {
-                sleep(Duration::from_millis(2)).await;
             } else {
                 self.round(&session).await?;
             }

@@ -3,6 +3,7 @@
 use super::partition::Step;
 use super::{Puller, stale};
 use crate::context::Context;
+use crate::context::journal_room::Lane;
 use crate::error::ServeError;
 use crate::link::losses;
 use crate::partition::{OwnBatches, ReadUpTo};
@@ -12,6 +13,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::Ordering;
 use strandline_core::link::pull::{Compared, Hindrance, Pull};
+use strandline_limits::{ClientName, Owner};
 use strandline_metadata::configs;
 use strandline_metadata::links::{LinkKind, LinkedTopic};
 use strandline_record::{
@@ -170,10 +172,14 @@ pub(super) async fn append(puller: &Puller, step: &Step, from: Offset, data: Par
     if let Err(error) = stale::check(puller, &step.copy, &fetched, &batches).await {
         return step.wait(error);
     }
-    let bytes = batches.bytes().len() as u64;
+    let bytes = batches.bytes().len();
+    let link = ClientName { client_id: format!("link {}", puller.name).into(), ..ClientName::default() };
+    let mut room = puller.links.context.journal_room.ask(Lane::Replication, Owner::Client(link), bytes);
+    room.granted().await;
     if write(step, batches).await {
-        puller.counters.bytes_in.fetch_add(bytes, Ordering::Relaxed);
+        puller.counters.bytes_in.fetch_add(bytes as u64, Ordering::Relaxed);
     }
+    drop(room);
     if let Some(unreadable) = unreadable {
         let is_mirror = puller.link().is_some_and(|link| link.kind == LinkKind::Strandline);
         let command = if is_mirror { "mirror" } else { "migrate" };

@@ -16,6 +16,7 @@ mod schema_ids;
 pub(super) use order::{Postponed, producer_of};
 
 use super::{Acks, Enlistment, Partition};
+use crate::context::journal_room::Room;
 use crate::error::ServeError;
 use budget::{DecompressionBudget, Effort};
 use bytes::Bytes;
@@ -75,6 +76,8 @@ pub struct ProduceScope {
     pub transaction: Option<Enlistment>,
     /// Whether the log may keep the whole buffer of a batch.
     pub gives_up_buffer: bool,
+    /// The request's room in the journal. It is given up before a wait for another node.
+    pub room: Option<Room>,
     is_dead_letter: bool,
     was_accepted: bool,
     catch_up: CatchUp,
@@ -173,7 +176,7 @@ impl<'a> BatchCheck<'a> {
             scope.budget.begin_costly_work(self.partition.context.now_ms());
         }
         let mut verdict = if self.partition.admission.checks_schema_ids(scope) {
-            self.check_with_schema_ids(effort, &mut scope.catch_up).await
+            self.check_with_schema_ids(effort, scope).await
         } else {
             Verdict::of(self.check_records(None, effort))
         };

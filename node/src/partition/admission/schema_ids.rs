@@ -5,7 +5,7 @@
 //! connection is not read meanwhile, which keeps its batches in order and bounds what waits.
 
 use super::budget::Effort;
-use super::{BatchCheck, Verdict};
+use super::{BatchCheck, ProduceScope, Verdict};
 use crate::error::ServeError;
 use crate::registry::key;
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,13 +48,13 @@ enum ImageCheck {
 
 impl BatchCheck<'_> {
     /// Checks the records with their schema ids. At an unknown id it lets the image catch up, and checks them again.
-    pub(super) async fn check_with_schema_ids(&self, effort: Effort, catch_up: &mut CatchUp) -> Verdict {
+    pub(super) async fn check_with_schema_ids(&self, effort: Effort, scope: &mut ProduceScope) -> Verdict {
         loop {
             let batches = match self.check_by_image(effort) {
                 ImageCheck::Final(verdict) => return verdict,
                 ImageCheck::UnknownId(batches) => batches,
             };
-            match catch_up {
+            match &scope.catch_up {
                 CatchUp::Done => return Verdict::Checked(batches),
                 CatchUp::Failed(retry) => return Verdict::Doubtful(batches, retry.clone()),
                 CatchUp::NotTried => {}
@@ -62,8 +62,9 @@ impl BatchCheck<'_> {
             if let Err(retry) = self.partition.check_leads(self.offer.leader_epoch) {
                 return Verdict::Doubtful(batches, retry);
             }
+            scope.room = None;
             // The schema may arrive even if this fails.
-            *catch_up = self.catch_up().await;
+            scope.catch_up = self.catch_up().await;
         }
     }
 

@@ -5,6 +5,7 @@ use super::frame::{Frame, FrameReader, FrameWriter, Limits, PREFACE};
 use super::sender::Sender;
 use super::{KEEP_ALIVE, SILENCE};
 use crate::context::Context;
+use crate::context::journal_room::{Lane, Room};
 use crate::env::clock::every;
 use crate::net;
 use crate::partition::{NextFetch, Partition};
@@ -15,6 +16,7 @@ use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use strandline_limits::Owner;
 use strandline_raft::io::BoxedIo;
 use strandline_record::{BrokerEpoch, BrokerId, PartitionId, TopicId, TopicPartition};
 use strandline_storage::lock::Mutex;
@@ -31,11 +33,6 @@ const ASK_LATER: Duration = Duration::from_millis(20);
 const ASK_MUCH_LATER: Duration = Duration::from_secs(1);
 const RECONNECT: Duration = Duration::from_millis(20);
 const RECONNECT_MAX: Duration = Duration::from_millis(500);
-/// While more bytes than this wait for the journal, no further data is requested. Producers have higher limits, or a
-/// replica that catches up would keep them out.
-const MAX_PENDING_BYTES: usize = 48 << 20;
-/// Interval between checks of the journal's backlog.
-const JOURNAL_PAUSE: Duration = Duration::from_millis(1);
 /// A head names at most 100 000 partitions. A body holds one message of batches, or a single larger batch.
 const LIMITS: Limits = Limits { head: 16 << 20, body: net::MAX_MESSAGE };
 
@@ -48,18 +45,11 @@ pub struct Fetchers {
 
 impl Fetchers {
     pub fn new(context: Arc<Context>) -> Arc<Self> {
-        let fetchers = Arc::new(Fetchers { context, fetchers: Mutex::default() });
-        let weak = Arc::downgrade(&fetchers);
-        fetchers.context.store.after_flush_listeners(move || {
-            if let Some(fetchers) = weak.upgrade() {
-                fetchers.acknowledge();
-            }
-        });
-        fetchers
+        Arc::new(Fetchers { context, fetchers: Mutex::default() })
     }
 
     /// Sends the acknowledgements of a flush. Runs on the thread that has flushed.
-    fn acknowledge(&self) {
+    pub fn acknowledge(&self) {
         let has_news = |fetcher: &&Arc<Fetcher>| std::mem::take(&mut fetcher.state.lock().has_flushed);
         let fetchers: Vec<Arc<Fetcher>> = self.fetchers.lock().values().filter(has_news).cloned().collect();
         for fetcher in fetchers {
@@ -248,7 +238,8 @@ impl Fetcher {
     /// Runs one stream until it breaks or this broker has registered again.
     async fn stream(&self, context: &Arc<Context>) -> io::Result<()> {
         let Some(epoch) = context.broker_epoch() else { return Ok(()) };
-        let (mut reader, sender) = self.open(context, epoch).await?;
+        let (reader, sender) = self.open(context, epoch).await?;
+        let mut inbox = Inbox { reader, waiting: None };
         let sender = Arc::new(tokio::sync::Mutex::new(sender));
         *self.sender.lock() = Arc::downgrade(&sender);
         let mut much_later = every(ASK_MUCH_LATER);
@@ -264,26 +255,23 @@ impl Fetcher {
                 biased;
                 // First, because a busy stream always has data.
                 _ = later.tick(), if has_paused_requests => self.state.lock().end_short_pause(context),
-                data = receive(&mut reader) => {
+                admitted = inbox.next(context, self.leader) => {
+                    let (message, _room) = admitted?;
                     heard = Instant::now();
-                    self.take_in(context, data?)?;
+                    self.take_in(context, message)?;
                 }
                 () = self.notify.notified() => {}
                 // On a silent stream this also notices that the broker has registered again.
                 _ = much_later.tick() => {
-                    if heard.elapsed() > SILENCE {
+                    if inbox.waiting.is_none() && heard.elapsed() > SILENCE {
                         return Err(timed_out("nothing was heard from the leader's broker"));
                     }
                     self.state.lock().end_long_pause();
                 }
             }
-            while is_journal_behind(context) && sent.elapsed() < KEEP_ALIVE {
-                tokio::time::sleep(JOURNAL_PAUSE).await;
-                heard = Instant::now();
-            }
             // Held from the gathering on, so that messages are sent in the order of their content.
             let mut sender = sender.lock().await;
-            let partitions = if is_journal_behind(context) { Vec::new() } else { self.gather() };
+            let partitions = self.gather();
             if !partitions.is_empty() || sent.elapsed() >= KEEP_ALIVE {
                 sender.queue(partitions);
                 sent = Instant::now();
@@ -412,10 +400,26 @@ impl Fetcher {
     }
 }
 
-/// Whether nothing may be requested or read until the disk has caught up. If it does not answer at all, the partitions
-/// request nothing themselves, and the leader must be told.
-fn is_journal_behind(context: &Context) -> bool {
-    !context.disk.is_stalled() && context.store.journal_pending_bytes() > MAX_PENDING_BYTES
+/// The receiving half of a stream. It is not read while a message waits for room in the journal, but acknowledgements
+/// are still sent.
+struct Inbox {
+    reader: FrameReader<ReadHalf<BoxedIo>>,
+    waiting: Option<(Message, Room)>,
+}
+
+impl Inbox {
+    /// Returns the next message when the journal has room for its batches. Cancel safe.
+    async fn next(&mut self, context: &Context, leader: BrokerId) -> io::Result<(Message, Room)> {
+        if self.waiting.is_none() {
+            let message = receive(&mut self.reader).await?;
+            let room = context.journal_room.ask(Lane::Replication, Owner::Node(leader.0), message.body.len());
+            self.waiting = Some((message, room));
+        }
+        if let Some((_, room)) = &mut self.waiting {
+            room.granted().await;
+        }
+        Ok(self.waiting.take().expect("a message was received"))
+    }
 }
 
 /// A message from the leader's broker: the responses, and their batches back to back.

@@ -110,7 +110,7 @@ impl Partition {
             repeats: Vec::new(),
         };
         let deadline_ms = self.context.now_ms() + ABORT_DEADLINE_MS;
-        leading.wait(Acks::All, Waiting { end, produced, deadline_ms, completion });
+        leading.wait(Acks::All, Waiting::new(end, produced, deadline_ms, completion));
         leading.take_acknowledged(&mut deferred.done);
     }
 

@@ -71,6 +71,7 @@ pub async fn start(
     call: Call,
     overdraft: &mut Overdraft,
     refusals: &mut RefusedBatches,
+    client_gone: impl Future<Output = ()>,
 ) -> Result<(Pending, Duration), Refusal> {
     let began = Instant::now();
     let request: ProduceRequest = call.decode()?;
@@ -93,7 +94,6 @@ pub async fn start(
         let partition = PartitionId(topic.partition_data.first()?.index);
         Some(TopicPartition { topic: known, partition })
     });
-    let budget = call.service.admit_produce(bytes).await;
     let (settled, settling) = oneshot::channel();
     let answers = request.acks != 0;
     call.context().meters.kafka.produce.throttle(throttled);
@@ -111,9 +111,8 @@ pub async fn start(
         };
         // Without a response the connection ends. The client may be gone.
         let _ = answer.map(|answer| settled.send(answer));
-        drop(budget);
     };
-    begin(call, request, turn.err(), refusals, finish).await;
+    begin(call, request, turn.err(), refusals, client_gone, finish).await;
     Ok((Pending::Later(settling), throttled))
 }
 
@@ -135,12 +134,14 @@ async fn turn_without_acks(call: &Call, bytes: usize, overdraft: &mut Overdraft)
     overdraft.draw(call, bytes)
 }
 
-/// Appends all batches, and calls `finish` when the last one has its result.
+/// Appends all batches, and calls `finish` when the last one has its result. If the client goes while the request waits
+/// for room, nothing is appended, and `finish` is dropped.
 async fn begin(
     mut call: Call,
     request: ProduceRequest,
     over_quota: Option<ServeError>,
     refusals: &mut RefusedBatches,
+    client_gone: impl Future<Output = ()>,
     finish: impl FnOnce(&Call, Vec<ResponsePartition>, Vec<PartitionOutcome>) + Send + 'static,
 ) {
     let acks = match request.acks {
@@ -214,6 +215,7 @@ async fn begin(
         .filter(|ms| *ms > 0)
         .map_or(DEFAULT_TIMEOUT, Duration::from_millis);
     let service = call.service.clone();
+    let client = call.name();
     let flow =
         if call.version >= IMPLICIT_FLOW { TransactionFlow::Implicit } else { TransactionFlow::Explicit };
     let done = Box::new(move |appended: Vec<ProduceResult>| {
@@ -229,6 +231,10 @@ async fn begin(
     if let Some(id) = &request.transactional_id {
         // Boxed, so that requests without a transaction need no memory for it.
         Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
+    }
+    let bytes = begun.iter().map(|batch| batch.records.len()).sum();
+    if !appends.admit(client, bytes, Some(begun[0].tp), client_gone).await {
+        return;
     }
     if let [RoutedBatch { records, .. }] = &begun[..]
         && records.len() >= OWN_BUFFER_BYTES.max(body_bytes / 8 * 7)
