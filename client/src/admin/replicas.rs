@@ -63,7 +63,7 @@ pub struct Wait {
     pub partitions: Vec<TopicPartition>,
     /// The reason, in words.
     pub reason: String,
-    /// What ends the wait, with the command if there is one.
+    /// The way to end the wait, with the command if there is one.
     pub advice: String,
 }
 

@@ -90,10 +90,18 @@ impl Index {
         self.led_by.get(&id).into_iter().flatten().copied()
     }
 
-    /// Whether a broker has a replica, or is about to get one.
+    /// Whether a broker has a replica. Being the target of a move that has not begun is not enough.
     pub fn has_replicas(&self, id: BrokerId, image: &Image) -> bool {
-        let mut moving = self.reassigning.iter().filter_map(|tp| image.partition(*tp));
-        self.loads.contains_key(&id) || moving.any(|partition| partition.replicas.contains(&id))
+        let mut planned = 0;
+        for partition in self.reassigning.iter().filter_map(|tp| image.partition(*tp)) {
+            if partition.replicas.contains(&id) {
+                return true;
+            }
+            if target_replicas(partition).contains(&id) {
+                planned += 1;
+            }
+        }
+        self.loads.get(&id).is_some_and(|load| load.replicas > planned)
     }
 
     /// Sets the brokers whose disks have taken no records for so long that even their in-sync replicas are replaced.

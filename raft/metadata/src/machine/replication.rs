@@ -34,9 +34,10 @@ pub(super) fn set_replication(
     let mut next = recorded(image, topic);
     match partition {
         None => {
-            let possible = match image.metadata_version >= AWAITED_REPLICAS_SINCE {
-                true => u32::try_from(image.counted_brokers().count()).unwrap_or(u32::MAX).max(1),
-                false => u32::MAX,
+            let possible = if image.metadata_version >= AWAITED_REPLICAS_SINCE {
+                u32::try_from(image.counted_brokers().count()).unwrap_or(u32::MAX).max(1)
+            } else {
+                u32::MAX
             };
             if replicas > possible {
                 image.awaited_replicas.insert_mut(topic, replicas);

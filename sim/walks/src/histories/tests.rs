@@ -71,6 +71,16 @@ fn a_node_without_a_rack_takes_no_replica_from_the_three_racks() {
 }
 
 #[test]
+fn a_dead_node_that_only_a_waiting_move_names_holds_nothing() {
+    let hasty = [Joins(Rack::Fullest), Drain(Oldest)];
+    play(
+        "abc",
+        &[Joins(Rack::Fullest), Joins(Rack::Fullest), Drain(Oldest), DiesWithNeighbours(Newest)],
+        &hasty,
+    );
+}
+
+#[test]
 fn an_absence_outlasts_the_controllers_that_have_seen_it() {
     let mut history = History::begin("-----");
     let mut report = Report::default();

@@ -241,9 +241,9 @@ impl<'a> Trial<'a> {
 
     fn judge_absent_nodes(&mut self) {
         let cluster = self.cluster;
-        // A move of a partition without a leader cannot begin.
+        // The replicas of a partition without a leader cannot change.
         let leaderless = cluster.image().partitions.values().filter(|partition| partition.leader.is_none());
-        let mut needed: BTreeSet<BrokerId> = leaderless.flat_map(|it| target_replicas(it)).copied().collect();
+        let mut needed: BTreeSet<BrokerId> = leaderless.flat_map(|it| &it.replicas).copied().collect();
         needed.extend(&cluster.membership().voters);
         for id in down_nodes(cluster) {
             let is_needed = !cluster.disks.is_empty(id) || needed.contains(&id);
