@@ -126,6 +126,75 @@ impl Producer {
         self.try_append(record)
     }
 
+    /// Adds all records without waiting, so that the records of one partition are in one batch. A broker stores or
+    /// refuses a batch as a whole, so the records that it has refused can be sent again without changing their order.
+    /// Other records may share the batch. Records of different partitions still have separate outcomes; a
+    /// [transaction](Self::begin) gives them one.
+    ///
+    /// Returns a handle for each record. Returns `None` and adds no record if one batch could not hold all of them, or
+    /// if [`try_send`](Self::try_send) would refuse one. It starts no lookup, so await [`topic`](Self::topic) first.
+    #[must_use = "no record was added if this is None"]
+    pub fn try_send_together(&self, records: &[Record]) -> Option<Vec<DeliveryHandle>> {
+        self.check_not_transactional().ok()?;
+        let records: Vec<RecordRef<'_>> = records.iter().map(RecordRef::from).collect();
+        for run in records.chunk_by(|one, next| one.topic == next.topic) {
+            let is_known = self.inner.shared.accumulator.lock().knows(run[0].topic);
+            if !is_known {
+                let topic = self.inner.client.inner.cached(run[0].topic, self.need(&run[0]))?;
+                self.put_topic(&topic);
+            }
+        }
+        #[cfg(feature = "opentelemetry")]
+        return self.append_together_traced(records);
+        #[cfg(not(feature = "opentelemetry"))]
+        self.append_together(&records)
+    }
+
+    #[cfg(feature = "opentelemetry")]
+    fn append_together_traced(&self, records: Vec<RecordRef<'_>>) -> Option<Vec<DeliveryHandle>> {
+        // Records that are sent in another way must not get two spans.
+        if !self.inner.shared.accumulator.lock().fits_together(&records) {
+            return None;
+        }
+        let traces: Vec<Option<TracedSend>> = records.iter().map(|record| self.trace(record)).collect();
+        let mut with_context = Vec::with_capacity(records.len());
+        for (record, traced) in records.into_iter().zip(&traces) {
+            with_context.push(match traced {
+                Some(traced) => record.headers(traced.headers()),
+                None => record,
+            });
+        }
+        let handles = self.append_together(&with_context)?;
+        for (traced, handle) in traces.into_iter().zip(&handles) {
+            if let Some(traced) = traced {
+                traced.keep_open(handle);
+            }
+        }
+        Some(handles)
+    }
+
+    fn append_together(&self, records: &[RecordRef<'_>]) -> Option<Vec<DeliveryHandle>> {
+        let shared = &self.inner.shared;
+        let weight: usize = records.iter().map(RecordRef::weight).sum();
+        if weight > MAX_DECOMPRESSED_BYTES {
+            return None;
+        }
+        let memory = shared.memory.try_acquire_many(weight as u32).ok()?;
+        let wall_ms = self.inner.client.now_ms();
+        let mut accumulator = shared.accumulator.lock();
+        if shared.closing.load(Ordering::Acquire) || !accumulator.fits_together(records) {
+            return None;
+        }
+        let (handles, wake) = accumulator.append_together(records, wall_ms, Instant::now());
+        drop(accumulator);
+        // The memory is released when the batches are settled.
+        memory.forget();
+        if wake {
+            shared.signal();
+        }
+        Some(handles)
+    }
+
     #[cfg(feature = "opentelemetry")]
     fn trace(&self, record: &RecordRef<'_>) -> Option<TracedSend> {
         TracedSend::start(&self.inner.client.inner.options.client_id, record)

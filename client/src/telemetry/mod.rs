@@ -76,12 +76,15 @@ impl TracedSend {
     /// Keeps the span open until the record is settled, if it was added to a batch.
     pub(crate) fn finish(self, added: &Result<DeliveryHandle>) {
         match added {
-            Ok(handle) => {
-                self.span.record("messaging.destination.partition.id", handle.partition().to_string());
-                handle.keep_open(self.span);
-            }
+            Ok(handle) => self.keep_open(handle),
             Err(error) => record_outcome(&self.span, Err(error)),
         }
+    }
+
+    /// Keeps the span open until the record of `handle` is settled.
+    pub(crate) fn keep_open(self, handle: &DeliveryHandle) {
+        self.span.record("messaging.destination.partition.id", handle.partition().to_string());
+        handle.keep_open(self.span);
     }
 }
 

@@ -20,7 +20,7 @@ use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_record::{BatchBuilder, Compression, partition_for_key};
+use strandline_record::{BatchBuilder, Compression, HEADER_BYTES, partition_for_key};
 use tokio::time::Instant;
 
 /// A shorter wait before a record is appended does not count against its delivery timeout.
@@ -236,6 +236,61 @@ impl Accumulator {
         waiting_since: Option<Instant>,
         now: impl Fn() -> Instant,
     ) -> AppendResult {
+        self.append_with_room(record, timestamp_ms, waiting_since, 0, now)
+    }
+
+    /// Whether the topic has been put, and has not been deleted since.
+    pub(crate) fn knows(&self, topic: &str) -> bool {
+        self.topics.get(topic).is_some_and(|topic| topic.partitions > 0)
+    }
+
+    /// Whether the partitions of these records are known, and one batch could hold all of them.
+    pub(crate) fn fits_together(&self, records: &[RecordRef<'_>]) -> bool {
+        let bytes = HEADER_BYTES + records.iter().map(RecordRef::weight).sum::<usize>();
+        records.iter().all(|record| {
+            let Some(topic) = self.topics.get(record.topic) else { return false };
+            let has_partition = topic.slot(record.partition.unwrap_or(0)).is_some();
+            has_partition && bytes <= self.limits.batch_bytes_max.min(topic.max_message_bytes)
+        })
+    }
+
+    /// Encodes records so that those of one partition are in one batch. Returns their handles, and whether to wake the
+    /// sender.
+    ///
+    /// # Panics
+    /// Unless the records [fit together](Self::fits_together).
+    pub(crate) fn append_together(
+        &mut self,
+        records: &[RecordRef<'_>],
+        wall_ms: i64,
+        now: Instant,
+    ) -> (Vec<DeliveryHandle>, bool) {
+        // No record is larger than its weight, so a batch with room for all that follow is not closed before them.
+        let mut following: usize = records.iter().map(RecordRef::weight).sum();
+        let mut handles = Vec::with_capacity(records.len());
+        let mut wakes = false;
+        for record in records {
+            following -= record.weight();
+            let timestamp_ms = record.timestamp_ms.unwrap_or(wall_ms);
+            let appended = self.append_with_room(record, timestamp_ms, None, following, || now);
+            let AppendResult::Done { handle, wake } = appended else {
+                unreachable!("the partitions of records that fit together are known");
+            };
+            handles.push(handle);
+            wakes |= wake;
+        }
+        (handles, wakes)
+    }
+
+    /// Encodes a record into a batch that has room for `following` more bytes, or into a new one.
+    fn append_with_room(
+        &mut self,
+        record: &RecordRef<'_>,
+        timestamp_ms: i64,
+        waiting_since: Option<Instant>,
+        following: usize,
+        now: impl Fn() -> Instant,
+    ) -> AppendResult {
         let Some(topic) = self.topics.get_mut(record.topic).filter(|topic| topic.partitions > 0) else {
             return AppendResult::UnknownTopic;
         };
@@ -261,7 +316,7 @@ impl Accumulator {
         if let Some(open) = &self.partitions[slot].open {
             let size = open.builder.size_if_appended(timestamp_ms, record.key, record.value, record.headers);
             let is_apart = open.began_apart_from(waiting_since, max_open, &now);
-            if size > max_bytes || is_apart {
+            if size + following > max_bytes || is_apart {
                 self.partitions[slot].close();
                 wake = self.ready.insert(slot);
             }

@@ -65,6 +65,31 @@ fn in_partition(n: i32, value: &str) -> Record {
 }
 
 #[tokio::test]
+async fn records_that_are_appended_together_are_never_split_between_batches() {
+    let now = Instant::now();
+    let together: Vec<Record> = (0..6).map(|n| in_partition(n % 2, &format!("{n}").repeat(100))).collect();
+    let together: Vec<RecordRef<'_>> = together.iter().map(RecordRef::from).collect();
+    for earlier_bytes in (0..1000).step_by(10) {
+        let mut accumulator = accumulator(1000, 5);
+        drop(append(&mut accumulator, in_partition(0, &"x".repeat(earlier_bytes)), now));
+        assert!(accumulator.fits_together(&together));
+        drop(accumulator.append_together(&together, 7, now));
+        accumulator.close_due(now, true);
+        let mut own_records = Vec::new();
+        for slot in accumulator.ready() {
+            while let Some(batch) = accumulator.take(slot) {
+                own_records
+                    .push(values(batch).iter().filter(|value| value.starts_with(char::is_numeric)).count());
+            }
+        }
+        own_records.retain(|count| *count > 0);
+        assert_eq!(own_records, [3, 3], "after {earlier_bytes} bytes");
+    }
+    assert!(!accumulator(500, 5).fits_together(&together));
+    assert!(!accumulator(1000, 5).fits_together(&[RecordRef::from(&in_partition(3, "a"))]));
+}
+
+#[tokio::test]
 async fn a_batch_lingers_and_the_sender_is_woken_for_the_first_one_only() {
     let mut accumulator = accumulator(1000, 5);
     let start = Instant::now();
