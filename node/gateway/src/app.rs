@@ -6,6 +6,7 @@ use crate::http::access::{self, Access};
 use crate::http::admission::Admission;
 use crate::http::declaration::Policies;
 use crate::http::decompression::Decompression;
+use crate::http::extract::WriteRequest;
 use crate::http::idempotency::IdempotencyCache;
 use crate::http::instances::Instances;
 use crate::http::problem::Problem;
@@ -13,12 +14,14 @@ use crate::http::readiness::Readiness;
 use crate::http::registry::KnownIds;
 use crate::live::{Live, Meters};
 use crate::private_producers::PrivateProducers;
+use crate::reporter::Reporter;
+use crate::shared_producers::SharedProducers;
 use axum::http::{HeaderMap, StatusCode};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
-use strandline_client::{Client, ErrorCode, NewTopic, Producer, Reason, TopicDescription};
+use strandline_client::{Client, ErrorCode, NewTopic, Reason, TopicDescription};
 use strandline_limits::Bottlenecks;
 use strandline_metrics::Source;
 use tokio::sync::{Mutex, Semaphore};
@@ -30,12 +33,11 @@ pub struct App {
     pub config: GatewayConfig,
     /// Client with the gateway's own permissions, for work that is not one caller's. Handlers use [`App::client()`].
     pub own_client: Client,
-    /// Producer for the records of all requests, which it gathers into batches. Waits for every in-sync
-    /// replica.
-    pub producer: Producer,
+    pub(crate) shared_producers: SharedProducers,
     pub(crate) private_producers: PrivateProducers,
     pub(crate) transactional_producers: PrivateProducers,
     pub(crate) admission: Admission,
+    pub(crate) reporter: Reporter,
     pub(crate) access: Access,
     /// Set when the router is built.
     pub(crate) policies: OnceLock<Policies>,
@@ -144,13 +146,19 @@ impl App {
         let buffer = config.max_inflight_bytes.saturating_mul(2).clamp(32 << 20, 1 << 30);
         let builder =
             client.producer().linger(LINGER).buffer_bytes(buffer).delivery_timeout(config.request_timeout);
-        let producer = builder.clone().build().map_err(|error| ServeError::Config(error.to_string()))?;
+        let shared_producers =
+            SharedProducers::new(builder.clone()).map_err(|error| ServeError::Config(error.to_string()))?;
         let meters = Arc::new(Meters::default());
-        let admission = Admission::new(&config);
-        let decompression = Decompression::new(&config, admission.responses.clone());
+        let reporter = Reporter::new(host.node.clone());
+        let admission = Admission::new(&config).reporting_to(reporter.clone());
+        let decompression = Decompression::new(&config, admission.responses.clone(), reporter.clone());
         Ok(Arc::new(App {
-            private_producers: PrivateProducers::new(builder.clone(), config.request_timeout),
-            transactional_producers: PrivateProducers::new(builder, config.request_timeout),
+            private_producers: PrivateProducers::new(
+                builder.clone(),
+                config.request_timeout,
+                reporter.clone(),
+            ),
+            transactional_producers: PrivateProducers::new(builder, config.request_timeout, reporter.clone()),
             admission,
             access: Access::new(config.access),
             policies: OnceLock::new(),
@@ -158,7 +166,7 @@ impl App {
                 IdempotencyCache::new(config.idempotency_window, config.idempotency_max_keys)
                     .reporting_to(host.node.clone()),
             ),
-            instances: Instances::new(config.max_consumers, config.consumer_idle),
+            instances: Instances::new(config.max_consumers, config.consumer_idle, reporter.clone()),
             readiness: Readiness::default(),
             decompression,
             live: Live::new(client.clone(), meters.clone(), host.extensions.clone()),
@@ -173,7 +181,8 @@ impl App {
             creating: Mutex::new(()),
             config,
             own_client: client,
-            producer,
+            shared_producers,
+            reporter,
         }))
     }
 
@@ -194,6 +203,15 @@ impl App {
 
     pub(crate) fn policies(&self) -> &Policies {
         self.policies.get().expect("the router is built before the first request")
+    }
+
+    /// Counts the `bytes` into which a request's body has grown among the bytes in flight. Half of that limit counts at
+    /// most, so that a large request is admitted by a gateway that is not idle.
+    ///
+    /// # Errors
+    /// 429 with the time to wait.
+    pub fn count_expansion(&self, request: &mut WriteRequest, bytes: usize) -> Result<(), Problem> {
+        self.admission.grow(&mut request.permit, bytes.min(self.config.max_inflight_bytes / 2))
     }
 
     /// Topic of requests that do not name one.

@@ -3,10 +3,12 @@
 //! The requests to one set of topics form a lane. Each lane has one turn of its own, and uses the shared ones only while
 //! its requests get answers. This needs no knowledge of why a topic is slow.
 
+use crate::reporter::{Reporter, without_owner};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, Limit};
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
@@ -26,6 +28,7 @@ pub(crate) struct Lanes {
     own: Semaphore,
     /// The lanes that have requests, with their number. Admission bounds the requests.
     active: Mutex<BTreeMap<Topics, (Arc<Lane>, usize)>>,
+    reporter: Reporter,
 }
 
 #[derive(Debug)]
@@ -39,11 +42,12 @@ struct Lane {
 struct Entered<'a>(&'a Lanes, Topics);
 
 impl Lanes {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(reporter: Reporter) -> Self {
         Lanes {
             shared: Semaphore::new(SHARED_TURNS),
             own: Semaphore::new(OWN_TURNS),
             active: Mutex::default(),
+            reporter,
         }
     }
 
@@ -54,7 +58,8 @@ impl Lanes {
         patience: Duration,
         work: F,
     ) -> Option<F::Output> {
-        let (lane, _entered) = self.enter(topics);
+        let arrived = Instant::now();
+        let (lane, entered) = self.enter(topics);
         let own = async { (lane.own.acquire().await.ok(), self.own.acquire().await.ok()) };
         let shared = async {
             let mut answered = lane.answered.subscribe();
@@ -72,8 +77,12 @@ impl Lanes {
             biased;
             turn = own => turn,
             turn = shared => turn,
-            () = tokio::time::sleep(patience) => return None,
+            () = tokio::time::sleep(patience) => {
+                self.reporter.refused(|| entered.bottleneck());
+                return None;
+            }
         };
+        self.reporter.waited(arrived.elapsed(), || entered.bottleneck());
         let began = Instant::now();
         let output = work.await;
         // A time-out is no answer.
@@ -89,6 +98,13 @@ impl Lanes {
         let (lane, requests) = active.entry(topics.clone()).or_insert_with(|| (new(), 0));
         *requests += 1;
         (lane.clone(), Entered(self, topics))
+    }
+}
+
+impl Entered<'_> {
+    fn bottleneck(&self) -> Bottleneck {
+        let affected = self.1.first().cloned().map_or(Affected::Node, Affected::Topic);
+        Bottleneck { affected, ..without_owner(Limit::HttpProducers) }
     }
 }
 
@@ -110,7 +126,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn topics_that_take_no_writes_hold_up_no_others() {
-        let lanes = &Lanes::new();
+        let lanes = &Lanes::new(Reporter::default());
         let ms = Duration::from_millis;
         let request = move |topic: String, at_ms: u64, takes_ms: u64| async move {
             sleep(ms(at_ms)).await;

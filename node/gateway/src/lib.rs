@@ -28,8 +28,11 @@ pub mod metrics;
 mod operation_error;
 mod private_producers;
 pub mod queues;
+mod reporter;
 mod server;
+mod shared_producers;
 mod throttled_connection;
+mod writing;
 
 pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
@@ -37,7 +40,6 @@ pub use http::event::ExportedRecord;
 pub use http::preview;
 pub use operation_error::{OperationCause, OperationError};
 #[doc(hidden)]
-pub use private_producers::checks_records;
 pub use server::serve;
 pub use strandline_input as input;
 pub use strandline_limits::Bottlenecks;

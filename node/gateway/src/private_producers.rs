@@ -1,45 +1,22 @@
 //! Producers that serve one request at a time.
 //!
-//! A node refuses a batch as a whole. The shared producer gathers the records of all callers into batches, so one
-//! caller's wrong schema id or time would fail the records of others. And a producer has one
-//! transaction at a time.
+//! A request needs one if its records cannot share batches with those of others ([`crate::writing`]), or if it is
+//! atomic: a producer has one transaction at a time.
 
 use crate::draft::Draft;
 use crate::http::problem::Problem;
 use crate::lanes::{Lanes, Topics};
+use crate::reporter::Reporter;
 use axum::http::StatusCode;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, Transaction};
 
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// The keys that limit single records, each with the value that means no limit.
-const LIMITS: [(&str, i64); 5] = [
-    ("delivery.delay.max.ms", 0),
-    ("max.decompressed.message.bytes", 2_147_483_639),
-    ("message.timestamp.after.max.ms", i64::MAX),
-    ("message.timestamp.before.max.ms", i64::MAX),
-    ("message.timestamp.difference.max.ms", i64::MAX),
-];
-
-/// The keys that check single records if they are `true`.
-const SWITCHES: [&str; 2] = ["confluent.key.schema.validation", "confluent.value.schema.validation"];
-
-/// Whether a topic with these settings refuses records for their schema id, delivery time, timestamp or size.
-///
-/// The gateway cannot depend on the table of topic keys, so `ops/cli/tests/record_checks.rs` compares the two.
-pub fn checks_records(configs: &BTreeMap<String, String>) -> bool {
-    let has_limit = LIMITS
-        .iter()
-        .any(|(key, no_limit)| configs.get(*key).is_some_and(|limit| limit.parse::<i64>() != Ok(*no_limit)));
-    has_limit || SWITCHES.iter().any(|key| configs.get(*key).is_some_and(|value| value == "true"))
-}
-
 pub(crate) fn topics_of(records: &[Draft]) -> Topics {
-    records.iter().map(|record| record.topic.clone()).collect()
+    records.chunk_by(|one, next| one.topic == next.topic).map(|run| run[0].topic.clone()).collect()
 }
 
 #[derive(Debug)]
@@ -53,8 +30,8 @@ pub(crate) struct PrivateProducers {
 
 impl PrivateProducers {
     /// Producers are built when they are first needed.
-    pub(crate) fn new(builder: ProducerBuilder, patience: Duration) -> Self {
-        PrivateProducers { builder, patience, lanes: Lanes::new(), idle: Mutex::default() }
+    pub(crate) fn new(builder: ProducerBuilder, patience: Duration, reporter: Reporter) -> Self {
+        PrivateProducers { builder, patience, lanes: Lanes::new(reporter), idle: Mutex::default() }
     }
 
     /// Lends a producer to `write`, which must wait for the results of all its records.
@@ -68,14 +45,13 @@ impl PrivateProducers {
     ) -> Result<F::Output, Problem> {
         let lent = self.lanes.run(topics, self.patience, Box::pin(self.lend_now(write))).await;
         lent.ok_or_else(|| {
-            not_ready("too many writes to topics that check their records wait for the cluster")
+            not_ready("too many large or refused writes to these topics wait for the cluster")
         })?
     }
 
     async fn lend_now<F: Future>(&self, write: impl FnOnce(Producer) -> F) -> Result<F::Output, Problem> {
         let idle = self.idle.lock().pop();
         let producer = idle.map_or_else(|| self.builder.clone().build(), Ok)?;
-        // If the request is cancelled here, the producer may still hold records. It delivers them and ends.
         let written = write(producer.clone()).await;
         self.idle.lock().push(producer);
         Ok(written)

@@ -12,6 +12,7 @@ use crate::http::admission::{EarlyRefusal, Peer};
 use crate::http::problem::Problem;
 use crate::keep_alive::{HeadTimer, IDLE_MIN};
 use crate::metrics::AnsweredRequest;
+use crate::reporter::without_owner;
 use crate::throttled_connection::{ReadControl, ThrottledConnection};
 use axum::Router;
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
@@ -26,7 +27,7 @@ use std::convert::Infallible;
 use std::future::{Future, Ready};
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_limits::{Crowding, Recipient};
+use strandline_limits::{Crowding, Limit, Recipient};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tower::Service;
@@ -128,6 +129,7 @@ async fn serve_all(
         };
         let Ok(slot) = app.connections.clone().try_acquire_owned() else {
             tracing::debug!(%peer, "connection closed: the limit of HTTP connections (max.connections) is reached");
+            app.reporter.refused(|| without_owner(Limit::Connections));
             continue;
         };
         crowding.slot_taken();

@@ -20,7 +20,6 @@ pub mod cluster_rules;
 mod config;
 mod copies;
 pub mod dead_letters;
-mod expansion;
 mod extension;
 mod http;
 mod link_cuts;

@@ -82,7 +82,6 @@ pub(super) struct Ingest {
     /// Time from the arrival of events until they are durable in the log.
     pub(super) enqueued: Latency,
     pub(super) quotas: Quotas,
-    pub(super) expansion: crate::expansion::Expansion,
     pub(super) marks: Marks,
     pub(super) streams: Arc<crate::stream::Streams>,
     pub(super) webhooks: Webhooks,
@@ -142,7 +141,6 @@ impl Ingest {
             health: Arc::default(),
             enqueued: Latency::default(),
             quotas: Quotas::default(),
-            expansion: Default::default(),
             marks: Marks::default(),
             is_rewound: AtomicBool::new(false),
             counts_cut_events: AtomicBool::new(false),

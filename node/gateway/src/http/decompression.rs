@@ -5,10 +5,11 @@
 
 use super::problem::Problem;
 use crate::config::GatewayConfig;
+use crate::reporter::{Reporter, without_owner};
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::{Client, ConsumerRecord, Error, ErrorKind, ReadLimits, Reason};
-use strandline_limits::{Budget, aside};
+use strandline_limits::{Budget, Limit, aside};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -32,16 +33,18 @@ pub(crate) struct Decompression {
     patience: Duration,
     /// A response keeps its large records until its client has read them.
     responses: Budget,
+    reporter: Reporter,
 }
 
 impl Decompression {
-    pub(crate) fn new(config: &GatewayConfig, responses: Budget) -> Self {
+    pub(crate) fn new(config: &GatewayConfig, responses: Budget, reporter: Reporter) -> Self {
         let limits = ReadLimits::new(config.max_decompressed_bytes, aside::block);
         Decompression {
             limits,
             turn: Arc::new(Semaphore::new(1)),
             patience: config.request_timeout,
             responses,
+            reporter,
         }
     }
 
@@ -69,12 +72,17 @@ impl Reader {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let Decompression { limits, turn, patience, responses } = &self.shared;
+        let Decompression { limits, turn, patience, responses, reporter } = &self.shared;
         let mut waits_since: Option<Instant> = None;
         loop {
             let error = match read(self.client.with_read_limits(limits.clone())).await {
                 Err(error) if is_busy(&error) => error,
-                result => return result,
+                result => {
+                    if let Some(since) = waits_since {
+                        reporter.waited(since.elapsed(), || without_owner(Limit::HttpDecompression));
+                    }
+                    return result;
+                }
             };
             let pause = async {
                 let _turn = turn.acquire().await;
@@ -84,7 +92,10 @@ impl Reader {
             if since.elapsed() >= LONG_WAIT {
                 responses.reclaim();
             }
-            timeout_at(since + *patience, pause).await.map_err(|_| error)?;
+            if timeout_at(since + *patience, pause).await.is_err() {
+                reporter.refused(|| without_owner(Limit::HttpDecompression));
+                return Err(error);
+            }
         }
     }
 }

@@ -57,13 +57,14 @@ impl WriteRequest {
         let admission = &app.admission;
         let size = body.size_hint();
         let bytes = admission.body_bytes(size.exact())?;
-        let permit = admission.admit(&parts, Class::Write, bytes)?;
+        let mut permit = admission.admit(&parts, Class::Write, bytes)?;
         let read = tokio::time::timeout(app.config.request_timeout, collect(body, app.config.max_body_bytes));
         let body = read.await.unwrap_or_else(|_| {
             let detail = format!("the body did not arrive within {:?}", app.config.request_timeout);
             Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "body-too-slow", detail)
                 .hint("nothing was done; retry"))
         })?;
+        permit.shrink(body.len());
         super::quota::count_body(body.len()).await?;
         Ok(WriteRequest { body, headers: parts.headers, permit })
     }

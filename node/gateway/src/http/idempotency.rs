@@ -24,7 +24,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use serde::Serialize;
 use sha2::{Digest as _, Sha256};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -91,10 +91,21 @@ pub(crate) struct IdempotencyCache {
 #[derive(Debug, Default)]
 struct Known {
     entries: HashMap<Key, Entry>,
-    /// Entries with an answer, ordered by the time of the answer.
-    done: VecDeque<(Instant, Key)>,
+    /// The entries with an answer, numbered in the order of their answers.
+    done: BTreeMap<u64, (Instant, Key)>,
+    next_number: u64,
+    /// The users of the entries in `done`.
+    by_user: BTreeMap<Arc<str>, UserEntries>,
     bytes: usize,
     evictions: Evictions,
+}
+
+/// One user's entries with an answer.
+#[derive(Debug, Default)]
+struct UserEntries {
+    /// Their numbers, ascending.
+    numbers: VecDeque<u64>,
+    bytes: usize,
 }
 
 /// Answers that were dropped within their window, for lack of room.
@@ -200,11 +211,7 @@ impl IdempotencyCache {
             Err(problem) => problem.is_in_doubt(),
         };
         if keep {
-            if let Some(entry) = known.entries.get_mut(&ticket.key) {
-                entry.bytes += bytes;
-                known.bytes += bytes;
-            }
-            known.done.push_back((Instant::now(), ticket.key.clone()));
+            known.keep(&ticket.key, bytes, Instant::now());
             known.forget(Instant::now(), self.window, usize::MAX);
         } else {
             known.remove(&ticket.key);
@@ -214,18 +221,49 @@ impl IdempotencyCache {
 }
 
 impl Known {
+    /// Notes that an entry has got an answer of `bytes`.
+    fn keep(&mut self, key: &Key, bytes: usize, now: Instant) {
+        let Some(entry) = self.entries.get_mut(key) else { return };
+        entry.bytes += bytes;
+        self.bytes += bytes;
+        let user = self.by_user.entry(key.caller.clone()).or_default();
+        user.numbers.push_back(self.next_number);
+        user.bytes += entry.bytes;
+        self.done.insert(self.next_number, (now, key.clone()));
+        self.next_number += 1;
+    }
+
+    /// Removes the answers whose window has ended. At a limit, it then evicts answers of the user that uses most of it.
     fn forget(&mut self, now: Instant, window: Duration, max_keys: usize) {
-        while let Some((at, _)) = self.done.front() {
-            let old = now.saturating_duration_since(*at) >= window;
-            if !old && self.entries.len() < max_keys && self.bytes < MAX_BYTES {
-                break;
-            }
-            let (_, key) = self.done.pop_front().expect("front() returned an entry");
-            self.remove(&key);
-            if !old {
-                self.evictions.add(now);
-            }
+        while let Some((_, (at, key))) = self.done.first_key_value()
+            && now.saturating_duration_since(*at) >= window
+        {
+            let user = key.caller.clone();
+            self.remove_oldest_of(&user);
         }
+        loop {
+            let largest = if self.bytes >= MAX_BYTES {
+                self.by_user.iter().max_by_key(|(_, entries)| entries.bytes)
+            } else if self.entries.len() >= max_keys {
+                self.by_user.iter().max_by_key(|(_, entries)| entries.numbers.len())
+            } else {
+                None
+            };
+            let Some(user) = largest.map(|(user, _)| user.clone()) else { return };
+            self.remove_oldest_of(&user);
+            self.evictions.add(now);
+        }
+    }
+
+    fn remove_oldest_of(&mut self, user: &str) {
+        let of_user = self.by_user.get_mut(user).expect("the user has an answer");
+        let number = of_user.numbers.pop_front().expect("a user without answers is removed");
+        let (_, key) = self.done.remove(&number).expect("each number has an answer");
+        of_user.bytes -= self.entries.get(&key).map_or(0, |entry| entry.bytes);
+        if of_user.numbers.is_empty() {
+            self.by_user.remove(user);
+        }
+        self.remove(&key);
     }
 
     fn remove(&mut self, key: &Key) {
@@ -429,6 +467,22 @@ mod tests {
             assert!(answers.known.lock().bytes <= MAX_BYTES);
         }
         assert!(again(&answers, "399").await.is_err() && answers.known.lock().entries.len() < 200);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_user_with_many_or_large_answers_evicts_only_its_own() {
+        let answers = IdempotencyCache::new(WINDOW, 100);
+        answers.finish(first(&answers, "modest"), told("1"));
+        for (number, bytes) in (0..1000).map(|number| (number, if number < 900 { 1 } else { 1 << 20 })) {
+            let own = Key { caller: "User:bulk".into(), ..key(&number.to_string()) };
+            let Lookup::First(ticket) = answers.begin(own, [1; 32]) else { panic!("{number} is new") };
+            answers.finish(ticket, told(vec![0; bytes]));
+        }
+        assert!(answers.evicted() > 900);
+        assert_eq!(again(&answers, "modest").await.unwrap().json, "1");
+        tokio::time::advance(WINDOW).await;
+        first(&answers, "modest");
+        assert!(answers.known.lock().by_user.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

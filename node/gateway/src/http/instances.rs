@@ -8,6 +8,7 @@
 use super::access;
 use super::admission::is_fair;
 use super::problem::Problem;
+use crate::reporter::{self, Reporter};
 use axum::http::StatusCode;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -15,6 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_client::{Consumer, Error};
+use strandline_limits::{Affected, Bottleneck, Limit, Owner};
 use tokio::time::Instant;
 
 /// Timeout for leaving a group. After it, the member's session expires on its own.
@@ -32,6 +34,7 @@ pub(crate) struct Instances {
     idle: Duration,
     kept: Mutex<BTreeMap<Name, Arc<Instance>>>,
     next: AtomicU64,
+    reporter: Reporter,
 }
 
 /// One consumer.
@@ -48,9 +51,19 @@ pub(crate) struct Instance {
     pub(super) next_error: Mutex<Option<Error>>,
 }
 
+/// Names the user with the most consumers.
+fn largest_owner(kept: &BTreeMap<Name, Arc<Instance>>) -> Owner {
+    let mut counts = BTreeMap::<&Arc<str>, usize>::new();
+    for instance in kept.values() {
+        *counts.entry(&instance.owner).or_default() += 1;
+    }
+    let largest = counts.into_iter().max_by_key(|(_, count)| *count);
+    largest.map_or(Owner::Unknown, |(user, _)| reporter::caller(user, None))
+}
+
 impl Instances {
-    pub(crate) fn new(max: usize, idle: Duration) -> Instances {
-        Instances { max, idle, kept: Mutex::default(), next: AtomicU64::new(1) }
+    pub(crate) fn new(max: usize, idle: Duration, reporter: Reporter) -> Instances {
+        Instances { max, idle, kept: Mutex::default(), next: AtomicU64::new(1), reporter }
     }
 
     /// Adds a consumer of the caller and returns its id. `now_ms` makes the id differ from those issued
@@ -67,6 +80,11 @@ impl Instances {
         let free = self.max.saturating_sub(kept.len());
         let own = kept.values().filter(|instance| !owner.is_empty() && instance.owner == owner).count();
         if free == 0 || !is_fair(own, free) {
+            self.reporter.refused(|| Bottleneck {
+                limit: Limit::HttpConsumers,
+                owner: largest_owner(&kept),
+                affected: Affected::Group(group.into()),
+            });
             let detail = match free {
                 0 => format!(
                     "this gateway already runs {} consumers, the maximum (http.max.consumers)",

@@ -2,7 +2,7 @@
 //! records are on disk on every in-sync replica.
 //!
 //! ```text
-//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ encoded ─▶ screened ─▶ shared producer ─▶ 200, or a problem
+//! body ─▶ events (JSON, NDJSON, CSV, CloudEvents), or bare values ─▶ topics, partitions exist? ─▶ encoded ─▶ screened ─▶ written ─▶ 200, or a problem
 //! ```
 //!
 //! If any event of a request is invalid, the whole request is refused before anything is written. Later
@@ -24,7 +24,9 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::input::otlp;
-use crate::private_producers::{checks_records, topics_of};
+use crate::lanes::Topics;
+use crate::private_producers::topics_of;
+use crate::writing::{self, WriteFailure, Written};
 use axum::extract::State;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
@@ -34,7 +36,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::schemas::codec::Part;
-use strandline_client::{Delivery, Error, ErrorCode, Producer, Record, TopicDescription};
+use strandline_client::{Delivery, Error, ErrorCode, TopicDescription};
 use strandline_limits::aside;
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
@@ -252,12 +254,12 @@ pub(crate) async fn export_logs(
     in_any_encoding(&app, request, |request| answer(app.clone(), target, request)).await
 }
 
-async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Response {
+async fn answer(app: AppState, target: Target, request: WriteRequest) -> Response {
     let arrived = Instant::now();
     let meters = app.clone();
     let outcome = match key_of(&request.headers) {
         Err(problem) => Err(problem),
-        Ok(None) => carry_out(&app, &target, &mut request).await,
+        Ok(None) => carry_out(&app, &target, request).await,
         Ok(Some(key)) => {
             let named = ["content-type", "ce-id", "ce-source", "ce-type", "ce-specversion"]
                 .map(|name| request.headers.get(name).map_or(&b""[..], HeaderValue::as_bytes));
@@ -265,7 +267,7 @@ async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Res
             let digest = digest_of(named.into_iter().chain([&kind[..], &request.body]));
             let key = Key { caller: access::principal(), scope: target.topic.clone(), key };
             let own = app.clone();
-            let work = async move { carry_out(&own, &target, &mut request).await };
+            let work = async move { carry_out(&own, &target, request).await };
             once(app.idempotency.clone(), key, digest, access::for_caller(work)).await
         }
     };
@@ -275,19 +277,57 @@ async fn answer(app: AppState, target: Target, mut request: WriteRequest) -> Res
     outcome.into_response()
 }
 
-async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Outcome {
+async fn carry_out(app: &AppState, target: &Target, mut request: WriteRequest) -> Outcome {
+    let CheckedRequest { records, topics, single, mut rejections } = check(app, target, &mut request).await?;
+    let topic = &target.topic;
+    if single {
+        if let Some((_, rejection)) = rejections.pop_first() {
+            return Err(rejection);
+        }
+        let mut written = writing::write(app, request.permit, topics, records).await?;
+        let written = written.pop().ok_or_else(|| Problem::invalid("the body contains no event"))?;
+        let written = written.map_err(|failure| match failure {
+            WriteFailure::Cluster(error) => failed(app, topic, error),
+            WriteFailure::NoProducer(problem) => problem,
+        })?;
+        app.meters.wrote(1);
+        return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
+    }
+    if target.is_atomic {
+        let written = atomic::write(app, topic, records, rejections).await?;
+        app.meters.wrote(written.len());
+        let results = written.into_iter().map(ProduceResult::from).collect();
+        return Ok(CachedResponse::new(StatusCode::OK, &BatchProduceResult { results }));
+    }
+    let mut accepted = Vec::with_capacity(records.len());
+    for (index, record) in records.into_iter().enumerate() {
+        if !rejections.contains_key(&index) {
+            accepted.push(record);
+        }
+    }
+    let written = writing::write(app, request.permit, topics, accepted).await?;
+    batch_outcome(app, target, written, rejections)
+}
+
+/// The records of a request that may be written.
+struct CheckedRequest {
+    records: Vec<Draft>,
+    topics: Topics,
+    /// The request has a single event, which is answered without `results`.
+    single: bool,
+    rejections: Rejections,
+}
+
+/// Parses, admits, encodes and screens the records of a request.
+async fn check(app: &App, target: &Target, request: &mut WriteRequest) -> Result<CheckedRequest, Problem> {
     let Parsed { mut records, single, partitions, unencoded } =
         aside::run_if(request.is_large(), async { parse(target, &request.headers, &request.body) }).await?;
-    // Records repeat the resource of an export, the header of a table, or the name of a header. Half of the limit counts
-    // at most, so that a large request is admitted by a gateway that is not idle.
-    let bytes = records.iter().map(Draft::bytes).sum::<usize>().min(app.config.max_inflight_bytes / 2);
-    if bytes > request.body.len() {
-        app.admission.grow(&mut request.permit, bytes)?;
-    }
-    let topic = &target.topic;
+    // Records repeat the resource of an export, the header of a table, or the name of a header.
+    app.count_expansion(request, records.iter().map(Draft::bytes).sum())?;
+    let topics = topics_of(&records);
+    app.admission.redirect(&mut request.permit, writing::destination_of(&topics))?;
     // Consecutive records nearly always have the same topic, which is then looked up once.
     let mut looked = None;
-    let mut is_checked = false;
     let mut wants_ids = false;
     for record in &records {
         if looked != Some(&record.topic) {
@@ -295,7 +335,6 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
             if let Some(partition) = partitions.get(&record.topic) {
                 check_partition(app, &found, *partition).await?;
             }
-            is_checked |= checks_records(&found.configs);
             wants_ids |= sender_id::is_wanted(&found);
             looked = Some(&record.topic);
         }
@@ -310,45 +349,7 @@ async fn carry_out(app: &App, target: &Target, request: &mut WriteRequest) -> Ou
     for extension in &app.host.extensions {
         rejections.append(&mut extension.screen(&records).await?);
     }
-    if single {
-        if let Some((_, rejection)) = rejections.pop_first() {
-            return Err(rejection);
-        }
-        let record =
-            records.into_iter().next().ok_or_else(|| Problem::invalid("the body contains no event"))?;
-        let written = write_one(app, record).await?.map_err(|error| failed(app, topic, error))?;
-        app.meters.wrote(1);
-        return Ok(CachedResponse::new(StatusCode::OK, &ProduceResult::from(written)));
-    }
-    if target.is_atomic {
-        let written = atomic::write(app, topic, records, rejections).await?;
-        app.meters.wrote(written.len());
-        let results = written.into_iter().map(ProduceResult::from).collect();
-        return Ok(CachedResponse::new(StatusCode::OK, &BatchProduceResult { results }));
-    }
-    match is_checked {
-        true => {
-            let topics = topics_of(&records);
-            let write =
-                |producer| async move { write_all(app, &producer, target, records, rejections).await };
-            app.private_producers.lend(topics, write).await?
-        }
-        false => write_all(app, &app.producer, target, records, rejections).await,
-    }
-}
-
-/// Writes one record. If its batch is refused as invalid, perhaps for another caller's record, it is sent alone.
-async fn write_one(app: &App, draft: Draft) -> Result<Result<Delivery, Error>, Problem> {
-    let topic = draft.topic.clone();
-    let record: Record = draft.into();
-    match app.producer.send_and_wait(record.clone()).await {
-        Err(error) if error.code() == Some(ErrorCode::InvalidRecord) && !error.may_have_happened() => {
-            app.private_producers
-                .lend([topic].into(), |producer| async move { producer.send_and_wait(record).await })
-                .await
-        }
-        written => Ok(written),
-    }
+    Ok(CheckedRequest { records, topics, single, rejections })
 }
 
 /// Refuses a partition that the topic does not have.
@@ -471,41 +472,32 @@ fn log_records(body: &[u8]) -> Result<Vec<String>, String> {
     }
 }
 
-/// Sends all records that are not rejected, then waits for all of them. Succeeds only if every record was written,
-/// or, for an export of logs, written or rejected.
-async fn write_all(
-    app: &App,
-    producer: &Producer,
-    target: &Target,
-    records: Vec<Draft>,
-    mut rejections: Rejections,
-) -> Outcome {
-    let count = records.len();
+/// Builds the response to a batch from the outcomes of the records that were not rejected. It is a success only if every
+/// record was written, or, for an export of logs, written or rejected.
+fn batch_outcome(app: &App, target: &Target, outcomes: Vec<Written>, mut rejections: Rejections) -> Outcome {
+    let count = outcomes.len() + rejections.len();
     let reasons = rejections.values().map(Problem::message).collect::<Vec<_>>();
-    let mut sent = Vec::with_capacity(count);
-    for (index, record) in records.into_iter().enumerate() {
-        sent.push(match rejections.remove(&index) {
-            Some(rejection) => Err(rejection),
-            None => Ok(producer.send(record.into()).await),
-        });
-    }
+    let mut outcomes = outcomes.into_iter();
     let mut results = Vec::with_capacity(count);
     let mut first_failure = None;
-    for sent in sent {
-        let written = match sent {
-            Ok(Ok(handle)) => handle.await,
-            Ok(Err(error)) => Err(error),
-            Err(rejection) => {
-                results.push(Err(rejection.may_have_happened(false)));
+    for index in 0..count {
+        if let Some(rejection) = rejections.remove(&index) {
+            results.push(Err(rejection.may_have_happened(false)));
+            continue;
+        }
+        let problem = match outcomes.next().expect("each record is rejected or has an outcome") {
+            Ok(delivery) => {
+                results.push(Ok(ProduceResult::from(delivery)));
                 continue;
             }
+            Err(WriteFailure::Cluster(error)) => {
+                let in_doubt = error.may_have_happened();
+                failed(app, &target.topic, error).may_have_happened(in_doubt)
+            }
+            Err(WriteFailure::NoProducer(problem)) => problem,
         };
-        results.push(written.map(ProduceResult::from).map_err(|error| {
-            let in_doubt = error.may_have_happened();
-            let problem = failed(app, &target.topic, error).may_have_happened(in_doubt);
-            first_failure.get_or_insert(problem.status());
-            problem
-        }));
+        first_failure.get_or_insert(problem.status());
+        results.push(Err(problem));
     }
     let written = results.iter().filter(|result| result.is_ok()).count();
     app.meters.wrote(written);
@@ -566,7 +558,7 @@ mod tests {
             is_atomic: false,
             in_query: InQuery::default(),
         };
-        assert!(carry_out(&app, &target, &mut request).await.is_err());
+        assert!(check(&app, &target, &mut request).await.is_err());
         assert!(app.admission.in_use().bytes > 100_000);
     }
 }

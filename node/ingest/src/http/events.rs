@@ -241,13 +241,11 @@ pub(super) async fn post(
     };
     if submission.dry_run {
         // Its key stays free for the real request.
-        return ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes)
-            .await
-            .into_response();
+        return ingest_and_wait(app.clone(), mounted, submission, request).await.into_response();
     }
     let tenant = submission.scope.tenant.clone();
     once_per_key(&app, tenant.as_str(), uri, request, |_, request| {
-        ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes)
+        ingest_and_wait(app.clone(), mounted, submission, request)
     })
     .await
 }
@@ -259,21 +257,21 @@ const QUICK_EVENTS: usize = 1_000;
 const QUICK_TABLE_BYTES: usize = 16 << 10;
 
 async fn ingest_and_wait(
+    app: AppState,
     mounted: Mounted,
     submission: Submission,
     request: WriteRequest,
-    max_inflight_bytes: usize,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let is_large = request.is_large();
-    let work = Box::pin(carry_out(mounted, submission, request, max_inflight_bytes));
+    let work = Box::pin(carry_out(app, mounted, submission, request));
     if is_large { aside::run(work).await } else { aside::on_demand(work).await }
 }
 
 async fn carry_out(
+    app: AppState,
     mounted: Mounted,
     Submission { mut scope, sender, simulate_failure, choice, dry_run, is_upload, mut patience }: Submission,
-    request: WriteRequest,
-    max_inflight_bytes: usize,
+    mut request: WriteRequest,
 ) -> Result<(StatusCode, Json<Answer>), Problem> {
     let ingest = pipeline(&mounted)?;
     let rules = &patience.wait(ingest.rules()).await??;
@@ -282,7 +280,7 @@ async fn carry_out(
         aside::begin().await;
     }
     // Each log record of an export repeats its resource, and each row of a table its header.
-    let most = max_inflight_bytes.max(8 * body.len() + (1 << 20));
+    let most = app.config.max_inflight_bytes.max(8 * body.len() + (1 << 20));
     let Body { events, columns, mut warnings } =
         parse(&body, ingest.config.max_events, Some(most), rules, &choice)?;
     let events: Vec<&RawValue> = events.iter().map(Cow::as_ref).collect();
@@ -292,7 +290,7 @@ async fn carry_out(
         return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, "body-too-large", detail)
             .hint("nothing was ingested; send smaller batches, or raise http.max.inflight.bytes"));
     }
-    let _held = ingest.expansion.hold(bytes.saturating_sub(request.body.len()), max_inflight_bytes)?;
+    app.count_expansion(&mut request, bytes)?;
     if bytes > QUICK_BYTES || events.len() > QUICK_EVENTS {
         aside::begin().await;
     }
@@ -399,8 +397,7 @@ async fn ingest_logs(
         }
         _ => return Ok(Json(LogsExported::default())),
     }
-    let (_, Json(answer)) =
-        ingest_and_wait(mounted, submission, request, app.config.max_inflight_bytes).await?;
+    let (_, Json(answer)) = ingest_and_wait(app.clone(), mounted, submission, request).await?;
     let rejected = answer.results.into_iter().filter(|result| result.status == Status::Rejected.name());
     Ok(Json(LogsExported::rejecting(rejected.filter_map(|result| result.reason))))
 }

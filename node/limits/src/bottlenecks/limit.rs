@@ -60,6 +60,7 @@ limits! {
     HttpWrites: "http-writes", Writers, "the limit of HTTP writes (http.max.inflight.requests)";
     HttpReads: "http-reads", Readers, "the limit of HTTP reads (http.max.inflight.reads)";
     HttpBytes: "http-bytes", Writers, "the memory for HTTP bodies (http.max.inflight.bytes)";
+    HttpProducers: "http-producers", Writers, "the gateway's producers for large, refused or atomic writes";
     HttpRate: "http-rate", All, "the rate of HTTP requests (http.client.rate)";
     HttpConsumers: "http-consumers", Readers, "the limit of HTTP consumers (http.max.consumers)";
     HttpResponseMemory: "http-response-memory", Readers, "the memory for HTTP responses (fetch.inflight.max.bytes)";

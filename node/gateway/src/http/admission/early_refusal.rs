@@ -21,6 +21,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, Limit};
 
 /// The refusal of a write, ready to be sent.
 pub(crate) struct EarlyRefusal {
@@ -56,6 +57,11 @@ impl Admission {
         }
         let wait = self.count(Refusal::Requests);
         self.crowd();
+        self.reporter.refused(|| Bottleneck {
+            limit: Limit::HttpWrites,
+            owner: self.write_shares.largest(),
+            affected: Affected::Node,
+        });
         let seconds = wait.as_secs() + 1;
         let mut response = Response::new(Body::from(self.prepared.0[wait.as_secs() as usize].clone()));
         *response.status_mut() = StatusCode::TOO_MANY_REQUESTS;

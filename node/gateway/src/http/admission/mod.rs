@@ -6,7 +6,7 @@
 //!             empty: 429                    none free: 429             none free: 429
 //! ```
 //!
-//! One user gets only a part of the slots and bytes ([`shares`]).
+//! One user gets only a part of the slots and bytes, and its writes to one topic only a part of that ([`shares`]).
 //!
 //! A request holds its [`Permit`] until it has been answered. When the gateway is overloaded with writes, the
 //! [`governor`] lowers their limit, and [`early_refusal`] answers most of them before they are routed.
@@ -17,22 +17,25 @@ mod early_refusal;
 mod governor;
 mod shares;
 
+use super::access;
 use super::problem::Problem;
+use crate::app::is_topic_name;
 use crate::config::GatewayConfig;
+use crate::reporter::{self, Reporter};
 use adjustable_semaphore::{AdjustablePermit, AdjustableSemaphore};
 use axum::http::request::Parts;
-use axum::http::{HeaderName, StatusCode};
+use axum::http::{HeaderName, StatusCode, Uri};
 use bucket::Buckets;
 pub(crate) use early_refusal::EarlyRefusal;
 use early_refusal::PreparedBodies;
 use governor::{Governor, TICK};
 pub(crate) use shares::is_fair;
-use shares::{Share, Shares};
+use shares::{Holder, Share, Shares, User};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
-use strandline_limits::{Budget, CloseCounts, Recipient, Reservation};
+use strandline_limits::{Affected, Bottleneck, Budget, CloseCounts, Limit, Owner, Recipient, Reservation};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until};
 
@@ -57,6 +60,7 @@ pub(crate) struct Admission {
     max_writes: usize,
     max_body_bytes: usize,
     refusals: [AtomicU64; REASONS.len()],
+    reporter: Reporter,
     prepared: PreparedBodies,
     /// Writes refused for lack of a slot since the governor's last tick. `crowded` is notified of the first
     /// one.
@@ -116,10 +120,23 @@ pub(crate) enum Class {
 #[derive(Debug)]
 pub struct Permit {
     _slot: AdjustablePermit,
-    _shares: [Option<Share>; 2],
-    bytes: Option<OwnedSemaphorePermit>,
+    slot_share: Share,
+    bytes: OwnedSemaphorePermit,
+    /// Its amount equals that of `bytes`.
+    byte_share: Share,
     /// The request's connection.
     recipient: Option<Recipient>,
+}
+
+impl Permit {
+    /// Releases the memory beyond `bytes`. A body of unknown length has reserved the maximum.
+    pub(crate) fn shrink(&mut self, bytes: usize) {
+        let surplus = self.bytes.num_permits().saturating_sub(bytes);
+        if surplus > 0 {
+            drop(self.bytes.split(surplus));
+            self.byte_share.release(surplus);
+        }
+    }
 }
 
 impl Admission {
@@ -134,13 +151,14 @@ impl Admission {
             writes: AdjustableSemaphore::new(config.max_inflight_requests),
             reads: AdjustableSemaphore::new(config.max_inflight_reads),
             bytes: Arc::new(Semaphore::new(max_bytes)),
-            write_shares: Shares::default(),
-            read_shares: Shares::default(),
-            byte_shares: Shares::default(),
+            write_shares: Shares::new(config.request_timeout),
+            read_shares: Shares::new(config.request_timeout),
+            byte_shares: Shares::new(config.request_timeout),
             max_bytes,
             max_writes: config.max_inflight_requests,
             max_body_bytes: config.max_body_bytes,
             refusals: Default::default(),
+            reporter: Reporter::default(),
             prepared: PreparedBodies::new(),
             crowd: AtomicU64::new(0),
             crowded: Notify::new(),
@@ -148,6 +166,11 @@ impl Admission {
             responses: Budget::new(config.max_response_bytes),
             closed: CloseCounts::default(),
         }
+    }
+
+    /// Lets the node in this process report the refusals.
+    pub(crate) fn reporting_to(self, reporter: Reporter) -> Admission {
+        Admission { reporter, ..self }
     }
 
     /// Requests refused with 429, by problem type.
@@ -169,61 +192,81 @@ impl Admission {
     /// # Errors
     /// 429 with the time to wait; nothing has happened.
     pub(crate) fn admit(&self, parts: &Parts, class: Class, bytes: usize) -> Result<Permit, Problem> {
+        let holder = holder_of(parts, class);
+        let address = parts.extensions.get::<Peer>().map(|peer| peer.0.ip());
         if let Some(buckets) = &self.buckets {
             let client = client_of(parts, self.client_header.as_ref());
             if let Err(wait) = buckets.take(client, self.started.elapsed()) {
                 self.count(Refusal::Rate);
+                self.report(Limit::HttpRate, &holder, || reporter::caller(&holder.user.principal, address));
                 return Err(Refusal::Rate.problem(wait));
             }
         }
-        let shares = self.shares(parts, class, bytes)?;
-        let slots = match class {
-            Class::Write => &self.writes,
-            Class::Read => &self.reads,
+        let (slots, shares, free) = match class {
+            Class::Write => (&self.writes, &self.write_shares, self.free_writes()),
+            Class::Read => (&self.reads, &self.read_shares, self.reads.left()),
         };
-        let slot = slots.take().ok_or_else(|| self.no_slot(class))?;
-        let bytes = match u32::try_from(bytes) {
-            Ok(0) => None,
-            Ok(bytes) => {
-                let permit = self.bytes.clone().try_acquire_many_owned(bytes);
-                Some(permit.map_err(|_| self.too_many(Refusal::Bytes))?)
-            }
-            Err(_) => return Err(too_large(self.max_body_bytes)),
-        };
-        Ok(Permit {
-            _slot: slot,
-            _shares: shares,
-            bytes,
-            recipient: parts.extensions.get::<Recipient>().cloned(),
-        })
+        let slot_share =
+            shares.take(&holder, address, 1, free).ok_or_else(|| self.no_slot(class, &holder))?;
+        let slot = slots.take().ok_or_else(|| self.no_slot(class, &holder))?;
+        let byte_share = self.byte_shares.take(&holder, address, bytes, self.bytes.available_permits());
+        let byte_share = byte_share.ok_or_else(|| self.no_bytes(&holder))?;
+        let bytes = self.take_bytes(&holder, bytes)?;
+        let recipient = parts.extensions.get::<Recipient>().cloned();
+        Ok(Permit { _slot: slot, slot_share, bytes, byte_share, recipient })
     }
 
-    /// Counts a slot and the bytes for the caller. Where callers have no names, only requests that wait are counted.
-    fn shares(&self, parts: &Parts, class: Class, bytes: usize) -> Result<[Option<Share>; 2], Problem> {
-        let waits = class == Class::Read && parts.uri.query().is_some_and(|query| query.contains("wait_ms="));
-        let holder = (super::access::principal(), waits);
-        if holder.0.is_empty() && !waits {
-            return Ok([None, None]);
+    /// Counts an admitted write for the topics that its body names.
+    ///
+    /// # Errors
+    /// 429 with the time to wait, if the caller's writes to them have their share already.
+    pub(crate) fn redirect(&self, permit: &mut Permit, destination: Arc<str>) -> Result<(), Problem> {
+        let holder = Holder { destination: Some(destination), ..permit.slot_share.holder().clone() };
+        if holder == *permit.slot_share.holder() {
+            return Ok(());
         }
-        let slot = match class {
+        if !permit.slot_share.replace(holder.clone(), 1, self.free_writes()) {
+            return Err(self.no_slot(Class::Write, &holder));
+        }
+        let bytes = permit.byte_share.amount();
+        if !permit.byte_share.replace(holder.clone(), bytes, self.bytes.available_permits()) {
+            return Err(self.no_bytes(&holder));
+        }
+        Ok(())
+    }
+
+    /// Returns the slots that writes leave of the configured limit, whatever the governor has set.
+    fn free_writes(&self) -> usize {
+        self.max_writes.saturating_sub(self.writes.taken())
+    }
+
+    fn take_bytes(&self, holder: &Holder, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
+        let bytes = u32::try_from(bytes).map_err(|_| too_large(self.max_body_bytes))?;
+        self.bytes.clone().try_acquire_many_owned(bytes).map_err(|_| self.no_bytes(holder))
+    }
+
+    fn no_slot(&self, class: Class, holder: &Holder) -> Problem {
+        match class {
             Class::Write => {
-                self.write_shares.take(&holder, 1, self.max_writes.saturating_sub(self.writes.taken()))
+                self.crowd();
+                self.report(Limit::HttpWrites, holder, || self.write_shares.largest());
             }
-            Class::Read => self.read_shares.take(&holder, 1, self.reads.left()),
-        };
-        let slot = slot.ok_or_else(|| self.no_slot(class))?;
-        if bytes == 0 {
-            return Ok([Some(slot), None]);
-        }
-        let memory = self.byte_shares.take(&holder, bytes, self.bytes.available_permits());
-        Ok([Some(slot), Some(memory.ok_or_else(|| self.too_many(Refusal::Bytes))?)])
-    }
-
-    fn no_slot(&self, class: Class) -> Problem {
-        if class == Class::Write {
-            self.crowd();
+            Class::Read => self.report(Limit::HttpReads, holder, || self.read_shares.largest()),
         }
         self.too_many(Refusal::Requests)
+    }
+
+    fn no_bytes(&self, holder: &Holder) -> Problem {
+        self.report(Limit::HttpBytes, holder, || self.byte_shares.largest());
+        self.too_many(Refusal::Bytes)
+    }
+
+    /// Reports that a request of `refused` has exceeded a limit.
+    fn report(&self, limit: Limit, refused: &Holder, owner: impl FnOnce() -> Owner) {
+        self.reporter.refused(|| {
+            let topic = refused.destination.clone().filter(|destination| is_topic_name(destination));
+            Bottleneck { limit, owner: owner(), affected: topic.map_or(Affected::Node, Affected::Topic) }
+        });
     }
 
     /// Begins the response with records to an admitted request.
@@ -234,22 +277,26 @@ impl Admission {
 
     /// Refuses a read that has waited too long for the memory of its response.
     pub(crate) fn no_memory(&self) -> Problem {
+        self.reporter.refused(|| reporter::without_owner(Limit::HttpResponseMemory));
         self.too_many(Refusal::Bytes)
     }
 
-    /// Lets an admitted request hold `bytes` of memory in all.
+    /// Lets an admitted request hold at least `bytes` of memory in all.
     ///
     /// # Errors
     /// 429 with the time to wait.
     pub(crate) fn grow(&self, permit: &mut Permit, bytes: usize) -> Result<(), Problem> {
-        let held = permit.bytes.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
-        let more = u32::try_from(bytes.saturating_sub(held)).map_err(|_| too_large(self.max_body_bytes))?;
-        let more =
-            self.bytes.clone().try_acquire_many_owned(more).map_err(|_| self.too_many(Refusal::Bytes))?;
-        match &mut permit.bytes {
-            Some(held) => held.merge(more),
-            none => *none = Some(more),
+        let more = bytes.saturating_sub(permit.bytes.num_permits());
+        if more == 0 {
+            return Ok(());
         }
+        let holder = permit.byte_share.holder().clone();
+        let more = self.take_bytes(&holder, more)?;
+        let free = self.bytes.available_permits() + more.num_permits();
+        if !permit.byte_share.replace(holder.clone(), bytes, free) {
+            return Err(self.no_bytes(&holder));
+        }
+        permit.bytes.merge(more);
         Ok(())
     }
 
@@ -266,7 +313,9 @@ impl Admission {
                 let due = Instant::now() + TICK;
                 sleep_until(due).await;
                 let refused = self.crowd.swap(0, Ordering::Relaxed);
-                self.writes.set_limit(governor.tick(due.elapsed(), refused));
+                let limit = governor.tick(due.elapsed(), refused);
+                // Writes that only wait for the cluster use no processor, and must not keep the others out.
+                self.writes.set_limit(self.max_writes.min(limit + self.write_shares.stalled()));
                 // Resume paused connections as far as there are slots, the longest waiting first.
                 (0..self.writes.left() / 2).for_each(|_| self.room.notify_one());
                 if governor.is_at_rest() {
@@ -289,6 +338,29 @@ impl Admission {
             },
         }
     }
+}
+
+fn holder_of(parts: &Parts, class: Class) -> Holder {
+    let waits = class == Class::Read && parts.uri.query().is_some_and(|query| query.contains("wait_ms="));
+    let user = User { principal: access::principal(), waits };
+    let destination = (class == Class::Write).then(|| destination_of(&parts.uri));
+    Holder { user, destination }
+}
+
+/// Returns the topic to which an address writes records, or else its path.
+fn destination_of(uri: &Uri) -> Arc<str> {
+    let path = uri.path();
+    let below_topic = path.strip_prefix("/v1/topics/").and_then(|rest| rest.split_once('/'));
+    if let Some((topic, "records" | "v1/logs")) = below_topic {
+        return topic.into();
+    }
+    if path == "/produce"
+        && uri.query().is_some()
+        && let Some(topic) = access::in_query(uri, "topic")
+    {
+        return topic.into();
+    }
+    path.into()
 }
 
 pub(crate) fn too_large(limit: usize) -> Problem {

@@ -1,54 +1,201 @@
-//! Each user's part of a limit. A user gets more only while it holds less than [`FACTOR`] times what is free. So the
-//! first user can take four fifths of the limit, the next one four fifths of the rest, and some room stays for others.
+//! Each user's part of a limit, and each destination's part of that.
+//!
+//! A user gets more only while it holds less than [`FACTOR`] times what is free. So the first user can take four fifths
+//! of the limit, the next one four fifths of the rest, and some room stays for others. The same rule divides a user's
+//! part among the destinations of its writes, so that writes to a topic that does not respond leave room for the others.
 
+use crate::reporter;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
+use strandline_limits::Owner;
+use tokio::time::Instant;
 
 const FACTOR: usize = 4;
+/// Time without a response after which the requests of a holder count as stalled.
+const STALLED: Duration = Duration::from_secs(1);
 
 /// Whether a user that holds `held` of a limit may have more, of which `free` is left.
 pub(crate) fn is_fair(held: usize, free: usize) -> bool {
     held == 0 || held < free.saturating_mul(FACTOR)
 }
 
-/// A principal, and whether its requests wait for records. Those count apart, so that idle workers leave room for
-/// their own user's other requests too.
-pub(super) type Holder = (Arc<str>, bool);
+/// The party for which a request is counted.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Holder {
+    pub(super) user: User,
+    /// The topics of a write, or else its path. Reads have none.
+    pub(super) destination: Option<Arc<str>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct User {
+    /// Empty where callers have no names.
+    pub(super) principal: Arc<str>,
+    /// Requests that wait for records count apart, so that idle workers leave room for their user's other requests too.
+    pub(super) waits: bool,
+}
 
 /// The holders of one limit. It has no more entries than there are requests in flight.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Shares(Arc<Mutex<BTreeMap<Holder, usize>>>);
+#[derive(Clone, Debug)]
+pub(super) struct Shares(Arc<Mutex<Ledger>>);
+
+#[derive(Debug)]
+struct Ledger {
+    users: BTreeMap<User, usize>,
+    holders: BTreeMap<Holder, Holding>,
+    request_timeout: Duration,
+}
+
+#[derive(Debug)]
+struct Holding {
+    amount: usize,
+    /// The address of its latest request.
+    address: Option<IpAddr>,
+    /// Time of its last response that was no timeout, or of its first request.
+    responded: Instant,
+}
 
 /// A part of a limit, released when dropped.
 #[derive(Debug)]
 pub(super) struct Share {
     shares: Shares,
     holder: Holder,
+    address: Option<IpAddr>,
     amount: usize,
+    taken: Instant,
 }
 
 impl Shares {
-    /// Notes that `holder` takes `amount`, which is not zero, out of `free`. Returns `None` if it has its part already.
-    pub(super) fn take(&self, holder: &Holder, amount: usize, free: usize) -> Option<Share> {
-        let mut all = self.0.lock();
-        let held = all.entry(holder.clone()).or_default();
-        if !is_fair(*held, (free + 1).saturating_sub(amount)) {
-            return None;
+    pub(super) fn new(request_timeout: Duration) -> Self {
+        let ledger = Ledger { users: BTreeMap::new(), holders: BTreeMap::new(), request_timeout };
+        Shares(Arc::new(Mutex::new(ledger)))
+    }
+
+    /// Notes that `holder` takes `amount` out of `free`. Returns `None` if it has its part already.
+    pub(super) fn take(
+        &self,
+        holder: &Holder,
+        address: Option<IpAddr>,
+        amount: usize,
+        free: usize,
+    ) -> Option<Share> {
+        let taken = Instant::now();
+        if amount > 0 {
+            let mut ledger = self.0.lock();
+            if !ledger.allows(holder, amount, free) {
+                return None;
+            }
+            ledger.add(holder, address, amount, taken);
         }
-        *held += amount;
-        Some(Share { shares: self.clone(), holder: holder.clone(), amount })
+        Some(Share { shares: self.clone(), holder: holder.clone(), address, amount, taken })
+    }
+
+    /// Names the caller that holds most.
+    pub(super) fn largest(&self) -> Owner {
+        let ledger = self.0.lock();
+        let Some((user, _)) = ledger.users.iter().max_by_key(|(_, amount)| **amount) else {
+            return Owner::Unknown;
+        };
+        let of_user = ledger.holders.iter().filter(|(holder, _)| holder.user == *user);
+        let largest = of_user.max_by_key(|(_, holding)| holding.amount);
+        reporter::caller(&user.principal, largest.and_then(|(_, holding)| holding.address))
+    }
+
+    /// Returns the amount of the holders that get no responses.
+    pub(super) fn stalled(&self) -> usize {
+        let ledger = self.0.lock();
+        let stalled = ledger.holders.values().filter(|holding| holding.responded.elapsed() > STALLED);
+        stalled.map(|holding| holding.amount).sum()
+    }
+}
+
+impl Ledger {
+    fn allows(&self, holder: &Holder, amount: usize, free: usize) -> bool {
+        let mut left = (free + 1).saturating_sub(amount);
+        // All callers without names together are no user.
+        if !holder.user.principal.is_empty() || holder.user.waits {
+            let of_user = self.users.get(&holder.user).copied().unwrap_or(0);
+            if !is_fair(of_user, left) {
+                return false;
+            }
+            // The further amount after which the user would hold FACTOR times what is free.
+            left = left.saturating_mul(FACTOR).saturating_sub(of_user).div_ceil(FACTOR + 1);
+        }
+        let of_destination = self.holders.get(holder).map_or(0, |holding| holding.amount);
+        holder.destination.is_none() || is_fair(of_destination, left)
+    }
+
+    fn add(&mut self, holder: &Holder, address: Option<IpAddr>, amount: usize, now: Instant) {
+        if amount == 0 {
+            return;
+        }
+        *self.users.entry(holder.user.clone()).or_default() += amount;
+        let new = Holding { amount: 0, address, responded: now };
+        let holding = self.holders.entry(holder.clone()).or_insert(new);
+        holding.amount += amount;
+        holding.address = address;
+    }
+
+    fn remove(&mut self, holder: &Holder, amount: usize) {
+        if let Some(held) = self.users.get_mut(&holder.user) {
+            *held -= amount;
+            if *held == 0 {
+                self.users.remove(&holder.user);
+            }
+        }
+        if let Some(holding) = self.holders.get_mut(holder) {
+            holding.amount -= amount;
+            if holding.amount == 0 {
+                self.holders.remove(holder);
+            }
+        }
+    }
+}
+
+impl Share {
+    pub(super) fn holder(&self) -> &Holder {
+        &self.holder
+    }
+
+    pub(super) fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Replaces this share as if its request arrived now. `free` is what is left beside this share. Returns `false`, and
+    /// changes nothing, if `holder` has its part already.
+    pub(super) fn replace(&mut self, holder: Holder, amount: usize, free: usize) -> bool {
+        let mut ledger = self.shares.0.lock();
+        ledger.remove(&self.holder, self.amount);
+        let is_allowed = amount == 0 || ledger.allows(&holder, amount, free + self.amount);
+        if is_allowed {
+            self.holder = holder;
+            self.amount = amount;
+        }
+        ledger.add(&self.holder, self.address, self.amount, self.taken);
+        is_allowed
+    }
+
+    /// Releases a part of this share.
+    pub(super) fn release(&mut self, amount: usize) {
+        self.shares.0.lock().remove(&self.holder, amount);
+        self.amount -= amount;
     }
 }
 
 impl Drop for Share {
     fn drop(&mut self) {
-        let mut all = self.shares.0.lock();
-        if let Some(held) = all.get_mut(&self.holder) {
-            *held -= self.amount;
-            if *held == 0 {
-                all.remove(&self.holder);
-            }
+        if self.amount == 0 {
+            return;
+        }
+        let now = Instant::now();
+        let mut ledger = self.shares.0.lock();
+        ledger.remove(&self.holder, self.amount);
+        let is_timeout = now - self.taken >= ledger.request_timeout / 2;
+        if !is_timeout && let Some(holding) = ledger.holders.get_mut(&self.holder) {
+            holding.responded = now;
         }
     }
 }
@@ -56,18 +203,63 @@ impl Drop for Share {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use tokio::time::advance;
+
+    const TIMEOUT: Duration = Duration::from_secs(15);
+
+    fn writer(principal: &str, topic: &str) -> Holder {
+        Holder { user: User { principal: principal.into(), waits: false }, destination: Some(topic.into()) }
+    }
+
+    /// Takes slots of a limit of 256 until `holder` is refused. Returns their number.
+    fn fill(shares: &Shares, holder: &Holder, taken: &mut Vec<Share>) -> usize {
+        let before = taken.len();
+        while let Some(share) = shares.take(holder, None, 1, 256 - taken.len()) {
+            taken.push(share);
+        }
+        taken.len() - before
+    }
 
     #[test]
     fn each_user_leaves_room_for_the_next() {
-        let shares = Shares::default();
+        let shares = Shares::new(TIMEOUT);
         let mut taken = Vec::new();
         for (user, total) in [("a", 205), ("b", 246), ("c", 254)] {
-            while let Some(share) = shares.take(&(user.into(), true), 1, 256 - taken.len()) {
-                taken.push(share);
-            }
+            let reader = Holder { user: User { principal: user.into(), waits: true }, destination: None };
+            fill(&shares, &reader, &mut taken);
             assert_eq!(taken.len(), total, "{user}");
         }
+        assert_eq!(shares.largest(), reporter::caller(&"a".into(), None));
         drop(taken);
-        assert!(shares.0.lock().is_empty());
+        let ledger = shares.0.lock();
+        assert!(ledger.users.is_empty() && ledger.holders.is_empty());
+    }
+
+    #[test]
+    fn each_destination_leaves_room_for_the_next_of_its_user() {
+        let shares = Shares::new(TIMEOUT);
+        let mut taken = Vec::new();
+        let counts = ["t", "u", "v"].map(|topic| fill(&shares, &writer("a", topic), &mut taken));
+        assert_eq!(counts, [164, 33, 7]);
+        assert!(fill(&shares, &writer("b", "t"), &mut taken) > 30);
+
+        taken.clear();
+        let counts = ["t", "u", "v"].map(|topic| fill(&shares, &writer("", topic), &mut taken));
+        assert_eq!(counts, [205, 41, 8], "callers without names");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_destination_is_stalled_while_its_requests_end_only_by_timeout() {
+        let shares = Shares::new(TIMEOUT);
+        let take = |topic| shares.take(&writer("a", topic), None, 1, 100).unwrap();
+        let mut stuck = vec![take("stuck"), take("stuck"), take("stuck")];
+        let mut slow = vec![take("slow"), take("slow")];
+        advance(2 * STALLED).await;
+        slow.pop();
+        assert_eq!(shares.stalled(), 3);
+        slow.pop();
+        advance(TIMEOUT).await;
+        stuck.pop();
+        assert_eq!(shares.stalled(), 2);
     }
 }

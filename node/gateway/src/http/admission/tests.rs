@@ -9,6 +9,10 @@ fn parts(headers: &[(&str, &str)]) -> Parts {
     parts
 }
 
+fn write_to(uri: &str) -> Parts {
+    Request::post(uri).body(()).unwrap().into_parts().0
+}
+
 fn config() -> GatewayConfig {
     GatewayConfig {
         max_inflight_requests: 2,
@@ -33,7 +37,7 @@ fn slots_and_bytes_are_limited_and_released() {
     let admission = Admission::new(&config());
     let first = admission.admit(&parts(&[]), Class::Write, 60).unwrap();
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Write, 41)), "/docs#too-many-bytes-in-flight");
-    let second = admission.admit(&parts(&[]), Class::Write, 40).unwrap();
+    let second = admission.admit(&write_to("/produce"), Class::Write, 40).unwrap();
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Write, 0)), "/docs#too-many-in-flight");
     let _read = admission.admit(&parts(&[]), Class::Read, 0).expect("reads have their own slots");
     assert_eq!(refused(admission.admit(&parts(&[]), Class::Read, 0)), "/docs#too-many-in-flight");
@@ -42,6 +46,60 @@ fn slots_and_bytes_are_limited_and_released() {
     assert_eq!(admission.refusals().iter().map(|(_, count)| count).sum::<u64>(), 3);
     let reasons = [("rate-limited", 0), ("too-many-in-flight", 2), ("too-many-bytes-in-flight", 1)];
     assert_eq!(admission.refusals(), reasons);
+}
+
+#[test]
+fn writes_to_one_topic_leave_room_for_others_wherever_they_name_it() {
+    let admission = Admission::new(&GatewayConfig { max_inflight_bytes: 1000, ..GatewayConfig::default() });
+    let admit = |uri: &str| admission.admit(&write_to(uri), Class::Write, 100);
+    let waiting: Vec<Permit> = std::iter::from_fn(|| admit("/v1/topics/stuck/records").ok()).collect();
+    assert_eq!(waiting.len(), 8);
+    refused(admit("/produce?topic=stuck"));
+    let mut named_in_body = admit("/produce").unwrap();
+    assert!(admission.redirect(&mut named_in_body, "stuck".into()).is_err());
+    admission.redirect(&mut named_in_body, "healthy".into()).unwrap();
+    drop(named_in_body);
+    admit("/v1/topics/healthy/records").unwrap();
+}
+
+#[derive(Debug, Default)]
+struct ReportingNode(strandline_limits::Bottlenecks);
+
+impl crate::app::OwnNode for ReportingNode {
+    fn in_sync(&self) -> bool {
+        true
+    }
+
+    fn bottlenecks(&self) -> Option<&strandline_limits::Bottlenecks> {
+        Some(&self.0)
+    }
+}
+
+#[test]
+fn a_refusal_is_reported_with_the_caller_that_holds_most() {
+    let node = Arc::new(ReportingNode::default());
+    let admission = Admission::new(&config()).reporting_to(Reporter::new(Some(node.clone())));
+    let _large = admission.admit(&parts(&[]), Class::Write, 60).unwrap();
+    refused(admission.admit(&write_to("/v1/topics/t/records"), Class::Write, 50));
+    let owner = reporter::caller(&"".into(), Some([192, 0, 2, 1].into()));
+    let expected = Bottleneck { limit: Limit::HttpBytes, owner, affected: Affected::Topic("t".into()) };
+    let recent = node.0.recent();
+    assert_eq!((recent.len(), &recent[0].bottleneck, recent[0].impact.refused), (1, &expected, 1));
+}
+
+#[test]
+fn a_share_follows_the_memory_of_its_request() {
+    let admission = Admission::new(&GatewayConfig { max_inflight_bytes: 1000, ..GatewayConfig::default() });
+    let admit = |bytes| admission.admit(&write_to("/api/events"), Class::Write, bytes);
+    let mut first = admit(1000).unwrap();
+    first.shrink(10);
+    assert_eq!(admission.in_use().bytes, 10);
+    admission.grow(&mut first, 500).unwrap();
+    let mut second = admit(10).unwrap();
+    assert!(admission.grow(&mut second, 500).is_err(), "nothing would be left for others");
+    assert_eq!(admission.in_use().bytes, 510);
+    drop(first);
+    admission.grow(&mut second, 1000).unwrap();
 }
 
 #[test]

@@ -46,7 +46,7 @@ fn convert_request(app: &AppState, request: &mut WriteRequest) -> Result<(), Pro
         Problem::invalid(format!("cannot read the export of logs in Protobuf: {why}"))
             .hint("nothing was written")
     })?;
-    app.admission.grow(&mut request.permit, json.len().min(app.config.max_inflight_bytes / 2))?;
+    app.count_expansion(request, json.len())?;
     request.body = json.into();
     request.headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     Ok(())
