@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use strandline_record::{
     BatchBuilder, Compression, DecodeLimits, HEADER_BYTES, LeaderEpoch, Offset, ProducerEpoch, ProducerId,
-    ProducerStamp, RecordHeader, SharedBatchIter, crc32c, decode_batch,
+    ProducerStamp, RecordHeader, SharedBatchIter, TopicId, TopicPartition, crc32c, decode_batch,
 };
 use strandline_storage::disk::SimDisk;
 use strandline_storage::worker::ManualHost;
@@ -14,6 +14,7 @@ use strandline_storage::{
     AppendError, AppendOutcome, DedupConfig, DedupKey, DuplicateRecord, FlushMode, LogConfig, PartitionLog,
     Store, StoreConfig, TIME_UNKNOWN,
 };
+use uuid::Uuid;
 
 pub const WINDOW: i64 = 256_000;
 const LIMITS: DecodeLimits = DecodeLimits { max_decompressed_bytes: 1 << 20 };
@@ -195,6 +196,36 @@ fn a_busy_log_does_not_take_the_protection_from_the_others() {
     assert!(store.dedup_stats().keys <= 1000);
     assert_eq!(repeats(&append(&quiet, &["new", "old"], NOW + WINDOW * 3 / 4)), [(0, 1)], "the oldest went");
     assert_eq!(repeats(&append(&busy, &["key 1499", "key 0"], NOW + WINDOW * 3 / 4)), [(0, 1499)]);
+}
+
+#[test]
+fn the_topic_with_the_most_keys_loses_them_first_after_expired_ones() {
+    let store_config = StoreConfig { dedup_keys_max: 1000, ..store_config() };
+    let host = ManualHost::new();
+    let disk = Arc::new(SimDisk::new(1));
+    let (store, _) = Store::open(disk, Path::new(ROOT), store_config, &host, NOW).unwrap();
+    let open = |topic, partition| {
+        let tp = TopicPartition { topic: TopicId(Uuid::from_u128(topic)), ..tp(partition) };
+        store.open_log(tp, &config(DedupKey::Key)).unwrap()
+    };
+    let write = |log: &Arc<PartitionLog>, number: usize, now_ms| {
+        let appended = append(log, &[&format!("key {number}")], now_ms);
+        host.run_all().unwrap();
+        appended.written
+    };
+    let idle = open(1, 0);
+    let quiet = open(2, 0);
+    let busy: Vec<_> = (0..10).map(|partition| open(3, partition)).collect();
+    assert!((0..300).all(|number| write(&idle, number, NOW)));
+    let later_ms = NOW + 2 * WINDOW;
+    assert!((0..200).all(|number| write(&quiet, number, later_ms)));
+
+    // Each partition of the busy topic has fewer keys than the quiet one, and newer ones.
+    assert!((0..700).all(|number| write(&busy[number % 10], number, later_ms + 10)));
+    assert_eq!(store.dedup_stats().forgotten_early, 0, "the expired keys have made room");
+    assert!((700..1500).all(|number| write(&busy[number % 10], number, later_ms + 20)));
+    assert!(store.dedup_stats().forgotten_early >= 700);
+    assert!((0..200).all(|number| !write(&quiet, number, later_ms + 30)), "the quiet topic has all its keys");
 }
 
 #[test]

@@ -301,7 +301,8 @@ node_config! {
         /// overhead; a partition with more keys takes several passes.
         log_cleaner_dedupe_buffer_size: u64 = STORE.dedupe_buffer_bytes as u64, "log.cleaner.dedupe.buffer.size", "16MiB" [KIB, 4096 * MIB];
         /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Above the limit the
-        /// oldest keys are forgotten before their window ends, and a resend of their records is stored again.
+        /// topic with the most keys loses its oldest ones before their window ends, and a resend of their records is
+        /// stored again.
         /// `ops/docs/operate/sizing.md` has the memory per key.
         dedup_max_keys: usize = STORE.dedup_keys_max, "dedup.max.keys", "4000000" [1, 1_000_000_000];
         /// Size of one journal file. The journal makes records of all partitions durable with one sync.
@@ -510,7 +511,7 @@ node_config! {
         http_consumer_idle: Duration = ms(300_000), "http.consumer.idle.ms", "300000" [1000];
         /// Time for which the response to an `Idempotency-Key` is repeated.
         http_idempotency_window: Duration = ms(600_000), "http.idempotency.window.ms", "10min" [1000];
-        /// Maximum responses kept for `Idempotency-Key`. Above the limit the oldest are dropped.
+        /// Maximum responses kept for `Idempotency-Key`. Above the limit the user with the most loses its oldest.
         http_idempotency_max_keys: usize = 100_000, "http.idempotency.max.keys", "100000" [1, 10_000_000];
         /// Maximum topics, partitions and groups with their own series at `/metrics`. The limit applies to
         /// each kind. Totals include all of them; `strandline_metrics_omitted` counts those without.

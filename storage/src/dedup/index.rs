@@ -18,7 +18,7 @@
 //! are no spare entries between two batches.
 //!
 //! An index cannot make other indexes forget entries. The store does that before the budget is used up
-//! ([`KeyBudget::is_short`]): the oldest entries of all logs go first. An index that finds no room
+//! ([`KeyBudget::is_short`]): the topic with the most entries loses its oldest. An index that finds no room
 //! nevertheless forgets its own oldest entry, but always keeps one.
 
 use super::table::Table;
@@ -388,6 +388,11 @@ impl Index {
             ages.clear();
         }
         ages
+    }
+
+    /// Returns the number of entries.
+    pub fn count(&self) -> usize {
+        self.len
     }
 
     /// Returns the time by which the oldest marked entries were added, and their number.

@@ -7,12 +7,10 @@ use super::{Dedup, DedupStats, DuplicateRecord, KEYS_RESERVED_MAX, for_each_key}
 use crate::config::KEYED_DECOMPRESSED_MAX;
 use crate::error::{AppendError, ReadError};
 use crate::log::{AppendOutcome, Inner, PartitionLog};
-use crate::shared::Shared;
 use crate::store::Store;
 use crate::time::TIME_UNKNOWN;
 use bytes::Bytes;
-use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_record::{
     BatchBuilder, BatchHeader, DecodeLimits, DedupConfig, Offset, batch_without_records,
@@ -50,34 +48,6 @@ impl Store {
             bytes: bytes.sum::<usize>() as u64,
             keys: shared.dedup.used() as u64,
             forgotten_early: shared.dedup.forgotten_early() as u64,
-        }
-    }
-}
-
-impl Shared {
-    /// Drops keys when little room is left: the oldest of all logs first, so that a busy log does not take
-    /// the protection from the others. The caller must hold no log's lock.
-    pub(crate) fn make_room_for_keys(&self) {
-        if !self.dedup.is_short() {
-            return;
-        }
-        // If another caller is at it, the reserve is enough for this one.
-        let Some(_alone) = self.making_room.try_lock() else { return };
-        let logs = self.all_logs();
-        let oldest =
-            |at: usize| Some(Reverse((logs[at].lock().dedup.current.as_ref()?.index.oldest()?.0, at)));
-        let mut by_age: BinaryHeap<Reverse<(i64, usize)>> = (0..logs.len()).filter_map(oldest).collect();
-        while let Some(Reverse((_, at))) = by_age.pop() {
-            let shortage = self.dedup.shortage();
-            if shortage == 0 {
-                return;
-            }
-            if let Some(dedup) = &mut logs[at].lock().dedup.current
-                && let Some((_, entries)) = dedup.index.oldest()
-            {
-                dedup.index.make_room(entries.min(shortage));
-            }
-            by_age.extend(oldest(at));
         }
     }
 }
@@ -136,7 +106,7 @@ impl PartitionLog {
 
     /// Reads the next keys: from the file of a segment as far as that has them, otherwise from its records.
     fn read_more_keys(self: &Arc<Self>, max_bytes: usize, now_ms: i64) -> Result<KeysRead, ReadError> {
-        self.shared.make_room_for_keys();
+        self.shared.make_room_for_keys(now_ms);
         let now_ms = self.shared.time(now_ms);
         self.begin_keys(now_ms);
         let (from, end, changes, saved) = {
@@ -268,7 +238,7 @@ impl PartitionLog {
         batch: &Bytes,
         now_ms: i64,
     ) -> Result<Vec<(i32, Hash)>, AppendError> {
-        self.shared.make_room_for_keys();
+        self.shared.make_room_for_keys(now_ms);
         self.read_keys_before_append(now_ms)?;
         let base = header.base_offset().get();
         let mut keys =

@@ -23,6 +23,7 @@
 //! Every offset that is returned as the first record's is in the log, and counts as acknowledged only when it
 //! is durable there (see the partition).
 
+mod eviction;
 mod file;
 pub(crate) mod index;
 mod log;

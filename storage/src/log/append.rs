@@ -362,7 +362,7 @@ impl PartitionLog {
         key_ages: &[(i64, i64)],
     ) -> Result<AppendOutcome, AppendError> {
         let mut headers = validate(batches, BatchLimits::log(FOLLOWER_BATCH_MAX))?;
-        self.shared.make_room_for_keys();
+        self.shared.make_room_for_keys(now_ms);
         let mut inner = self.lock();
         inner.usable()?;
         let rest = inner.rest_of_filler(batches, &mut headers);

@@ -32,7 +32,7 @@ impl PartitionLog {
         let mut bytes = Vec::from(batches.into_bytes());
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let mut rest = Bytes::from(bytes);
-        self.shared.make_room_for_keys();
+        self.shared.make_room_for_keys(now_ms);
         let mut inner = self.lock();
         inner.usable()?;
         assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");

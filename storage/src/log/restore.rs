@@ -145,7 +145,7 @@ impl PartitionLog {
         stamp_epoch(&mut bytes, &mut headers, epoch)?;
         let first = headers[0];
         let last = headers[headers.len() - 1];
-        self.shared.make_room_for_keys();
+        self.shared.make_room_for_keys(now_ms);
         let mut inner = self.lock();
         inner.usable()?;
         assert!(inner.epochs.last().is_none_or(|last| last <= epoch), "a leader's epoch follows the log's");

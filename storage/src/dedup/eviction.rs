@@ -1,0 +1,73 @@
+//! Makes room in the budget that the key indexes of all logs share (`dedup.max.keys`).
+//!
+//! The topic with the most keys loses its oldest ones, so a busy topic does not shorten the window of a quiet one.
+
+use crate::log::PartitionLog;
+use crate::shared::Shared;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
+use std::sync::Arc;
+use strandline_record::TopicId;
+
+/// The logs of one topic that have keys.
+#[derive(Default)]
+struct TopicKeys {
+    logs: Vec<Arc<PartitionLog>>,
+    /// The time of each log's oldest keys, and its position in `logs`.
+    by_age: BinaryHeap<Reverse<(i64, usize)>>,
+    /// Number of keys in all of them.
+    count: usize,
+}
+
+impl Shared {
+    /// Drops keys when little room is left. The caller must hold no log's lock.
+    pub(crate) fn make_room_for_keys(&self, now_ms: i64) {
+        if !self.dedup.is_short() {
+            return;
+        }
+        // If another caller is at it, the reserve is enough for this one.
+        let Some(_alone) = self.making_room.try_lock() else { return };
+        let now_ms = self.time(now_ms);
+        let mut topics: BTreeMap<TopicId, TopicKeys> = BTreeMap::new();
+        for log in self.all_logs() {
+            topics.entry(log.topic_partition().topic).or_default().add(&log, now_ms);
+        }
+        topics.retain(|_, topic| topic.count > 0);
+        loop {
+            let shortage = self.dedup.shortage();
+            if shortage == 0 {
+                return;
+            }
+            let with_keys = topics.values_mut().filter(|topic| !topic.by_age.is_empty());
+            let Some(largest) = with_keys.max_by_key(|topic| topic.count) else { return };
+            largest.drop_oldest(shortage);
+        }
+    }
+}
+
+impl TopicKeys {
+    /// Adds a log, without the expired keys that it would keep until its next append.
+    fn add(&mut self, log: &Arc<PartitionLog>, now_ms: i64) {
+        let mut inner = log.lock();
+        let Some(dedup) = &mut inner.dedup.current else { return };
+        dedup.expire(now_ms);
+        let Some((oldest_ms, _)) = dedup.index.oldest() else { return };
+        self.count += dedup.index.count();
+        self.by_age.push(Reverse((oldest_ms, self.logs.len())));
+        self.logs.push(log.clone());
+    }
+
+    /// Drops at most `max` of the oldest keys, all from one log.
+    fn drop_oldest(&mut self, max: usize) {
+        let Some(Reverse((_, at))) = self.by_age.pop() else { return };
+        let mut inner = self.logs[at].lock();
+        let Some(dedup) = &mut inner.dedup.current else { return };
+        let Some((_, entries)) = dedup.index.oldest() else { return };
+        let dropped = entries.min(max);
+        dedup.index.make_room(dropped);
+        self.count = self.count.saturating_sub(dropped);
+        if let Some((oldest_ms, _)) = dedup.index.oldest() {
+            self.by_age.push(Reverse((oldest_ms, at)));
+        }
+    }
+}
