@@ -93,6 +93,15 @@ pub enum ServeError {
     InvalidRecords(Vec<InvalidRecord>),
     #[error("{0}")]
     OutOfOrderSequence(String),
+    /// The batch may have overtaken an earlier one. It is taken when it comes again, unless an earlier one comes first.
+    #[error(
+        "the partition has no batch of producer {producer} before sequence {sequence}; nothing was appended, send \
+         the oldest unacknowledged batch again"
+    )]
+    SequenceUnconfirmed { producer: i64, sequence: i32 },
+    /// The partition has no room for a new producer of this client. Nothing was appended.
+    #[error("{0}")]
+    TooManyProducers(String),
     #[error("the batch is a duplicate, and the offset of its first copy is no longer known")]
     DuplicateSequence,
     #[error("{0}")]

@@ -44,6 +44,7 @@ mod neighbours;
 mod peer_listener;
 mod placement;
 mod power_loss;
+mod producers;
 mod queues;
 mod quiet_partitions;
 mod quotas;

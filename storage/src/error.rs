@@ -95,10 +95,10 @@ pub enum AppendError {
     /// The index of idempotency keys is still being rebuilt from the log; retry soon.
     #[error("the idempotency keys of this partition are still being read; try again soon")]
     KeysNotRead,
-    /// The log remembers as many producers as it can, and each of them wrote recently; retry later.
+    /// The log has no place for a new producer, or keeps the last ones for owners with fewer producers; retry later.
     #[error(
-        "{max} idempotent producers wrote to this partition within the last 10 minutes, and it remembers no more; try \
-         again later, or use fewer producer ids"
+        "this partition remembers at most {max} idempotent producers of the last 10 minutes, and has no room for \
+         another one of this client; reuse producers instead of creating new ones, or try again later"
     )]
     TooManyProducers { max: usize },
     #[error("producer epoch {found} is fenced, {current} is current")]

@@ -5,7 +5,8 @@
 //! The checks are those of Kafka 4. An older epoch is fenced. A newer epoch must begin at sequence 0. Within
 //! an epoch a batch continues where the last one ended (0 follows `i32::MAX`). A batch with the same first
 //! and last sequence as one of the last five is a duplicate. An unknown producer (its batches were removed,
-//! or it expired) may begin at any sequence.
+//! or it expired) may begin at any sequence. The log cannot tell whether such a batch has overtaken an earlier one, so a
+//! leader asks for a [`ProducerLookup`] first.
 //!
 //! A producer is forgotten when it has written nothing for `producer.id.expiration.ms`, or to make room for
 //! another. One that wrote within [`RETRY_MS`] is never forgotten to make room: it may still send its last
@@ -13,11 +14,15 @@
 //! ones are refused. Idle time is measured with [`crate::Store::set_uptime`], so a change of the wall clock
 //! forgets nobody.
 //!
+//! An owner gets another place only if it leaves as many free as its recent producers hold, or [`RESERVED_PLACES`]. So
+//! the owner with the most producers is refused first, and owners with few are still admitted.
+//!
 //! A producer whose transaction is open, or whose last marker is not below the high watermark, counts as having just
 //! written. A marker raises its producer's epoch but never lowers it. It has no sequence, so a producer of which only
 //! markers are known may continue their epoch at any sequence, like an unknown one.
 
 use crate::error::AppendError;
+use crate::producer_owners::{ProducerOwner, ProducerOwners};
 use crate::time::{TIME_UNKNOWN, age_ms};
 use crate::transactions::Transactions;
 use serde::{Deserialize, Serialize};
@@ -32,6 +37,8 @@ use strandline_record::{
 const WINDOW: usize = 5;
 /// Producers remembered for each log; beyond that the one idle for longest is forgotten.
 const PRODUCERS_MAX: usize = 50_000;
+/// Places that an owner with at least as many recent producers must leave to the others.
+const RESERVED_PLACES: usize = PRODUCERS_MAX / 10;
 /// Producers remembered for a log with transactions, whose markers cannot be refused. Beyond that only an open
 /// transaction protects a producer.
 const PRODUCERS_WITH_MARKERS_MAX: usize = 2 * PRODUCERS_MAX;
@@ -86,6 +93,15 @@ pub struct KnownProducer {
     pub last_number: Option<TransactionNumber>,
 }
 
+/// A log's knowledge of the producer of a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerLookup {
+    /// Whether the log would take the batch at any sequence, because it has no batch to compare it with.
+    pub takes_any_sequence: bool,
+    /// Whether the producer is counted for an owner.
+    pub has_owner: bool,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Producers {
     known: BTreeMap<i64, Producer>,
@@ -94,6 +110,12 @@ pub struct Producers {
     by_use: BTreeMap<u64, i64>,
     #[serde(skip)]
     uses: u64,
+    /// The owners of producers from `owned_from` on.
+    #[serde(skip)]
+    owners: ProducerOwners,
+    /// Key in `by_use` below which all producers have been idle for [`RETRY_MS`].
+    #[serde(skip)]
+    owned_from: u64,
     #[serde(skip)]
     uptime_ms: i64,
     /// Producers that were forgotten to make room, and are not in the store's count yet.
@@ -223,13 +245,72 @@ impl Producers {
         offsets.filter(|offset| *offset >= start).min()
     }
 
-    /// Checks that one more producer fits without forgetting one that may still repeat its last batch.
-    fn check_room(&self) -> Result<(), AppendError> {
-        let busy = self.idlest().is_some_and(|(_, idle_ms)| idle_ms < RETRY_MS);
-        if busy && self.known.len() >= PRODUCERS_MAX {
+    /// Looks up the producer of a batch.
+    pub fn look_up(&self, stamp: ProducerStamp) -> ProducerLookup {
+        let id = stamp.id.get();
+        let known = self.known.get(&id);
+        ProducerLookup {
+            takes_any_sequence: known.is_none_or(|producer| self.has_only_markers(producer, stamp)),
+            has_owner: self.owners.is_owned(id),
+        }
+    }
+
+    /// Whether a known producer has markers in the epoch of a batch, and no batch with a sequence.
+    fn has_only_markers(&self, producer: &Producer, stamp: ProducerStamp) -> bool {
+        stamp.epoch.get() == producer.epoch
+            && producer.batches.is_empty()
+            && self.transactions.has_only_markers(stamp.id)
+    }
+
+    /// Checks that `count` more producers fit without forgetting one that may still repeat its last batch.
+    fn check_room(&self, count: usize) -> Result<(), AppendError> {
+        let free = PRODUCERS_MAX.saturating_sub(self.known.len());
+        if count <= free {
+            return Ok(());
+        }
+        let last_to_forget = self.by_use.values().nth(count - free - 1);
+        if last_to_forget.is_none_or(|id| self.may_repeat(*id)) {
             return Err(AppendError::TooManyProducers { max: PRODUCERS_MAX });
         }
         Ok(())
+    }
+
+    /// Whether a producer wrote within [`RETRY_MS`].
+    fn may_repeat(&self, id: i64) -> bool {
+        self.known.get(&id).is_some_and(|producer| self.uptime_ms - producer.active_ms < RETRY_MS)
+    }
+
+    /// Checks that a producer is known, or that its owner may add it.
+    pub fn check_room_for(&mut self, id: ProducerId, owner: &ProducerOwner) -> Result<(), AppendError> {
+        if self.known.contains_key(&id.get()) {
+            return Ok(());
+        }
+        self.release_idle();
+        let left_free = self.owners.count(owner).min(RESERVED_PLACES);
+        self.check_room(left_free + 1)
+    }
+
+    /// Stops counting the producers for their owners whose places any new producer can take.
+    fn release_idle(&mut self) {
+        for (used, id) in self.by_use.range(self.owned_from..) {
+            if self.may_repeat(*id) {
+                return;
+            }
+            self.owners.release(*id);
+            self.owned_from = used + 1;
+        }
+    }
+
+    /// Counts a producer for its owner, unless it is unknown or idle.
+    pub fn set_owner(&mut self, id: ProducerId, owner: ProducerOwner) {
+        if self.may_repeat(id.get()) {
+            self.owners.assign(id.get(), owner);
+        }
+    }
+
+    /// Returns the owner with the most recent producers.
+    pub fn largest_owner(&self) -> Option<&ProducerOwner> {
+        self.owners.largest()
     }
 
     /// Checks that these producer batches, which already have their offsets, may be appended in this order.
@@ -243,7 +324,7 @@ impl Producers {
             let id = stamp.id.get();
             let known = staged.get(&id).or_else(|| self.known.get(&id));
             if known.is_none() {
-                self.check_room()?;
+                self.check_room(1)?;
             }
             if let Some(producer) = known {
                 match producer.check(id, &stamp, last_sequence) {
@@ -254,10 +335,8 @@ impl Producers {
                     {
                         return Err(AppendError::Invalid("the append has the same batch twice".to_owned()));
                     }
-                    Err(AppendError::OutOfOrderSequence { .. })
-                        if stamp.epoch.get() == producer.epoch
-                            && producer.batches.is_empty()
-                            && self.transactions.has_only_markers(stamp.id) => {}
+                    Err(AppendError::OutOfOrderSequence { .. }) if self.has_only_markers(producer, stamp) => {
+                    }
                     Err(AppendError::OutOfOrderSequence { expected, found, .. })
                         if self.may_skip(self.known_to(stamp.id, producer), expected, found) => {}
                     checked => checked?,
@@ -338,6 +417,7 @@ impl Producers {
             self.touch(id, || unreachable!("the producer is known"));
         } else if let Some(forgotten) = self.known.remove(&id) {
             self.by_use.remove(&forgotten.used);
+            self.owners.release(id);
             transactions.forget(producer);
         }
     }
@@ -535,5 +615,53 @@ mod tests {
         let total = AtomicU64::new(0);
         (0..2).for_each(|_| producers.count_evicted(&total));
         assert_eq!(total.into_inner(), 1);
+    }
+
+    fn user(name: &str) -> ProducerOwner {
+        ProducerOwner { user: name.into(), ..ProducerOwner::default() }
+    }
+
+    /// Adds new producers of a user as a leader does, until one is refused or there are `max`. Returns their number.
+    fn add_producers(producers: &mut Producers, name: &str, max: usize) -> usize {
+        let owner = user(name);
+        for added in 0..max {
+            let id = ProducerId(producers.uses as i64);
+            if producers.check_room_for(id, &owner).is_err() {
+                return added;
+            }
+            offer(producers, header(id.get(), 0, 0, 1, id.get())).unwrap();
+            producers.set_owner(id, owner.clone());
+        }
+        max
+    }
+
+    #[test]
+    fn the_owner_with_the_most_producers_is_refused_first() {
+        let mut producers = Producers::default();
+        assert_eq!(add_producers(&mut producers, "careless", usize::MAX), 45_000);
+        assert_eq!(add_producers(&mut producers, "careful", 1_000), 1_000);
+        assert_eq!(add_producers(&mut producers, "careless", usize::MAX), 0);
+        producers.check_room_for(ProducerId(7), &user("careless")).expect("a known producer goes on");
+        assert_eq!(add_producers(&mut producers, "also careless", usize::MAX), 2_000);
+        assert_eq!(add_producers(&mut producers, "careful", 100), 100);
+        assert_eq!(producers.largest_owner(), Some(&user("careless")));
+
+        // A new leader knows no owners, and still keeps half of the free places.
+        let mut producers = restarted(&producers, 10);
+        producers.uses = PRODUCERS_MAX as u64;
+        assert_eq!(add_producers(&mut producers, "careless", usize::MAX), 950);
+        assert_eq!(add_producers(&mut producers, "careful", 100), 100);
+    }
+
+    #[test]
+    fn idle_producers_do_not_count_for_their_owner() {
+        let mut producers = Producers::default();
+        assert_eq!(add_producers(&mut producers, "steady", 20_000), 20_000);
+        producers.set_uptime(RETRY_MS);
+        assert_eq!(add_producers(&mut producers, "careless", usize::MAX), 45_000);
+        assert_eq!(add_producers(&mut producers, "steady", 100), 100);
+        producers.set_uptime(2 * RETRY_MS);
+        producers.expire(RETRY_MS);
+        assert_eq!(producers.owners, ProducerOwners::default());
     }
 }

@@ -9,7 +9,7 @@ use strandline_record::BrokerId;
 use zeroize::Zeroize;
 
 /// Principal of a client that has not logged in.
-const ANONYMOUS: &str = "User:ANONYMOUS";
+pub const ANONYMOUS: &str = "User:ANONYMOUS";
 
 /// The protocol by which a request arrived, for the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

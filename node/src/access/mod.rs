@@ -20,7 +20,9 @@ mod token;
 
 pub use audit::Asked;
 pub use fetch::public_authorities;
-pub use identity::{CLUSTER_NAME, Credentials, Door, Gateway, Identity, LoginError, Resource, Secret};
+pub use identity::{
+    ANONYMOUS, CLUSTER_NAME, Credentials, Door, Gateway, Identity, LoginError, Resource, Secret,
+};
 pub use keeper::keep;
 pub use keys::check_keys;
 pub use login::{Proven, ScramLogin, read_password_file};

@@ -62,8 +62,8 @@ const LIMITS: [Limit; 5] = [
         key: "limit:refused-producers",
         total: |context| context.meters.refused_producers.get(),
         text: |_| {
-            "batches of new producers were refused, because a partition has too many active ones. Let applications \
-             reuse their producers".to_owned()
+            "batches of new producers were refused, because a partition has too many active ones. The node's log \
+             names the partition and the user with the most; let that application reuse its producers".to_owned()
         },
     },
 ];

@@ -3,9 +3,9 @@
 //! A leader decides by the state that it has applied, under the lock with which it appends. A new state comes with a
 //! new leader epoch, so the records of one epoch are all copied or all written by clients.
 
-use super::admission::{Postponed, producer_of};
+use super::admission::producer_of;
 use super::produce::FirstCopy;
-use super::{Partition, RoleState, State};
+use super::{Partition, State};
 use crate::error::ServeError;
 use strandline_metadata::links::{LinkKind, LinkState};
 use strandline_record::{LeaderEpoch, Offset};
@@ -36,12 +36,11 @@ impl Partition {
         epoch: Option<LeaderEpoch>,
     ) -> Result<FenceCheck, ServeError> {
         let Some(closed) = state.link.closed_state() else { return Ok(FenceCheck::Open) };
-        let leading = self.leading(state, epoch)?;
+        self.leading(state, epoch)?;
         let fence = Fence { partition: self, closed };
         if let Some(first_copy) = fence.first_copy(batch) {
             return Ok(FenceCheck::Repeated(first_copy));
         }
-        fence.keep_order(batch, &mut leading.postponed);
         Err(fence.refusal())
     }
 }
@@ -81,32 +80,5 @@ impl Fence<'_> {
         let Some((link, linked)) = image.links.of_topic(tp.topic) else { return false };
         let end = linked.handed_over_at.get(tp.partition.0 as usize);
         link.kind == LinkKind::Kafka || end.is_some_and(|end| offset < *end)
-    }
-
-    /// Notes a refused batch of a new producer while the topic is about to open. The log takes any sequence from such a
-    /// producer, so a later batch could overtake this one.
-    fn keep_order(&self, batch: &[u8], postponed: &mut Postponed) {
-        if self.closed == LinkState::Closing
-            && let Some(stamp) = producer_of(batch)
-            && matches!(self.partition.log.producer_transaction(stamp.id), Ok(None))
-        {
-            // An error only says that an earlier batch is noted already.
-            let _ = postponed.postpone(stamp);
-        }
-    }
-}
-
-impl State {
-    /// Takes the producers that wait for a linked topic, if `next` directly follows this leader's epoch. No other
-    /// leader can then have appended their batches.
-    pub(super) fn take_waiting_producers(&mut self, next: LeaderEpoch) -> Postponed {
-        match &mut self.role {
-            RoleState::Leader(leading)
-                if self.link.state().is_some() && leading.core.epoch().0 + 1 == next.0 =>
-            {
-                std::mem::take(&mut leading.postponed)
-            }
-            _ => Postponed::default(),
-        }
     }
 }

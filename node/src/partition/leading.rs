@@ -1,8 +1,8 @@
 //! State of a replica while it leads: the deciding [`Leader`], the produce requests that wait for
 //! acknowledgement, and the followers' streams.
 
-use super::admission::Postponed;
 use super::feed::Feed;
+use super::first_batches::FirstBatches;
 use super::late_writes::ObservedWait;
 use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
@@ -10,7 +10,7 @@ use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, S
 use std::collections::{BTreeMap, VecDeque};
 use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, Leader};
-use strandline_record::{BrokerId, LeaderEpoch, Offset, ProducerStamp, TopicPartition};
+use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
 
 pub struct Leading {
     pub core: Leader,
@@ -18,7 +18,7 @@ pub struct Leading {
     pub waiting_all: VecDeque<Waiting>,
     pub waiting_leader: VecDeque<Waiting>,
     pub feeds: BTreeMap<BrokerId, Feed>,
-    pub(super) postponed: Postponed,
+    pub(super) first_batches: FirstBatches,
     pub(super) transactions: LeaderTransactions,
     pub(super) tier: Option<TierTask>,
 }
@@ -46,7 +46,7 @@ impl Leading {
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
             feeds: BTreeMap::new(),
-            postponed: Postponed::default(),
+            first_batches: FirstBatches::default(),
             transactions: LeaderTransactions::default(),
             tier: None,
         }
@@ -127,11 +127,6 @@ impl<'a> Leadership<'a> {
 
     pub fn transactions(&mut self) -> Result<&mut LeaderTransactions, ServeError> {
         Ok(&mut self.leading()?.transactions)
-    }
-
-    /// See [`Postponed::postpone`].
-    pub fn postpone(&mut self, stamp: ProducerStamp) -> Result<(), ServeError> {
-        self.leading()?.postponed.postpone(stamp)
     }
 
     /// See [`Partition::log_grew`].

@@ -12,7 +12,8 @@
 //!
 //! | Feature | State | Work |
 //! |---|---|---|
-//! | [`admission`] | `Admission`, outside the lock; `Postponed` | `BatchCheck` |
+//! | [`admission`] | `Admission`, outside the lock | `BatchCheck` |
+//! | producers: [`first_batches`], [`producer_room`] | `FirstBatches` | |
 //! | [`repair`] | `RepairState` | `Repairer`, `Survey` |
 //! | links: [`mod@link`], [`fence`], [`rewind`] | `AppliedLink`, `RewindState` | `Fence`, `Rewinder` |
 //! | [`transactions`] | `LeaderTransactions` | `TransactionWriter` |
@@ -34,6 +35,7 @@ mod delete_records;
 mod event;
 mod feed;
 mod fence;
+mod first_batches;
 mod flush;
 mod follower_reads;
 mod following;
@@ -47,6 +49,7 @@ mod metrics;
 mod offsets;
 pub mod orphans;
 mod produce;
+mod producer_room;
 mod read;
 mod remote_reads;
 pub mod repair;
@@ -285,16 +288,12 @@ impl Partition {
                 }
             }
         };
-        let waiting_producers = state.take_waiting_producers(agreed.leader_epoch);
         self.end_role(state, deferred);
         tracing::debug!(partition = %self.tp, topic = %self.topic, ?role, "taking a role");
         match role {
             Role::Idle(_) => {}
             Role::Leader { epoch } => self.lead_or_rewind(state, image, epoch, now_ms),
             Role::Follower { leader, .. } => self.begin_following(state, leader, agreed),
-        }
-        if let RoleState::Leader(leading) = &mut state.role {
-            leading.postponed = waiting_producers;
         }
     }
 

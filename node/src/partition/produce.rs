@@ -6,16 +6,19 @@
 use super::admission::{BatchCheck, Offer, ProduceScope, Verdict, producer_of};
 use super::fence::FenceCheck;
 use super::leading::Waiting;
+use super::producer_room::owner_of;
 use super::transactions::repetition;
-use super::{DeferredActions, Enlistment, Partition, RoleState, State};
+use super::{DeferredActions, Partition, RoleState, State};
 use crate::context::unanswered::Unanswered;
 use crate::error::ServeError;
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::ProduceRefusal;
-use strandline_record::{HEADER_BYTES, IntakeRules, LeaderEpoch, Offset};
+use strandline_record::{HEADER_BYTES, IntakeRules, LeaderEpoch, Offset, ProducerStamp};
 use strandline_storage::lock::Mutex;
-use strandline_storage::{AppendError, AppendOutcome, CheckedBatches, DuplicateRecord, PartitionLog};
+use strandline_storage::{
+    AppendError, AppendOutcome, CheckedBatches, DuplicateRecord, PartitionLog, ProducerLookup,
+};
 
 pub use strandline_record::Acks;
 
@@ -50,6 +53,14 @@ struct Target {
     log_start: Offset,
 }
 
+/// The sender of a batch.
+#[derive(Clone, Copy)]
+struct Sender<'a> {
+    scope: &'a ProduceScope,
+    /// Set if it is an idempotent producer of which the log has no batch.
+    new_producer: Option<ProducerStamp>,
+}
+
 impl Partition {
     /// Appends one batch and reports the result through `completion`, now or when the batch is durable.
     /// It waits only for a schema id that this node does not know, and for compression. Until it returns, the caller
@@ -71,8 +82,7 @@ impl Partition {
             // The log copies a batch unless it gets the last reference.
             drop(batch);
         }
-        let transaction = scope.transaction.as_ref();
-        self.event(|state, deferred| match self.append(state, offer, verdict, transaction, deferred) {
+        self.event(|state, deferred| match self.append_and_note(state, offer, verdict, scope, deferred) {
             Ok(appended) => {
                 state.answer_when_durable(appended, acks, deadline_ms, completion, deferred);
                 None
@@ -84,31 +94,72 @@ impl Partition {
         })
     }
 
+    /// Like [`Partition::append`], and notes what the log cannot know about an idempotent producer: the batches that
+    /// were refused before its first append, and its owner.
+    fn append_and_note(
+        &self,
+        state: &mut State,
+        offer: Offer<'_>,
+        verdict: Verdict,
+        scope: &ProduceScope,
+        deferred: &mut DeferredActions,
+    ) -> Result<Appended, ServeError> {
+        let mut sender = Sender { scope, new_producer: None };
+        let Some((stamp, lookup)) = self.look_up_producer(state, offer) else {
+            return self.append(state, offer, verdict, sender, deferred);
+        };
+        if lookup.takes_any_sequence {
+            sender.new_producer = Some(stamp);
+        }
+        let appended = self.append(state, offer, verdict, sender, deferred);
+        if lookup.takes_any_sequence
+            && let RoleState::Leader(leading) = &mut state.role
+        {
+            match appended {
+                Ok(_) => leading.first_batches.appended(stamp),
+                Err(_) => leading.first_batches.refused(stamp),
+            }
+        }
+        if appended.is_ok()
+            && !lookup.has_owner
+            && let Some(client) = &scope.client
+        {
+            self.log.set_producer_owner(stamp.id, owner_of(client));
+        }
+        appended
+    }
+
+    /// Looks up the idempotent producer of a batch, if this replica leads.
+    fn look_up_producer(&self, state: &State, offer: Offer<'_>) -> Option<(ProducerStamp, ProducerLookup)> {
+        let RoleState::Leader(_) = state.role else { return None };
+        let stamp = producer_of(offer.head)?;
+        Some((stamp, self.log.look_up_producer(stamp)?))
+    }
+
     /// Decides about a batch under the lock, and appends it unless the log has it already.
     fn append(
         &self,
         state: &mut State,
         offer: Offer<'_>,
         verdict: Verdict,
-        transaction: Option<&Enlistment>,
+        sender: Sender<'_>,
         deferred: &mut DeferredActions,
     ) -> Result<Appended, ServeError> {
         let fence = self.pass_fence(state, offer.head, offer.leader_epoch)?;
-        state.check_order(offer.head)?;
         let target = self.check_takes_batch(state, offer)?;
         if let FenceCheck::Repeated(first_copy) = fence {
             return Ok(first_copy.answer_again(target.log_start));
         }
         match verdict {
-            Verdict::Checked(batches) => self.write(state, offer, batches, transaction, target, deferred),
+            Verdict::Checked(batches) => self.write(state, offer, batches, sender, target, deferred),
             Verdict::Doubtful(batches, retry) => {
                 // The log reports refused ids only after it has checked the producer's sequence.
-                match self.write(state, offer, batches, transaction, target, deferred) {
-                    Err(ServeError::InvalidRecords(_)) => Err(state.postpone(offer.head, retry)),
+                match self.write(state, offer, batches, sender, target, deferred) {
+                    Err(ServeError::InvalidRecords(_)) => Err(retry),
                     written => written,
                 }
             }
-            Verdict::Postponed(retry) => Err(state.postpone(offer.head, retry)),
+            Verdict::Postponed(retry) => Err(retry),
             Verdict::Refused(error) => Err(self.append_error(error)),
         }
     }
@@ -141,17 +192,19 @@ impl Partition {
         state: &mut State,
         offer: Offer<'_>,
         batches: CheckedBatches,
-        transaction: Option<&Enlistment>,
+        sender: Sender<'_>,
         target: Target,
         deferred: &mut DeferredActions,
     ) -> Result<Appended, ServeError> {
         if let Some(stamp) = batches.transactional() {
+            let transaction = sender.scope.transaction.as_ref();
             let admitted = self.transaction_writer(state, deferred).admit_to_transaction(stamp, transaction);
             if let Err(refusal) = admitted {
                 let first_copy = repetition(&self.log, offer.head, transaction, &refusal).ok_or(refusal)?;
                 return Ok(first_copy.answer_again(target.log_start));
             }
         }
+        self.admit_new_producer(state, sender)?;
         let now_ms = self.context.clock.wall_ms();
         let outcome = match self.log.append_as_leader(batches, target.epoch, now_ms) {
             Ok(outcome) => outcome,
@@ -170,6 +223,16 @@ impl Partition {
             self.log_grew(state, end, deferred);
         }
         Ok(Appended { answer: produced(outcome, target.log_start), end })
+    }
+
+    /// Checks that the log has room for a new producer, and that its batch overtakes no earlier one.
+    fn admit_new_producer(&self, state: &mut State, sender: Sender<'_>) -> Result<(), ServeError> {
+        let Some(stamp) = sender.new_producer else { return Ok(()) };
+        if let Some(client) = &sender.scope.client {
+            let room = self.log.check_room_for_producer(stamp.id, &owner_of(client));
+            room.map_err(|error| self.append_error(error))?;
+        }
+        self.leading(state, None)?.first_batches.check(stamp)
     }
 
     /// Returns the topic's rules for new batches, and `max.message.bytes`. Locks the state.
@@ -192,10 +255,7 @@ impl Partition {
             error @ AppendError::ProducerFenced { .. } => ServeError::ProducerFenced(error.to_string()),
             error @ AppendError::TransactionOpen { .. } => ServeError::NotInTransaction(error.to_string()),
             AppendError::TransactionWithDedup => ServeError::TransactionWithDedup,
-            error @ AppendError::TooManyProducers { .. } => {
-                self.context.meters.refused_producers.inc();
-                ServeError::Storage(error.to_string())
-            }
+            error @ AppendError::TooManyProducers { .. } => self.refuse_producer(&error),
             AppendError::StorageFull => ServeError::StorageFull,
             AppendError::KeysNotRead => ServeError::KeysNotRead,
             AppendError::Damaged { from } => ServeError::Damaged(from),
@@ -225,23 +285,6 @@ impl State {
         } else {
             deferred.done.push((completion, Ok(answer)));
         }
-    }
-
-    /// Refuses a batch that would overtake a postponed one of its producer.
-    fn check_order(&mut self, batch: &[u8]) -> Result<(), ServeError> {
-        let RoleState::Leader(leading) = &mut self.role else { return Ok(()) };
-        leading.postponed.check_order(batch)
-    }
-
-    /// Notes that the producer has to send a batch again, and returns its error: usually `retry`.
-    fn postpone(&mut self, batch: &[u8], retry: ServeError) -> ServeError {
-        if let RoleState::Leader(leading) = &mut self.role
-            && let Some(stamp) = producer_of(batch)
-            && let Err(out_of_order) = leading.postponed.postpone(stamp)
-        {
-            return out_of_order;
-        }
-        retry
     }
 }
 

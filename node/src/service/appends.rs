@@ -120,6 +120,7 @@ impl<'a> Appends<'a> {
         first: Option<TopicPartition>,
         client_gone: impl Future<Output = ()>,
     ) -> bool {
+        self.scope.client = Some(client.clone());
         let is_repeatable = self.acks != Acks::None;
         let admitted = tokio::select! {
             biased;

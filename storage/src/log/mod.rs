@@ -15,6 +15,7 @@ mod intake;
 mod invariants;
 mod mirror;
 mod pinned_read;
+mod producers;
 mod read;
 mod restore;
 mod state;

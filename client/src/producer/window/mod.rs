@@ -19,9 +19,9 @@
 //!   ahead of it.
 //! - Batches are sent in order. A batch that must be sent again waits until no later one is outstanding, so
 //!   that a later batch never travels ahead of an earlier one that the broker lacks.
-//! - The first batch under an identity is sent alone until the broker has it. A broker accepts any sequence
-//!   from a producer that it does not know. If it had refused the first batch temporarily, it would accept
-//!   the second one as the producer's first.
+//! - At the start of an identity and after a failed attempt, the oldest batch is sent alone until the broker has it.
+//!   A broker that does not know the producer takes a batch that comes twice for the oldest one. A broker of release 6
+//!   or earlier takes any batch for it.
 //! - Once a batch was reported as indeterminate, nothing is sent after it until its outcome is known. If it
 //!   is not in the log, the broker refuses all later batches, and a later one without an answer could not be
 //!   sent again.
@@ -106,7 +106,7 @@ pub(crate) struct Window<B> {
     next_sequence: i32,
     next_number: u64,
     broken: bool,
-    /// Whether the broker has appended a batch of this identity in this partition.
+    /// Whether the last response has shown that the broker knows this identity in this partition.
     known: bool,
     entries: VecDeque<Entry<B>>,
 }
@@ -232,9 +232,9 @@ impl<B> Window<B> {
             return None;
         }
         entry.outstanding = false;
+        self.known = outcome == Outcome::Appended;
         match outcome {
             Outcome::Appended => {
-                self.known = true;
                 let entry = self.entries.remove(at).expect("found above");
                 entry.batch.map(|batch| (batch, Verdict::Appended))
             }

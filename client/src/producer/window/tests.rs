@@ -319,11 +319,26 @@ fn a_refused_batch_waits_for_later_ones_and_all_are_sent_again_with_their_sequen
     assert!(!window.has_waiting());
     window.settle(sent[2].0, Outcome::OutOfOrder);
     assert!(window.awaits_recovery().is_none(), "an echo is no gap");
+    let oldest = take_all(&mut window);
+    assert_eq!(oldest.iter().map(|s| s.1).collect::<Vec<_>>(), [0]);
+    assert_eq!(window.settle(oldest[0].0, Outcome::Appended), Some(("a", Verdict::Appended)));
     let again = take_all(&mut window);
-    assert_eq!(again.iter().map(|s| s.1).collect::<Vec<_>>(), [0, 1, 2]);
-    for (name, (ticket, _)) in ["a", "b", "c"].into_iter().zip(again) {
+    assert_eq!(again.iter().map(|s| s.1).collect::<Vec<_>>(), [1, 2]);
+    for (name, (ticket, _)) in ["b", "c"].into_iter().zip(again) {
         assert_eq!(window.settle(ticket, Outcome::Appended), Some((name, Verdict::Appended)));
     }
+}
+
+#[test]
+fn a_refused_batch_is_not_sent_again_while_an_earlier_one_has_no_response() {
+    let mut window = Window::new(5, true);
+    push(&mut window, &["a", "b"]);
+    let sent = take_all(&mut window);
+    // A new leader that has forgotten the producer would take the second copy of b for the oldest batch.
+    window.settle(sent[1].0, Outcome::NotAppended);
+    assert!(!window.has_waiting());
+    window.settle(sent[0].0, Outcome::Unknown);
+    assert_eq!(take_all(&mut window).iter().map(|s| s.1).collect::<Vec<_>>(), [0]);
 }
 
 #[test]
@@ -381,7 +396,6 @@ fn after_an_unknown_outcome_a_batch_never_gets_another_sequence() {
     window.settle(sent[1].0, Outcome::NotAppended);
     let again = take_all(&mut window);
     window.settle(again[0].0, Outcome::OutOfOrder);
-    window.settle(again[1].0, Outcome::OutOfOrder);
     assert_eq!(window.recover(Identity { epoch: 1, ..FIRST }), [("a", Verdict::Indeterminate)]);
     assert_eq!(take_all(&mut window).len(), 1, "b continues");
 }

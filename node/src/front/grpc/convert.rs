@@ -114,7 +114,9 @@ fn code(error: &ServeError) -> ErrorCode {
         | ServeError::Bucket(_)
         | ServeError::NotOpened(_) => ErrorCode::StorageError,
         ServeError::ShuttingDown => ErrorCode::ShuttingDown,
-        ServeError::Throttled | ServeError::OverQuota(_) => ErrorCode::Throttled,
+        ServeError::Throttled | ServeError::OverQuota(_) | ServeError::TooManyProducers(_) => {
+            ErrorCode::Throttled
+        }
         ServeError::Denied { .. } => ErrorCode::AccessDenied,
         ServeError::InvalidRequest(_) => ErrorCode::InvalidRequest,
         ServeError::InvalidPartitions(_) => ErrorCode::InvalidPartitions,
@@ -124,7 +126,9 @@ fn code(error: &ServeError) -> ErrorCode {
         ServeError::NotCoordinator(_) | ServeError::NotController(_) => ErrorCode::NotCoordinator,
         ServeError::Group(error) => group_code(error),
         ServeError::TransactionsUnavailable | ServeError::NotInTransaction(_) => ErrorCode::Rejected,
-        ServeError::TransactionUnverified(_) => ErrorCode::NotEnoughReplicas,
+        ServeError::TransactionUnverified(_) | ServeError::SequenceUnconfirmed { .. } => {
+            ErrorCode::NotEnoughReplicas
+        }
         ServeError::WrongProducerId { .. } | ServeError::UnknownTransactionalId(_) => {
             ErrorCode::UnknownProducerId
         }

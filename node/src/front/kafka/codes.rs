@@ -48,7 +48,10 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::ShuttingDown => NotLeaderOrFollower,
         ServeError::Throttled => ThrottlingQuotaExceeded,
         // Producers of every library repeat a request after this code, but not all after the one above.
-        ServeError::OverQuota(_) | ServeError::JournalFull | ServeError::TooManyUnanswered => RequestTimedOut,
+        ServeError::OverQuota(_)
+        | ServeError::JournalFull
+        | ServeError::TooManyUnanswered
+        | ServeError::TooManyProducers(_) => RequestTimedOut,
         ServeError::Denied { resource, .. } => denied(*resource),
         ServeError::InvalidRequest(_) => InvalidRequest,
         ServeError::InvalidPartitions(_) => InvalidPartitions,
@@ -61,7 +64,7 @@ fn response_error(error: &ServeError) -> ResponseError {
         ServeError::TransactionsUnavailable => TransactionalIdAuthorizationFailed,
         ServeError::NotInTransaction(_) => InvalidTxnState,
         // Every client repeats a batch after this code, and none looks for a coordinator.
-        ServeError::TransactionUnverified(_) => NotEnoughReplicas,
+        ServeError::TransactionUnverified(_) | ServeError::SequenceUnconfirmed { .. } => NotEnoughReplicas,
         ServeError::WrongProducerId { .. } => InvalidProducerIdMapping,
         ServeError::UnknownTransactionalId(_) => TransactionalIdNotFound,
         ServeError::ConcurrentTransactions => ConcurrentTransactions,
@@ -285,6 +288,8 @@ mod tests {
             ServeError::Deposed,
             ServeError::WriteFailed(String::new()),
             ServeError::StorageFull,
+            ServeError::SequenceUnconfirmed { producer: 1, sequence: 1 },
+            ServeError::TooManyProducers(String::new()),
             ServeError::Damaged(Offset(1)),
             ServeError::DamagedRange(String::new()),
             ServeError::ShuttingDown,

@@ -1,11 +1,9 @@
-//! Keeps a batch from overtaking the previous one of its producer, which this connection has refused for the moment.
+//! Spares librdkafka an OUT_OF_ORDER_SEQUENCE_NUMBER behind a batch that this connection has refused for the moment.
 //!
 //! An idempotent producer has up to five batches in flight, and the cause of a refusal may end between two of them, for
-//! example when this node becomes the leader. The later batch must not reach the log:
-//!
-//! - A log that knows the producer responds with OUT_OF_ORDER_SEQUENCE_NUMBER. librdkafka then sends the unacknowledged
-//!   batches of all partitions again in a new epoch, and those that a former leader has appended are stored twice.
-//! - A log that does not know the producer appends it. librdkafka then reports the refused batch as delivered too.
+//! example when this node becomes the leader. The partition keeps their order, and would refuse the later batch as out
+//! of order. librdkafka then sends the unacknowledged batches of all partitions again in a new epoch, and those that a
+//! former leader has appended are stored twice.
 //!
 //! So the later batch gets the same error, and the producer sends both again. A batch that comes again is not held back
 //! a second time, unless its predecessor has been refused again.

@@ -278,7 +278,7 @@ table! {
     PRODUCERS_FORGOTTEN = counter("strandline_producers_forgotten_total", &[],
         "Idempotent producers that a partition forgot before they expired, because it had 50000");
     PRODUCERS_REFUSED = counter("strandline_producers_refused_total", &[],
-        "Batches of new idempotent producers that were refused, because 50000 wrote to the partition within 10 minutes");
+        "Batches of new idempotent producers that were refused, because the partition had no room for their owner");
     COMPACTION_PASSES = counter("strandline_compaction_passes_total", &["outcome"],
         "Compaction passes over a partition, by outcome");
     COMPACTION_READ = counter("strandline_compaction_read_bytes_total", &[], "Bytes read by compaction");

@@ -10,10 +10,7 @@
 
 mod budget;
 mod intake;
-mod order;
 mod schema_ids;
-
-pub(super) use order::{Postponed, producer_of};
 
 use super::{Acks, Enlistment, Partition};
 use crate::context::journal_room::Room;
@@ -22,10 +19,10 @@ use budget::{DecompressionBudget, Effort};
 use bytes::Bytes;
 use schema_ids::{AcceptedIds, CatchUp};
 use std::sync::atomic::{AtomicBool, Ordering};
-use strandline_limits::aside;
+use strandline_limits::{ClientName, aside};
 use strandline_metadata::TopicConfigs;
 use strandline_metadata::configs::{TopicSettings, checks_schema_ids};
-use strandline_record::{BatchHeader, Compression, LeaderEpoch, RecordPart, SchemaIdJudge};
+use strandline_record::{BatchHeader, Compression, LeaderEpoch, ProducerStamp, RecordPart, SchemaIdJudge};
 use strandline_storage::lock::Mutex;
 use strandline_storage::{AppendError, CheckedBatches};
 
@@ -38,6 +35,11 @@ pub(super) struct Offer<'a> {
     pub acks: Acks,
     /// The leader epoch known to the producer.
     pub leader_epoch: Option<LeaderEpoch>,
+}
+
+/// Returns the producer of a batch, if that is idempotent.
+pub(super) fn producer_of(batch: &[u8]) -> Option<ProducerStamp> {
+    BatchHeader::parse(batch).ok()?.producer()
 }
 
 /// The outcome of the checks of one batch.
@@ -72,6 +74,8 @@ impl Verdict {
 /// State that the batches of one produce request share.
 #[derive(Debug, Default)]
 pub struct ProduceScope {
+    /// The sender of the request; `None` if the node itself writes.
+    pub client: Option<ClientName>,
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
     /// Whether the log may keep the whole buffer of a batch.

@@ -29,14 +29,7 @@ impl TransactionWriter<'_> {
         let identity = ProducerIdentity { id: stamp.id, epoch: stamp.epoch };
         let checked = check_batch(&image.transactions, partition.tp, (&enlistment.id, identity), logged);
         if let Err(rejection) = checked {
-            let error = enlistment.refusal(partition.tp, identity, rejection);
-            // The log does not know the producer's sequence, so the next batch could overtake this one.
-            if self.takes_any_sequence(stamp.id, logged)
-                && matches!(error, ServeError::TransactionUnverified(_))
-            {
-                self.leader.postpone(stamp)?;
-            }
-            return Err(error);
+            return Err(enlistment.refusal(partition.tp, identity, rejection));
         }
         // Each of these transactions has its own epoch, and the log forgets no producer with an open one.
         let must_begin_at_zero = enlistment.flow == TransactionFlow::Implicit;

@@ -29,6 +29,7 @@ def records(side: Side) -> None:
     produce("a new epoch", batch([A], THEN, producer=1000, epoch=1, sequence=0))
     produce("the old epoch", batch([A], THEN, producer=1000, epoch=0, sequence=1))
     produce("an unknown producer in the middle", batch([A], THEN, producer=2000, epoch=3, sequence=7))
+    produce("the unknown producer again", batch([A], THEN, producer=2000, epoch=3, sequence=7))
     produce("without a time", batch([A], -1))
     produce("the broker's kind of time", batch([A], THEN, attributes=8))
     produce("two batches", batch([A], THEN) + batch([A], THEN))
