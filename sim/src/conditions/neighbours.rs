@@ -79,6 +79,16 @@ impl Neighbour {
     fn is_flood(self) -> bool {
         matches!(self, Neighbour::FloodOfLeader(_) | Neighbour::FloodOfFollowers(_))
     }
+
+    /// Number of partitions of its topics. Bulk for few logs is synced in their segments, where other writes pass it. So a
+    /// flood of small requests spreads them over more logs, and fills the journal.
+    fn partitions(self) -> i32 {
+        match self {
+            Neighbour::FloodOfLeader(Requests::SmallKafka)
+            | Neighbour::FloodOfFollowers(Requests::SmallKafka) => 8,
+            _ => 1,
+        }
+    }
 }
 
 pub(crate) fn draw_requests(rng: &mut StdRng) -> Requests {
@@ -115,6 +125,7 @@ pub fn setup(plan: &mut RunPlan) {
         no_auto_rebalance(config);
         // The bystanders must share the flooded nodes, so the cluster must not move them away.
         config.node_slow = Duration::ZERO;
+        config.disk_slow = Duration::from_secs(60);
         config.produce_inflight_max_bytes = BUDGET_BYTES as u64;
         config.fetch_inflight_max_bytes = BUDGET_BYTES as u64;
         config.message_max_bytes = BUDGET_BYTES as u64;
@@ -149,6 +160,9 @@ pub fn run_beside(harness: &mut Harness<'_>, neighbours: &[Neighbour]) -> Result
     }
     harness.run_for(CHECKED_FOR)?;
     check_bystanders(harness, neighbours, &newcomer, since_us)?;
+    if harness.leader_of(&first_partition()) != Some(scene.leader) {
+        return Err(not_provoked("the bystanders' partition has moved away from the neighbours"));
+    }
     for neighbour in neighbours {
         scene.require_effect(harness, *neighbour)?;
     }
@@ -206,35 +220,39 @@ impl Scene {
             topics: Vec::new(),
             faults: Vec::new(),
         };
-        scene.create_topic(harness, REQUESTS_TOPIC, &[scene.leader])?;
+        scene.create_topic(harness, REQUESTS_TOPIC, 1, &[scene.leader])?;
         Ok(scene)
     }
 
-    /// Creates a topic with one partition, which needs all of its replicas.
+    /// Creates a topic whose partitions are all on these nodes, and need all of them.
     fn create_topic(
         &mut self,
         harness: &mut Harness<'_>,
         name: &str,
+        partitions: i32,
         replicas: &[u64],
     ) -> Result<(), Failure> {
         harness.carry_out(AdminCommand::CreateTopic {
             name: name.to_owned(),
-            partitions: 1,
+            partitions,
             replication: replicas.len() as i32,
             configs: vec![("min.insync.replicas".to_owned(), replicas.len().to_string())],
         })?;
         self.topics.push(name.to_owned());
-        place(harness, &Tp::new(name, 0), replicas)
+        for partition in 0..partitions {
+            place(harness, &Tp::new(name, partition), replicas)?;
+        }
+        Ok(())
     }
 
     /// Creates the topics of a neighbour, and the records that it fetches.
     fn prepare(&mut self, harness: &mut Harness<'_>, neighbour: Neighbour) -> Result<(), Failure> {
         for node in self.flooded_by(neighbour) {
-            self.create_topic(harness, &flood_name(node), &[node])?;
+            self.create_topic(harness, &flood_name(node), neighbour.partitions(), &[node])?;
         }
         match neighbour {
             Neighbour::StalledBackfill(_) => {
-                self.create_topic(harness, BACKFILL_TOPIC, &[self.leader, self.outsider])
+                self.create_topic(harness, BACKFILL_TOPIC, 1, &[self.leader, self.outsider])
             }
             Neighbour::StalledReader => self.fill_archive(harness),
             Neighbour::FloodOfLeader(_) | Neighbour::FloodOfFollowers(_) | Neighbour::ProducerChurn => Ok(()),
@@ -242,10 +260,11 @@ impl Scene {
     }
 
     fn fill_archive(&mut self, harness: &mut Harness<'_>) -> Result<(), Failure> {
-        self.create_topic(harness, ARCHIVE_TOPIC, &[self.leader])?;
+        self.create_topic(harness, ARCHIVE_TOPIC, 1, &[self.leader])?;
         let writer = BulkWriter {
             leader: self.leader,
             topic: ARCHIVE_TOPIC.to_owned(),
+            partitions: 1,
             acks: strandline_client::Acks::Leader,
             requests: Requests::SmallKafka,
             connections: 1,
@@ -291,6 +310,7 @@ impl Scene {
                 let writer = BulkWriter {
                     leader: self.leader,
                     topic: BACKFILL_TOPIC.to_owned(),
+                    partitions: 1,
                     acks: strandline_client::Acks::All,
                     requests,
                     connections: 2,
@@ -301,10 +321,11 @@ impl Scene {
             Neighbour::FloodOfLeader(requests) | Neighbour::FloodOfFollowers(requests) => {
                 for node in self.flooded_by(neighbour) {
                     self.faults.push(harness.slow_disk(node, SLOW_SYNC));
-                    // A connection carries about 4 MB a second, and the disk takes at most 4 MiB with each sync.
+                    // A connection carries about 4 MB a second, and the journal takes at most 4 MiB with each sync.
                     let writer = BulkWriter {
                         leader: node,
                         topic: flood_name(node),
+                        partitions: neighbour.partitions(),
                         acks: strandline_client::Acks::None,
                         requests,
                         connections: 8,

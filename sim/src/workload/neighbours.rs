@@ -41,7 +41,7 @@ pub enum Requests {
 impl Requests {
     pub const ALL: [Requests; 3] = [Requests::SmallKafka, Requests::LargeKafka, Requests::LargeSdk];
 
-    fn value_bytes(self) -> usize {
+    fn bytes(self) -> usize {
         match self {
             Requests::SmallKafka => 50_000,
             Requests::LargeKafka | Requests::LargeSdk => 250_000,
@@ -49,11 +49,13 @@ impl Requests {
     }
 }
 
-/// A client that writes to partition 0 of a topic as fast as the node reads, and ignores the responses.
+/// A client that writes to a topic as fast as the node reads, and ignores the responses.
 #[derive(Clone, Debug)]
 pub struct BulkWriter {
     pub leader: u64,
     pub topic: String,
+    /// A Kafka request has a batch for each of them, and the SDK writes to them in turn.
+    pub partitions: i32,
     pub acks: Acks,
     pub requests: Requests,
     pub connections: usize,
@@ -69,32 +71,37 @@ impl BulkWriter {
     }
 
     async fn write(&self, world: &ClientWorld) {
-        let value = Bytes::from(vec![b'n'; self.requests.value_bytes()]);
-        let records = self.bytes_per_connection / value.len();
+        let count = self.bytes_per_connection / self.requests.bytes();
         match self.requests {
-            Requests::SmallKafka | Requests::LargeKafka => self.write_with_kafka(world, value, records).await,
-            Requests::LargeSdk => self.write_with_sdk(world, value, records).await,
+            Requests::SmallKafka | Requests::LargeKafka => self.write_with_kafka(world, count).await,
+            Requests::LargeSdk => self.write_with_sdk(world, count).await,
         }
     }
 
-    async fn write_with_kafka(&self, world: &ClientWorld, value: Bytes, records: usize) {
+    async fn write_with_kafka(&self, world: &ClientWorld, count: usize) {
         let acks = match self.acks {
             Acks::All => -1,
             Acks::Leader => 1,
             Acks::None => 0,
         };
+        let value = vec![b'n'; self.requests.bytes() / self.partitions as usize];
         let mut request = requests::produce(&self.topic, 0, acks, batch_of(world, &value, None));
+        let batches = &mut request.topic_data[0].partition_data;
+        for partition in 1..self.partitions {
+            batches.push(batches[0].clone().with_index(partition));
+        }
         request.timeout_ms = PRODUCE_TIMEOUT.as_millis() as i32;
-        send_without_reading(world, self.leader, frame_of(world, PRODUCE_VERSION, &request), records).await;
+        send_without_reading(world, self.leader, frame_of(world, PRODUCE_VERSION, &request), count).await;
     }
 
-    async fn write_with_sdk(&self, world: &ClientWorld, value: Bytes, records: usize) {
+    async fn write_with_sdk(&self, world: &ClientWorld, count: usize) {
         let bootstrap = format!("{}:{GRPC_PORT}", host(self.leader));
         let client = world.sdk(&bootstrap).build().expect("the options are usable");
         let builder = client.producer().acks(self.acks).idempotent(false).buffer_bytes(2 << 20);
         let producer = builder.build().expect("the options are usable");
-        for _ in 0..records {
-            let record = Record::to(self.topic.as_str()).partition(0).value(value.clone());
+        let value = Bytes::from(vec![b'n'; self.requests.bytes()]);
+        for partition in (0..self.partitions).cycle().take(count) {
+            let record = Record::to(self.topic.as_str()).partition(partition).value(value.clone());
             // The outcomes of a neighbour's writes are not judged.
             let _ = producer.send(record).await;
             sleep(Duration::from_millis(1)).await;
