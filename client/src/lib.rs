@@ -54,6 +54,7 @@ pub use admin::access::{
 };
 pub use admin::backlog::{Backlog, LogExtent};
 pub use admin::backup::{Quota, QuotaName, Restore, StoredBatches};
+pub use admin::bottlenecks::{Bottleneck, BottleneckOwner, BottleneckReport};
 pub use admin::cluster::{ClusterStatus, LeaderCount, MetadataVersions, RemovalProgress};
 pub use admin::damage::{AcceptedLoss, DamagedRange};
 pub use admin::groups::{GroupDescription, GroupListing, GroupMember};

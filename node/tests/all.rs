@@ -1,6 +1,7 @@
 //! All integration tests of the crate in one program, because linking each program takes long.
 
 mod bit_rot;
+mod bottlenecks;
 mod common;
 mod damaged_ranges;
 mod dead_letters;

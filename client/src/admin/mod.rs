@@ -1,10 +1,11 @@
 //! Administration. The methods of [`Admin`] are divided by subject into [`topics`], [`replicas`], [`groups`],
 //! [`cluster`], [`nodes`], [`node_settings`], [`stop`], [`observe`], [`transactions`], [`users`], [`access`],
-//! [`queues`], [`tiers`], [`damage`], [`preview`], [`backlog`] and [`backup`].
+//! [`queues`], [`tiers`], [`damage`], [`preview`], [`backlog`], [`bottlenecks`] and [`backup`].
 
 pub mod access;
 pub mod backlog;
 pub mod backup;
+pub mod bottlenecks;
 pub mod cluster;
 pub mod damage;
 pub mod groups;

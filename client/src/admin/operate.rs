@@ -11,6 +11,7 @@ pub(super) type Wire = OperationsClient<Channel>;
 
 answers!(
     DescribeNodesResponse,
+    DescribeBottlenecksResponse,
     MovesResponse,
     DescribeReplicationResponse,
     ListMovesResponse,

@@ -18,7 +18,7 @@ static CAUSES: [&FindingKind; 9] = [
 ];
 
 /// Kinds that pass when the nodes that they name work again.
-static EFFECTS: [&FindingKind; 12] = [
+static EFFECTS: [&FindingKind; 14] = [
     &NO_LEADER,
     &NOT_SERVED,
     &REFUSES_WRITES,
@@ -31,6 +31,8 @@ static EFFECTS: [&FindingKind; 12] = [
     &UNDER_REPLICATED,
     &DISK_SLOW,
     &NO_REPORT,
+    &CLIENTS_HELD_BACK,
+    &CLIENTS_SLOWED,
 ];
 
 /// Sets [`Finding::effect_of`]. The findings are in the order in which they are shown.

@@ -6,6 +6,7 @@ use super::listeners;
 use super::queues;
 use super::transactions::{self, TransactionFacts};
 use crate::admin::Admin;
+use crate::admin::bottlenecks::Bottleneck;
 use crate::admin::cluster::MetadataVersions;
 use crate::admin::nodes::NodeStatus;
 use crate::admin::replicas::MoveProgress;
@@ -35,6 +36,7 @@ pub(super) struct Facts {
     pub groups: Vec<GroupFacts>,
     pub queues: Vec<QueueDescription>,
     pub transactions: Vec<TransactionFacts>,
+    pub bottlenecks: Vec<Bottleneck>,
     /// Wall clock of this program.
     pub now_ms: i64,
     /// Parts that could not be examined.
@@ -52,6 +54,7 @@ impl Facts {
             groups: Vec::new(),
             queues: Vec::new(),
             transactions: Vec::new(),
+            bottlenecks: Vec::new(),
             now_ms,
             skipped: Vec::new(),
         }
@@ -129,17 +132,31 @@ pub(super) fn gather(admin: &Admin) -> BoxFuture<'_, Result<Facts>> {
             }
         }
         let brokers = &survey.status.brokers;
-        let (addresses, progress, groups, queues, transactions) = futures::join!(
+        let (addresses, progress, groups, queues, transactions, limits) = futures::join!(
             // Unlike the survey, the doctor waits for every address.
             listeners::ask(admin, &survey, listeners::TIMEOUT),
             lag::gather(admin, &survey),
             part("consumer groups", &skipped, groups::gather(admin, brokers, &survey.topics, &skipped)),
             part("queues", &skipped, queues::gather(admin, &skipped)),
-            part("transactions", &skipped, transactions::gather(admin))
+            part("transactions", &skipped, transactions::gather(admin)),
+            // A node that does not respond has a finding of its own.
+            part("bottlenecks", &skipped, admin.bottlenecks())
         );
         survey.addresses = addresses;
         let skipped = skipped.into_inner();
         let now_ms = admin.client.now_ms();
-        Ok(Facts { survey, versions, progress, moves, groups, queues, transactions, now_ms, skipped })
+        let bottlenecks = limits.bottlenecks;
+        Ok(Facts {
+            survey,
+            versions,
+            progress,
+            moves,
+            groups,
+            queues,
+            transactions,
+            bottlenecks,
+            now_ms,
+            skipped,
+        })
     })
 }

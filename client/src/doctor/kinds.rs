@@ -77,6 +77,7 @@ kinds! {
     CLOCK: "clock-wrong", "Clock wrong", Warning;
     CERTIFICATE_EXPIRES: "certificate-expires-soon", "Certificate expires soon", Warning;
     OPEN_TO_STRANGERS: "open-to-strangers", "Open to strangers", Warning;
+    CLIENTS_HELD_BACK: "clients-held-back", "Clients held back", Warning;
     GROUP_STUCK: "group-makes-no-progress", "Group makes no progress", Warning;
     LETTERS_WAIT: "dead-letters-wait", "Dead letters wait", Warning;
     QUEUE_BLOCKED: "queue-blocked", "Queue blocked", Warning;
@@ -94,6 +95,7 @@ kinds! {
     TOO_FEW_RACKS: "too-few-racks", "Too few racks", Notice;
     KEYS_UNEXPECTED: "keys-in-unexpected-partitions", "Keys in unexpected partitions", Notice;
     ORPHANED: "orphaned-files", "Orphaned files", Notice;
+    CLIENTS_SLOWED: "clients-slowed", "Clients slowed", Notice;
     GROUP_ABANDONED: "group-without-members", "Group without members", Notice;
     GROUP_MISSED: "group-missed-records", "Group missed records", Notice;
     DEAD_JOBS: "dead-jobs", "Dead jobs", Notice;

@@ -12,6 +12,7 @@
 //! Every verdict runs [`examine::all`] through [`judge`]. Critical findings must therefore come from there, and depend
 //! only on the survey.
 
+mod bottlenecks;
 mod causes;
 mod damage;
 mod examine;
@@ -156,7 +157,7 @@ fn arrange(facts: &Facts, findings: &mut [Finding]) {
 }
 
 impl Admin {
-    /// Examines nodes, advertised addresses, partitions, groups, queues and transactions.
+    /// Examines nodes, advertised addresses, partitions, groups, queues, transactions and bottlenecks.
     /// [`Diagnosis::skipped`] lists those that did not answer in time and those that the user may not see.
     ///
     /// # Errors
@@ -167,6 +168,7 @@ impl Admin {
         findings.extend(groups::examine(&facts.groups, facts.now_ms));
         findings.extend(queues::examine(&facts.queues));
         findings.extend(transactions::examine(&facts.transactions, facts.now_ms));
+        findings.extend(bottlenecks::examine(&facts.bottlenecks));
         let is_critical = findings.iter().any(|finding| finding.kind.urgency == Urgency::Critical);
         assert!(!is_critical, "a critical finding must come from the survey, or the status would miss it");
         findings.extend(examine::all(&facts));

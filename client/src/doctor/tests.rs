@@ -81,6 +81,7 @@ fn healthy() -> Facts {
         groups: Vec::new(),
         queues: Vec::new(),
         transactions: Vec::new(),
+        bottlenecks: Vec::new(),
         now_ms: NOW_MS,
         skipped: Vec::new(),
     }

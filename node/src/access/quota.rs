@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::Limit;
 use strandline_metadata::Image;
 use strandline_metadata::quotas::{
     CONSUMER_BYTE_RATE, MAX_NAME_BYTES, PRODUCER_BYTE_RATE, QuotaEntity, QuotaName,
@@ -31,6 +32,14 @@ pub enum Traffic {
 }
 
 impl Traffic {
+    /// The quota of this direction, as reports name it.
+    pub fn limit(self) -> Limit {
+        match self {
+            Traffic::Produced => Limit::ProduceQuota,
+            Traffic::Consumed => Limit::ConsumeQuota,
+        }
+    }
+
     fn key(self) -> &'static str {
         match self {
             Traffic::Produced => PRODUCER_BYTE_RATE,

@@ -179,8 +179,8 @@ node_config! {
         /// Name of the entry in `listeners` that serves the other nodes. It stands for `listen.peer`, and in
         /// `advertised.listeners` for `advertise.peer`.
         controller_listener_names: String = "CONTROLLER".to_owned(), "controller.listener.names", "CONTROLLER";
-        /// Maximum client connections per listener. Further connections are closed at once. Connections of
-        /// other nodes do not count.
+        /// Maximum client connections per listener. Further connections are closed at once. The last tenth is only
+        /// for IP addresses that have at most a tenth. Connections of other nodes do not count.
         max_connections: usize = 10_000, "max.connections", "2000" [1, 1_000_000];
         /// Maximum Kafka connections from one IP address. Further connections are closed at once.
         connections_max_per_ip: usize = 10_000, "connections.max.per.ip", "500" [1, 1_000_000];
@@ -345,7 +345,7 @@ node_config! {
         kafka_max_request_bytes: u64 = 100 * MIB, "kafka.max.request.bytes", "100MiB" [64 * KIB, 1024 * MIB];
         /// Memory for requests that are being received. Kafka clients and those of the SDK have it each. When it
         /// is used up, requests of more than 64 KiB wait, those of the SDK for at most 5 s. A request that arrives
-        /// slowly meanwhile (after 3 s less than 1 MiB/s) is refused.
+        /// slowly meanwhile (after 3 s less than 1 MiB/s) is refused. An eighth is kept for clients that use little.
         queued_max_request_bytes: u64 = 256 * MIB, "queued.max.request.bytes", "256MiB" [MIB];
     }
     "Schema registry" {

@@ -149,7 +149,7 @@ pub fn kafka_frames(data: &[u8]) {
     const LIMIT: usize = 300;
     let all = joined(data);
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime without drivers");
-    let mut frames = Frames::new(Pieces { rest: data }, LIMIT, Budget::new(64 << 10));
+    let mut frames = Frames::new(Pieces { rest: data }, LIMIT, Budget::new(64 << 10, Default::default()));
     let mut rest = &all[..];
     runtime.block_on(async {
         loop {

@@ -4,9 +4,16 @@
 //! A large request waits until there is room for all of it: if each took room as its bytes arrive, many at once could
 //! use up the memory and none would ever be whole. While others wait, a request must arrive faster than usual to keep
 //! its room.
+//!
+//! An eighth of the memory is a reserve for clients that use little. One client can take only a quarter of it, however
+//! many connections it has. So a client that fills the rest, for however long, does not stop the others.
 
+use crate::context::Context;
+use parking_lot::Mutex;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, Limit, Owner};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 
 /// Bytes of a request that do not count.
@@ -28,29 +35,103 @@ fn extended(time: Duration, received: usize, bytes_per_second: usize) -> Duratio
 
 /// The memory of a listener.
 #[derive(Clone, Debug)]
-pub struct Budget {
-    free: Arc<Semaphore>,
-    /// Units that are free when nothing is being received.
-    units: usize,
+pub struct Budget(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    common: Arc<Semaphore>,
+    /// Units of `common` that are free when nothing is being received.
+    common_units: usize,
+    reserve: Arc<Semaphore>,
+    /// Most units that a client may hold and wait for, if it is to use the reserve.
+    modest_units: usize,
+    /// The clients that hold room or wait for it.
+    claims: Mutex<BTreeMap<Arc<ClientName>, Claim>>,
     /// Number of requests that wait for room.
     waiting: watch::Sender<usize>,
+    bottlenecks: Bottlenecks,
+}
+
+/// The units of all requests of one client.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Claim {
+    held: usize,
+    awaited: usize,
 }
 
 impl Budget {
-    pub fn new(bytes: usize) -> Self {
+    /// Creates a budget of so many bytes, which records long waits in `bottlenecks`.
+    pub fn new(bytes: usize, bottlenecks: Bottlenecks) -> Self {
         let units = (bytes / UNIT).clamp(1, u32::MAX as usize / 2);
-        Budget { free: Arc::new(Semaphore::new(units)), units, waiting: watch::Sender::default() }
+        let reserve_units = units / 8;
+        let common_units = units - reserve_units;
+        Budget(Arc::new(Shared {
+            common: Arc::new(Semaphore::new(common_units)),
+            common_units,
+            reserve: Arc::new(Semaphore::new(reserve_units)),
+            modest_units: reserve_units / 4,
+            claims: Mutex::default(),
+            waiting: watch::Sender::default(),
+            bottlenecks,
+        }))
+    }
+
+    /// Creates a budget of `queued.max.request.bytes`.
+    pub fn of_node(context: &Context) -> Self {
+        Budget::new(context.config.queued_max_request_bytes as usize, context.bottlenecks.clone())
     }
 
     /// Waits until a request waits for room.
     pub async fn wanted(&self) {
-        let mut waiting = self.waiting.subscribe();
+        let mut waiting = self.0.waiting.subscribe();
         drop(waiting.wait_for(|waiting| *waiting > 0).await);
     }
 
-    /// The part of a request of which nothing has arrived.
-    pub fn part(&self) -> Held {
-        Held { budget: self.clone(), permits: None }
+    /// The part of a client's request of which nothing has arrived.
+    pub fn part(&self, client: Arc<ClientName>) -> Held {
+        Held { budget: self.clone(), client, permits: Vec::new() }
+    }
+
+    /// Changes the claim of a client, and returns the result.
+    fn change_claim(&self, client: &Arc<ClientName>, change: impl FnOnce(&mut Claim)) -> Claim {
+        let mut claims = self.0.claims.lock();
+        let claim = claims.entry(client.clone()).or_default();
+        change(claim);
+        let claim = *claim;
+        if claim == Claim::default() {
+            claims.remove(client);
+        }
+        claim
+    }
+
+    /// Waits for units of the common memory, or for those of the reserve if the client is modest.
+    async fn acquire(&self, units: u32, is_modest: bool) -> OwnedSemaphorePermit {
+        let Shared { common, reserve, waiting, bottlenecks, .. } = &*self.0;
+        if let Ok(permit) = common.clone().try_acquire_many_owned(units) {
+            return permit;
+        }
+        if is_modest && let Ok(permit) = reserve.clone().try_acquire_many_owned(units) {
+            return permit;
+        }
+        let _waiting = Waiting::begin(waiting);
+        let either = async {
+            tokio::select! {
+                biased;
+                permit = common.clone().acquire_many_owned(units) => permit,
+                permit = reserve.clone().acquire_many_owned(units), if is_modest => permit,
+            }
+        };
+        // Boxed, so that an idle connection needs no memory for this wait.
+        let permit = Box::pin(bottlenecks.during(|| self.bottleneck(), either)).await;
+        permit.expect("the budget is never closed")
+    }
+
+    /// Names the client that holds most.
+    fn bottleneck(&self) -> Bottleneck {
+        let claims = self.0.claims.lock();
+        let largest = claims.iter().max_by_key(|(_, claim)| claim.held);
+        let owner = largest.map_or(Owner::Unknown, |(client, _)| Owner::Client(ClientName::clone(client)));
+        Bottleneck { limit: Limit::RequestMemory, owner, affected: Affected::Node }
     }
 }
 
@@ -70,17 +151,41 @@ impl Drop for Waiting<'_> {
     }
 }
 
+/// Units that count as awaited in the claim of a client, until this is dropped.
+struct AwaitedUnits<'a> {
+    part: &'a Held,
+    units: usize,
+}
+
+impl Drop for AwaitedUnits<'_> {
+    fn drop(&mut self) {
+        self.part.budget.change_claim(&self.part.client, |claim| claim.awaited -= self.units);
+    }
+}
+
 /// A part of the budget, returned when it is dropped.
 #[derive(Debug)]
 pub struct Held {
     budget: Budget,
-    permits: Option<OwnedSemaphorePermit>,
+    client: Arc<ClientName>,
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.shrink(0);
+    }
 }
 
 impl Held {
-    /// Units for so many bytes. A request larger than the whole budget gets all of it.
+    /// Units for so many bytes. A request larger than the common memory gets all of that.
     fn units(&self, bytes: usize) -> usize {
-        bytes.saturating_sub(FREE).div_ceil(UNIT).min(self.budget.units)
+        bytes.saturating_sub(FREE).div_ceil(UNIT).min(self.budget.0.common_units)
+    }
+
+    /// The client for which the part counts.
+    pub fn client(&self) -> &Arc<ClientName> {
+        &self.client
     }
 
     /// Whether this request is still small and has no part.
@@ -94,7 +199,7 @@ impl Held {
     }
 
     fn held(&self) -> usize {
-        self.permits.as_ref().map_or(0, OwnedSemaphorePermit::num_permits)
+        self.permits.iter().map(OwnedSemaphorePermit::num_permits).sum()
     }
 
     /// Waits until there is room for this request, of which `received` bytes have arrived or are about to. `whole` is its
@@ -104,18 +209,13 @@ impl Held {
         if more == 0 || received <= FREE {
             return;
         }
-        let free = &self.budget.free;
-        let more = match free.clone().try_acquire_many_owned(more as u32) {
-            Ok(more) => more,
-            Err(_) => {
-                let _waiting = Waiting::begin(&self.budget.waiting);
-                free.clone().acquire_many_owned(more as u32).await.expect("the budget is never closed")
-            }
-        };
-        match &mut self.permits {
-            Some(permits) => permits.merge(more),
-            None => self.permits = Some(more),
-        }
+        let claim = self.budget.change_claim(&self.client, |claim| claim.awaited += more);
+        let awaited = AwaitedUnits { part: self, units: more };
+        let is_modest = claim.held + claim.awaited <= self.budget.0.modest_units;
+        let permit = self.budget.acquire(more as u32, is_modest).await;
+        self.budget.change_claim(&self.client, |claim| claim.held += more);
+        drop(awaited);
+        self.permits.push(permit);
     }
 
     /// Waits until this request has taken too long: more than `patience` and the time for the bytes that have arrived, or
@@ -128,7 +228,7 @@ impl Held {
     ) -> impl Future<Output = ()> + use<> {
         let last = extended(patience, received, BYTES_PER_SECOND).saturating_sub(waited);
         let hurried = extended(HURRY, received, HURRIED_BYTES_PER_SECOND).saturating_sub(waited).min(last);
-        let waiting = (!self.is_empty()).then(|| self.budget.waiting.subscribe());
+        let waiting = (!self.is_empty()).then(|| self.budget.0.waiting.subscribe());
         async move {
             tokio::time::sleep(hurried).await;
             let wanted = async {
@@ -144,10 +244,16 @@ impl Held {
 
     /// Returns what is not needed for `bytes`.
     pub fn shrink(&mut self, bytes: usize) {
-        let spare = self.held().saturating_sub(self.units(bytes));
+        let mut spare = self.held().saturating_sub(self.units(bytes));
         if spare > 0 {
-            drop(self.permits.as_mut().and_then(|permits| permits.split(spare)));
+            self.budget.change_claim(&self.client, |claim| claim.held -= spare);
         }
+        for permit in &mut self.permits {
+            let returned = spare.min(permit.num_permits());
+            drop(permit.split(returned));
+            spare -= returned;
+        }
+        self.permits.retain(|permit| permit.num_permits() > 0);
     }
 }
 
@@ -161,15 +267,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_with_room_has_less_time_while_others_wait_for_some() {
-        let budget = Budget::new(MIB);
-        let mut first = budget.part();
-        let small = budget.part();
+        let budget = Budget::new(MIB, Default::default());
+        let mut first = budget.part(Arc::default());
+        let small = budget.part(Arc::default());
         first.grow(FREE + 1, MIB).await;
         let began = Instant::now();
         first.overdue(Duration::ZERO, PATIENCE, 2 * MIB).await;
         assert_eq!(began.elapsed(), PATIENCE + 8 * SECOND, "nobody waits");
 
-        let mut second = budget.part();
+        let mut second = budget.part(Arc::default());
         let waits = tokio::time::timeout(10 * SECOND, second.grow(FREE + 1, MIB));
         let began = Instant::now();
         let overdue = async |held: &Held, waited, received| {
@@ -200,15 +306,52 @@ mod tests {
         assert_eq!(began.elapsed(), 7 * SECOND);
     }
 
+    fn part_of(budget: &Budget, client_id: &str) -> Held {
+        budget.part(Arc::new(ClientName { client_id: client_id.into(), ..ClientName::default() }))
+    }
+
+    async fn gets_room(part: &mut Held, bytes: usize) -> bool {
+        tokio::time::timeout(2 * SECOND, part.grow(bytes, bytes)).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_client_with_many_requests_leaves_room_to_a_modest_one_and_is_named() {
+        let bottlenecks = Bottlenecks::default();
+        let budget = Budget::new(32 * MIB, bottlenecks.clone());
+        let mut parts = Vec::new();
+        loop {
+            let mut part = part_of(&budget, "greedy");
+            if !gets_room(&mut part, MIB).await {
+                break;
+            }
+            parts.push(part);
+        }
+        let mut modest = part_of(&budget, "modest");
+        assert!(gets_room(&mut modest, MIB).await);
+        assert!(
+            !gets_room(&mut part_of(&budget, "modest"), MIB).await,
+            "it has used its share of the reserve"
+        );
+        let owners: Vec<Owner> = bottlenecks.recent().into_iter().map(|it| it.bottleneck.owner).collect();
+        assert_eq!(owners, [Owner::Client(ClientName::clone(parts[0].client()))]);
+
+        drop((parts, modest));
+        assert!(budget.0.claims.lock().is_empty());
+        assert_eq!(
+            budget.0.common.available_permits() + budget.0.reserve.available_permits(),
+            32 * MIB / UNIT
+        );
+    }
+
     #[tokio::test]
     async fn the_first_bytes_of_a_request_need_no_room() {
-        let budget = Budget::new(MIB);
-        let mut held = budget.part();
+        let budget = Budget::new(MIB, Default::default());
+        let mut held = budget.part(Arc::default());
         held.grow(FREE, 100 * MIB).await;
-        assert_eq!((held.held(), budget.free.available_permits()), (0, budget.units));
+        assert_eq!((held.held(), budget.0.common.available_permits()), (0, budget.0.common_units));
         held.grow(FREE + 1, 100 * MIB).await;
-        assert_eq!((held.held(), budget.free.available_permits()), (budget.units, 0));
+        assert_eq!((held.held(), budget.0.common.available_permits()), (budget.0.common_units, 0));
         held.shrink(0);
-        assert_eq!(budget.free.available_permits(), budget.units);
+        assert_eq!(budget.0.common.available_permits(), budget.0.common_units);
     }
 }

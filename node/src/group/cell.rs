@@ -254,6 +254,7 @@ impl Groups {
         let incarnation = state.incarnation;
         crate::env::spawn(async move {
             let outcome = groups.context.metadata.propose(decision, PROPOSE_DEADLINE).await;
+            groups.report_if_full(&cell.name, &outcome);
             let mut state = cell.state.lock();
             let id = state.proposing.end(incarnation, &command).unwrap_or(id);
             let failure = match outcome {

@@ -29,6 +29,7 @@ use crate::error::ServeError;
 use cell::{Cell, CellState, Coordinated, Effects, Limits, Waiter, with_members};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -37,6 +38,7 @@ use strandline_core::group::classic::{
 };
 use strandline_core::group::consumer::{ConsumerGroupLimits, phase_of};
 use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId, coordinator_for};
+use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
 use strandline_metadata::machine::check_group_id;
 use strandline_metadata::{Delta, Group, Image};
 use strandline_record::{BrokerId, Generation};
@@ -44,6 +46,8 @@ use tokio::sync::oneshot;
 
 /// Maximum groups held at once. Further ones are refused until some end.
 const MAX_CELLS: usize = 100_000;
+/// Time within which healthy members join a rebalance: a few heartbeats and one poll.
+const USUAL_REBALANCE: Duration = Duration::from_secs(10);
 /// Additional time beyond the longest wait that a member asked for.
 const GRACE: Duration = Duration::from_secs(10);
 
@@ -300,11 +304,46 @@ impl Groups {
         };
         let wait =
             Duration::from_millis(u64::from(request.rebalance_timeout_ms.max(request.session_timeout_ms)));
-        let answer =
-            self.wait_for(group, wait, true, |state, reply, now| state.join(request, reply, now)).await?;
+        let answer = tokio::select! {
+            biased;
+            answer = self.wait_for(group, wait, true, |state, reply, now| state.join(request, reply, now)) => answer?,
+            never = self.report_long_rebalance(group) => match never {},
+        };
         match answer {
             Answer::Join(answer) => Ok(answer),
             Answer::Sync(_) => unreachable!("a join is answered as a join"),
+        }
+    }
+
+    /// Records the member for which a join waits, once the rebalance takes longer than usual.
+    async fn report_long_rebalance(self: &Arc<Self>, group: &str) -> Infallible {
+        tokio::time::sleep(USUAL_REBALANCE).await;
+        while self.awaited_member(group).is_none() {
+            tokio::time::sleep(USUAL_REBALANCE).await;
+        }
+        let describe = || Bottleneck {
+            limit: Limit::Rebalance,
+            owner: self.awaited_member(group).map_or(Owner::Unknown, Owner::Client),
+            affected: Affected::Group(group.into()),
+        };
+        self.context.bottlenecks.during(describe, std::future::pending()).await
+    }
+
+    /// Returns the client of a member that has not joined the group's rebalance.
+    fn awaited_member(self: &Arc<Self>, group: &str) -> Option<ClientName> {
+        self.with(group, |state, _| (state.awaited_member().map(client_of), Vec::new())).ok()?
+    }
+
+    /// Records the outcome of a group's command, if the limit of all groups or of all offsets has refused it. The
+    /// metadata does not know the users of groups.
+    pub fn report_if_full<T>(&self, group: &str, outcome: &Result<T, ServeError>) {
+        if let Err(ServeError::Rejected(strandline_metadata::Rejection::TooManyGroups(_))) = outcome {
+            let affected = Affected::Group(group.into());
+            self.context.bottlenecks.refused(Bottleneck {
+                limit: Limit::Groups,
+                owner: Owner::Unknown,
+                affected,
+            });
         }
     }
 
@@ -469,6 +508,12 @@ fn coordinator(context: &Context, image: &Image, group: &str) -> Option<BrokerId
         Some(cut_off) => coordinator_for(group, image.coordinators().filter(|id| !cut_off.includes(*id))),
         None => image.coordinator(group),
     }
+}
+
+/// Names the client of a member. Its user is not known.
+fn client_of(member: &strandline_metadata::GroupMember) -> ClientName {
+    let address = member.client_host.trim_start_matches('/').into();
+    ClientName { client_id: member.client_id.clone(), ..ClientName::of_address(address) }
 }
 
 fn coordinates(context: &Context, image: &Image, group: &str) -> bool {

@@ -1,9 +1,15 @@
 //! The limits that hold this node's clients back, in the form in which they are reported.
 
 use crate::context::Context;
-use strandline_limits::{Affected, Bottleneck, Owner, RecentBottleneck};
+use crate::env::problems::CALM;
+use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner, RecentBottleneck};
 use strandline_wire::health::REPORT_LIST_MAX;
+use strandline_wire::shell::word;
 use strandline_wire::v1;
+
+/// Wait of one request from which a bottleneck is logged.
+const LOGGED_WAIT: Duration = Duration::from_secs(3);
 
 /// Returns the recent bottlenecks of this node and of its gateway, with all names.
 pub fn own(context: &Context) -> Vec<v1::Bottleneck> {
@@ -17,6 +23,37 @@ pub fn own(context: &Context) -> Vec<v1::Bottleneck> {
 pub fn keep_worst(bottlenecks: &mut Vec<v1::Bottleneck>) {
     bottlenecks.sort_by_key(|it| std::cmp::Reverse((it.refused, it.longest_wait_ms)));
     bottlenecks.truncate(REPORT_LIST_MAX);
+}
+
+/// Logs the beginning and the end of each shared limit's severe effects, because reports cover only the last minute.
+pub fn log(context: &Context) {
+    let recent = context.bottlenecks.recent();
+    for limit in Limit::ALL.iter().filter(|limit| limit.is_shared()) {
+        let key = format!("bottleneck:{}", limit.name());
+        let of_limit = recent.iter().filter(|it| it.bottleneck.limit == *limit && it.quiet_for < CALM);
+        let severe = of_limit.filter(|it| it.impact.refused > 0 || it.impact.longest_wait >= LOGGED_WAIT);
+        match severe.max_by_key(|it| (it.impact.refused, it.impact.longest_wait)) {
+            Some(worst) => context.problems.set_unlisted(&key, log_line(&worst.bottleneck)),
+            None => context.problems.clear(&key),
+        }
+    }
+}
+
+fn log_line(bottleneck: &Bottleneck) -> String {
+    let clients = match &bottleneck.affected {
+        Affected::Node => "clients".to_owned(),
+        Affected::Topic(topic) => format!("clients of topic {}", word(topic)),
+        Affected::Partition(topic, partition) => format!("clients of partition {}-{partition}", word(topic)),
+        Affected::Group(group) => format!("clients of group {}", word(group)),
+    };
+    let cause = match &bottleneck.owner {
+        Owner::Client(ClientName { user, client_id, address }) => {
+            format!("client {} of {} at {}", word(client_id), word(user), word(address))
+        }
+        Owner::Node(id) => format!("node {id}"),
+        Owner::Unknown => "not known".to_owned(),
+    };
+    format!("{clients} are held back by {}; the cause is {cause}", bottleneck.limit.description())
 }
 
 fn report(context: &Context, recent: RecentBottleneck) -> v1::Bottleneck {

@@ -100,6 +100,7 @@ pub async fn watch(context: Arc<Context>) {
             }
         }
         check_transaction_memory(&context);
+        super::bottlenecks::log(&context);
     }
 }
 

@@ -5,7 +5,7 @@ use crate::remote::{LOAD_WAIT, Load, Miss};
 use bytes::Bytes;
 use std::sync::Arc;
 use strandline_core::partition::ReadCheck;
-use strandline_limits::{Position, Reservation};
+use strandline_limits::{Affected, Bottleneck, Limit, Part, Position, Reservation};
 use strandline_record::{AbortedTransaction, BatchHeader, BatchIter, Isolation, LeaderEpoch, Offset};
 use strandline_storage::{BatchesAndAborted, KnownProducer, PartitionLog, PinnedBatches, ReadError};
 use tokio::time::{Instant, timeout_at};
@@ -272,6 +272,24 @@ impl Partition {
         (offsets, stable_end)
     }
 
+    /// Takes memory for the first read of a response. A long wait is recorded with the client that holds most.
+    pub(crate) async fn wait_for_memory<'m>(
+        &self,
+        memory: &'m Reservation,
+        bytes: usize,
+        position: Position,
+    ) -> Part<'m> {
+        if let Some(part) = memory.try_take(bytes, position) {
+            return part;
+        }
+        let describe = || Bottleneck {
+            limit: Limit::ResponseMemory,
+            owner: self.context.responses.largest_holder(),
+            affected: Affected::Topic(self.topic().clone()),
+        };
+        Box::pin(self.context.bottlenecks.during(describe, memory.take(bytes, position))).await
+    }
+
     /// Like [`Partition::read_log`], but takes the batches' size from the budget for responses. When that is short, the
     /// first read of a response (`min_one_batch`) waits for it, and later ones return nothing.
     pub(super) async fn read_within(
@@ -283,7 +301,11 @@ impl Partition {
     ) -> Result<(), ReadError> {
         let is_first = request.min_one_batch;
         let take = |bytes, position| async move {
-            if is_first { Some(memory.take(bytes, position).await) } else { memory.try_take(bytes, position) }
+            if is_first {
+                Some(self.wait_for_memory(memory, bytes, position).await)
+            } else {
+                memory.try_take(bytes, position)
+            }
         };
         let mut limited = ReadRequest { max_bytes: request.max_bytes.min(memory.room()), ..*request };
         let mut taken = None;

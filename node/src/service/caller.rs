@@ -6,11 +6,15 @@ use crate::access::{Asked, Identity, Resource, Rights};
 use crate::context::Context;
 use crate::context::meters::Requests;
 use crate::error::ServeError;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::ClientName;
+use strandline_limits::{Affected, Bottleneck, ClientName, Owner};
 use strandline_metadata::{AclOperation, Command, Image, ResourceType, Topic};
 use strandline_record::TopicId;
+
+/// Most topics of one request for which a quota is recorded as a bottleneck.
+const REPORTED_TOPICS: usize = 16;
 
 /// The client of one request, or of one stream of requests.
 #[derive(Clone)]
@@ -161,6 +165,31 @@ impl Caller {
         let context = self.context();
         let turn = context.quotas.admit(&context.image(), traffic, client, bytes, limit, context.now_ms());
         turn.map_err(ServeError::OverQuota)
+    }
+
+    /// Records that the client's quota has delayed a request for these topics, or has refused it if `delay` is `None`.
+    /// `topics` is not read if the delay is zero.
+    pub fn report_quota(
+        &self,
+        traffic: Traffic,
+        delay: Option<Duration>,
+        topics: impl Iterator<Item = TopicId>,
+    ) {
+        if delay == Some(Duration::ZERO) {
+            return;
+        }
+        let context = self.context();
+        let image = context.image();
+        let topics: BTreeSet<TopicId> = topics.collect();
+        for topic in topics.iter().filter_map(|id| image.topics.get(id)).take(REPORTED_TOPICS) {
+            let affected = Affected::Topic(topic.name.clone());
+            let bottleneck =
+                Bottleneck { limit: traffic.limit(), owner: Owner::Client(self.name()), affected };
+            match delay {
+                Some(delay) => context.bottlenecks.throttled(delay, || bottleneck),
+                None => context.bottlenecks.refused(bottleneck),
+            }
+        }
     }
 
     /// Time until the client has paid for its earlier requests.

@@ -185,7 +185,10 @@ impl OffsetChange<'_> {
         let committed = self.stamped(offsets);
         let generation = (generation >= 0).then_some(Generation(generation));
         let groups = &self.caller.service.groups;
-        groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await
+        let outcome =
+            groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await;
+        groups.report_if_full(self.group, &outcome);
+        outcome
     }
 
     /// Gives the offsets their commit time.

@@ -77,6 +77,7 @@ impl Service {
         let metadata = context.metadata.clone();
         let cluster = Arc::new(move || metadata.image().cluster_id);
         let acceptor = Acceptor::new(listener.label(), socket, Limits::new(listener.max_connections))
+            .with_fair_slots(context.bottlenecks.clone())
             .with_protocol(listener.protocol.into())
             .with_tls(context.tls.listener(&listener.name))
             .with_introducer(Introducer { node: context.id, listener: listener.name.clone(), cluster });

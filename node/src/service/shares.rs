@@ -64,6 +64,7 @@ impl Caller {
             if request.member.is_some() { &context.meters.kafka.fetch } else { &context.meters.grpc.fetch };
         // Before any lock runs.
         let waited = self.paid_in(meters, Traffic::Consumed, MAX_THROTTLE).await;
+        self.report_quota(Traffic::Consumed, Some(waited), request.partitions.iter().map(|tp| tp.topic));
         if waited >= MAX_THROTTLE {
             request.partitions.clear();
         }

@@ -265,7 +265,7 @@ impl Fetch<'_> {
             // Other fetches go on while this one waits for memory.
             drop((reader, prepared));
             if bytes > 0 {
-                awaited_memory = Some(memory.take(bytes, position).await);
+                awaited_memory = Some(queue.partition.wait_for_memory(memory, bytes, position).await);
             }
         }
     }

@@ -16,10 +16,12 @@ use tokio::time::Instant;
 
 /// Longer than anything that a test waits for.
 const DEADLINE: Duration = Duration::from_secs(30);
+const CLIENT_ID: &str = "a-test";
 
 pub struct Wire {
     pub stream: BoxedIo,
     correlation: i32,
+    client_id: &'static str,
 }
 
 impl Wire {
@@ -28,7 +30,7 @@ impl Wire {
         let until = Instant::now() + DEADLINE;
         loop {
             if let Ok(stream) = net::connect(&node.kafka()) {
-                return Wire { stream: Box::new(stream), correlation: 0 };
+                return Wire { stream: Box::new(stream), correlation: 0, client_id: CLIENT_ID };
             }
             assert!(Instant::now() < until, "nobody listens");
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -42,7 +44,16 @@ impl Wire {
 
     /// Like [`Wire::introduced`], on a connection to any broker.
     pub async fn introduced_on(stream: BoxedIo) -> Wire {
-        let mut wire = Wire { stream, correlation: 0 };
+        Wire::introduced_as(stream, CLIENT_ID).await
+    }
+
+    /// Like [`Wire::introduced`], with a client id of its own.
+    pub async fn named(node: &Node, client_id: &'static str) -> Wire {
+        Wire::introduced_as(Wire::connect(node).await.stream, client_id).await
+    }
+
+    async fn introduced_as(stream: BoxedIo, client_id: &'static str) -> Wire {
+        let mut wire = Wire { stream, correlation: 0, client_id };
         let hello = ApiVersionsRequest::default()
             .with_client_software_name(text("a-test"))
             .with_client_software_version(text("1"));
@@ -52,7 +63,7 @@ impl Wire {
 
     pub async fn send<Q: Request>(&mut self, version: i16, request: &Q) -> i32 {
         self.correlation += 1;
-        let frame = frame::encode(self.correlation, version, &text("a-test"), request).unwrap();
+        let frame = frame::encode(self.correlation, version, &text(self.client_id), request).unwrap();
         self.stream.write_all(&frame).await.unwrap();
         self.correlation
     }

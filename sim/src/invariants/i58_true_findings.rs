@@ -14,6 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 named!("I58-true-findings");
 
 const NOT_JUDGED: &[&str] = &[
+    "clients-held-back",
+    "clients-slowed",
     "configuration-differs",
     "dead-jobs",
     "dead-letters-wait",

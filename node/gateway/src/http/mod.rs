@@ -4,6 +4,7 @@ pub(crate) mod access;
 mod admin;
 pub mod admission;
 mod atomic;
+mod bottlenecks;
 pub(crate) mod cloudevents;
 mod consume;
 mod cut_off;
@@ -72,10 +73,12 @@ fn table(extensions: &[Arc<dyn GatewayExtension>]) -> Vec<Route> {
         route!(topics::describe, Rule::Topics(Describe), Usage::Administration),
         route!(topics::delete, Rule::Topics(Delete), Usage::Administration),
         route!(topics::offsets, Rule::Topics(Describe), Usage::Administration),
+        route!(bottlenecks::topic_bottlenecks, Rule::Topics(Describe), Usage::Administration),
         route!(groups::list, Rule::LoggedIn, Usage::Administration),
         route!(groups::describe, Rule::Group(Describe, Describe), Usage::Administration),
         route!(groups::delete, Rule::Group(Delete, Describe), Usage::Administration),
         route!(groups::offsets, Rule::Group(Describe, Describe), Usage::Administration),
+        route!(bottlenecks::group_bottlenecks, Rule::Group(Describe, Describe), Usage::Administration),
         route!(groups::set_offsets, Rule::Group(Read, Read), Usage::Administration),
         route!(groups::join, Rule::Group(Read, Read), Usage::Application),
         route!(groups::poll, Rule::Group(Read, Read), Usage::Deliver),

@@ -14,6 +14,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::filter::{AclFilter, PatternFilter};
+use strandline_limits::{Affected, Bottleneck, ClientName, Owner};
 use strandline_metadata::access::{check_new_user, check_reach, is_reserved};
 use strandline_metadata::version::{CALLER_PERMISSIONS_SINCE, SCHEMA_REGISTRY_SINCE};
 use strandline_metadata::{
@@ -44,6 +45,12 @@ impl Answers for AccessFront {
         }
         wire
     }
+}
+
+/// Describes the quota of a gateway's caller. The gateway reports neither the topic nor the caller's address.
+fn gateway_quota(traffic: Traffic, user: &str) -> Bottleneck {
+    let client = ClientName { user: format!("User:{user}").into(), ..ClientName::default() };
+    Bottleneck { limit: traffic.limit(), owner: Owner::Client(client), affected: Affected::Node }
 }
 
 impl AccessFront {
@@ -351,11 +358,17 @@ impl Access for AccessFront {
             (Ok(turn), Stage::Before) => turn.wait,
             (Ok(_), Stage::During | Stage::After) => Duration::ZERO,
             (Ok(_), Stage::Report) => {
-                self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
+                let waited = self.service.wait_for_quota(meters, traffic, client, MAX_THROTTLE).await;
+                context.bottlenecks.throttled(waited, || gateway_quota(traffic, user));
                 Duration::ZERO
             }
         };
         meters.throttle(wait.min(MAX_THROTTLE));
+        if turn.is_ok() {
+            context.bottlenecks.throttled(wait, || gateway_quota(traffic, user));
+        } else {
+            context.bottlenecks.refused(gateway_quota(traffic, user));
+        }
         let wait_ms = wait.as_millis() as u64;
         Ok(Response::new(CountTrafficResponse {
             error: None,

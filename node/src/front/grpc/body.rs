@@ -14,7 +14,7 @@ use http_body_util::{BodyExt, StreamBody};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_limits::aside;
+use strandline_limits::{ClientName, aside};
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::body::Body;
@@ -49,8 +49,8 @@ impl Pause {
     }
 }
 
-/// Adds the limits to the body of a request.
-pub fn limit(mut request: Request<Body>, budget: &Budget) -> Request<Body> {
+/// Adds the limits to the body of a client's request.
+pub fn limit(mut request: Request<Body>, budget: &Budget, client: ClientName) -> Request<Body> {
     let path = request.uri().path();
     let is_large = LARGE_SERVICES.iter().any(|service| path.starts_with(service));
     let largest = if is_large { net::MAX_MESSAGE } else { SMALL_SERVICE_BYTES };
@@ -60,11 +60,11 @@ pub fn limit(mut request: Request<Body>, budget: &Budget) -> Request<Body> {
         let pause = Pause { is_asked: Arc::default(), budget: budget.clone() };
         request.extensions_mut().insert(message.pause.insert(pause).clone());
     }
-    request.map(|body| limited(body, message, largest, budget))
+    request.map(|body| limited(body, message, largest, budget.part(Arc::new(client))))
 }
 
-fn limited(body: Body, message: Message, largest: usize, budget: &Budget) -> Body {
-    let receiver = Receiver { body, message, largest, held: budget.part(), waited: Duration::ZERO };
+fn limited(body: Body, message: Message, largest: usize, held: Held) -> Body {
+    let receiver = Receiver { body, message, largest, held, waited: Duration::ZERO };
     let frames = stream::unfold(Some(receiver), async |receiver| {
         let mut receiver = receiver?;
         match receiver.next().await? {
@@ -220,7 +220,15 @@ mod tests {
             let data = rx.recv().await?;
             Some((Ok::<_, Status>(Frame::data(data)), rx))
         });
-        (tx, limited(Body::new(StreamBody::new(frames)), Message::default(), largest, budget))
+        (
+            tx,
+            limited(
+                Body::new(StreamBody::new(frames)),
+                Message::default(),
+                largest,
+                budget.part(Arc::default()),
+            ),
+        )
     }
 
     fn message(length: usize) -> Vec<u8> {
@@ -241,7 +249,7 @@ mod tests {
     async fn messages_pass_unchanged_however_they_are_cut() {
         let sent = [message(0), message(1), message(300), message(0), message(7)].concat();
         for size in [1, 2, 5, 6, 100, 1000] {
-            let (tx, mut body) = body(300, &Budget::new(MIB));
+            let (tx, mut body) = body(300, &Budget::new(MIB, Default::default()));
             for data in sent.chunks(size) {
                 tx.send(Bytes::copy_from_slice(data)).unwrap();
             }
@@ -256,7 +264,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_message_that_is_too_large_is_refused_before_it_has_arrived() {
-        let (tx, mut body) = body(300, &Budget::new(MIB));
+        let (tx, mut body) = body(300, &Budget::new(MIB, Default::default()));
         tx.send([message(300), message(301)[..4].to_vec()].concat().into()).unwrap();
         assert_eq!(next(&mut body).await, Ok(309));
         tx.send(message(301)[4..5].to_vec().into()).unwrap();
@@ -266,7 +274,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_messages_share_memory_and_small_ones_need_none() {
-        let budget = Budget::new(MIB);
+        let budget = Budget::new(MIB, Default::default());
         let (first_tx, mut first) = body(4 * MIB, &budget);
         first_tx.send(message(2 * MIB)[..MIB].to_vec().into()).unwrap();
         assert_eq!(next(&mut first).await, Ok(MIB));
@@ -293,7 +301,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn streams_whose_messages_grow_do_not_wait_for_each_other() {
-        let budget = Budget::new(MIB);
+        let budget = Budget::new(MIB, Default::default());
         let sent = [message(MIB / 2), message(MIB)].concat();
         let read = async || {
             let (tx, mut body) = body(4 * MIB, &budget);
@@ -310,7 +318,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_that_does_not_arrive_leaves_its_room_to_others() {
-        let budget = Budget::new(MIB);
+        let budget = Budget::new(MIB, Default::default());
         let (sender, mut stalled) = body(4 * MIB, &budget);
         sender.send(message(4 * MIB)[..MIB / 2].to_vec().into()).unwrap();
         assert_eq!(next(&mut stalled).await, Ok(MIB / 2));
@@ -322,7 +330,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_message_must_keep_arriving_but_the_next_one_may_take_its_time() {
-        let (tx, mut body) = body(4 * MIB, &Budget::new(MIB));
+        let (tx, mut body) = body(4 * MIB, &Budget::new(MIB, Default::default()));
         tx.send([message(3), message(3)[..4].to_vec()].concat().into()).unwrap();
         assert_eq!(next(&mut body).await, Ok(12));
         // The reader's own time does not count.

@@ -157,6 +157,8 @@ fn blank(wanted: &v1::FetchPartition) -> v1::FetchPartitionResult {
 /// Holds a request back while its client is over its quota.
 async fn throttle(caller: &Caller, request: &mut v1::FetchRequest) {
     let waited = caller.paid(Traffic::Consumed, MAX_THROTTLE).await;
+    let read = request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition));
+    caller.report_quota(Traffic::Consumed, Some(waited), read.map(|tp| tp.topic));
     // The client expects the response in time all the same.
     request.max_wait_ms = request.max_wait_ms.saturating_sub(waited.as_millis() as u32);
     if let Some(most) = caller.max_consumed() {

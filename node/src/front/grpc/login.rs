@@ -35,7 +35,7 @@ pub struct LoginLayer {
 
 impl LoginLayer {
     pub fn new(service: Arc<Service>) -> Self {
-        let receiving = Budget::new(service.context().config.queued_max_request_bytes as usize);
+        let receiving = Budget::of_node(service.context());
         LoginLayer { service, receiving }
     }
 
@@ -76,7 +76,8 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let service = self.layer.service.clone();
-        let (mut head, body) = produce::keep_body(body::limit(request, &self.layer.receiving)).into_parts();
+        let receiving = self.layer.receiving.clone();
+        let (mut head, body) = request.into_parts();
         // The clone takes the place of the service that `poll_ready` has made ready.
         let next = self.inner.clone();
         let mut inner = std::mem::replace(&mut self.inner, next);
@@ -92,8 +93,10 @@ where
         Box::pin(async move {
             match admit(service, &head).await {
                 Ok(login) => {
+                    let client = login.caller.name();
                     head.extensions.insert(login);
-                    let handling = std::pin::pin!(inner.call(Request::from_parts(head, body)));
+                    let request = body::limit(Request::from_parts(head, body), &receiving, client);
+                    let handling = std::pin::pin!(inner.call(produce::keep_body(request)));
                     let mut response = strandline_limits::aside::on_demand(handling).await?;
                     if let Some(id) = cluster {
                         response

@@ -8,6 +8,7 @@ use super::body::Pause;
 use super::login::{Login, login_ended};
 use super::stream_rights::StreamRights;
 use super::{LONG_LIST, MAX_LISTED, convert};
+use crate::access::quota::Traffic;
 use crate::context::Context;
 use crate::context::meters::Sent;
 use crate::error::ServeError;
@@ -142,11 +143,17 @@ async fn read(
     let mut rights = StreamRights::new(login, AclOperation::Write);
     let mut overdraft = Overdraft::default();
     loop {
-        if overdraft.owed().is_some() {
+        // The stream gives up its memory for requests while it waits for its quota, or for its client to take responses.
+        if overdraft.owed().is_some() || in_flight.available_permits() == 0 {
             requests.pause.begin(&mut requests.body).await;
+            let resumed = async {
+                overdraft.repay().await;
+                drop(in_flight.acquire().await);
+            };
             tokio::select! {
                 biased;
-                () = overdraft.repay() => {}
+                () = &mut expired => return Err(login_ended()),
+                () = resumed => {}
                 () = tx.closed() => return Ok(()),
             }
         }
@@ -220,6 +227,10 @@ async fn admit(
         // The client has given up, and sends these requests again on another stream.
         () = tx.closed() => return Ok(None),
     };
+
+    let written = request.partitions.iter().flat_map(|p| convert::topic_partition(&p.topic_id, p.partition));
+    let delay = turn.as_ref().ok().map(|turn| turn.wait);
+    caller.report_quota(Traffic::Produced, delay, written.map(|tp| tp.topic));
 
     let began = Instant::now();
     let slot = in_flight.clone().acquire_owned().await.map_err(|_| Status::internal("closed"))?;

@@ -86,6 +86,7 @@ impl Queues for QueuesFront {
         let request = request.ok_or_else(|| Status::invalid_argument("the stream has no request"))?;
         let waits = request.max_wait_ms > 0;
         let recipient = Recipient::new(connection.unwrap_or_default());
+        recipient.set_client(caller.name());
         let acquired = tokio::select! {
             biased;
             _ = requests.message(), if waits => Ok(Default::default()),

@@ -39,7 +39,7 @@ use std::convert::Infallible;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_limits::{CloseReason, Recipient, aside};
+use strandline_limits::{ClientName, CloseReason, Recipient, aside};
 use tokio::io::AsyncRead;
 use tokio::time::{Instant, Sleep};
 
@@ -186,6 +186,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
     let limit =
         |login: &Login| if login.is_complete() { max_request } else { MAX_LOGIN_FRAME.min(max_request) };
     let mut frames = Frames::new(io, limit(&login), front.receiving.clone());
+    frames.set_client(ClientName::of_address(login.rights().identity().host.clone()));
     let mut has_produced = false;
     let mut overdraft = Overdraft::default();
     let mut refusals = RefusedBatches::default();
@@ -193,6 +194,8 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
     let mut idle_check = pin!(tokio::time::sleep(idle));
     loop {
         responses.until_few_are_outstanding().await?;
+        // Before the next frame takes room, which it would keep for as long as the client does not read.
+        responses.until_little_is_unsent().await?;
         if let Some(left) = login.time_left() {
             let left = left.min(LOGIN_REQUEST);
             let mut silence = pin!(tokio::time::sleep(left));
@@ -204,7 +207,6 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         }
         // The frame's part of the budget is returned once the request has been started or answered.
         let Some((frame, held)) = frames.take() else { continue };
-        responses.until_little_is_unsent().await?;
         if login.is_raw() {
             let answer = responses.during(Box::pin(login.handle_raw(frame)).as_mut()).await??;
             responses.push(Pending::Ready(answer));
@@ -213,6 +215,11 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         }
         let call = Call::parse(front, &connection, login.rights(), frame)?;
         login.admit(call.key())?;
+        let client = call.name();
+        if **frames.client() != client {
+            connection.recipient.set_client(client.clone());
+            frames.set_client(client);
+        }
         if reset.is_none() && call.key() == Some(ApiKey::ShareFetch) {
             reset = Some(ResetAtStop { front, remote });
         }
@@ -228,9 +235,8 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
         connection.used(call.key(), &front.takeovers);
         let mut built = None;
         if let Some(bytes) = call.costly_bytes().filter(|_| login.is_complete()) {
-            responses
-                .during(Box::pin(built.insert(front.building.part()).grow(bytes, bytes)).as_mut())
-                .await?;
+            let part = built.insert(front.building.part(frames.client().clone()));
+            responses.during(Box::pin(part.grow(bytes, bytes)).as_mut()).await?;
         }
         // Boxed, so that an idle connection needs no memory for its largest request.
         let (pending, throttled) = if call.key() == Some(ApiKey::Produce) {
@@ -290,15 +296,15 @@ async fn arrive_unless_idle<R: AsyncRead + Unpin, W: WritePinned>(
 }
 
 /// Runs the handler of a request. Meanwhile, reads at most one further request, or notices the end of the connection.
+/// A large request is read only in part, so that it holds no shared memory while the handler waits.
 async fn while_connected<R: AsyncRead + Unpin, T>(
     frames: &mut Frames<R>,
     mut handling: BoxFuture<'_, Result<T, Refusal>>,
 ) -> Result<T, End> {
-    let mut never = std::future::pending::<()>();
     tokio::select! {
         biased;
         handled = &mut handling => return Ok(handled?),
-        arrived = arrive(frames, Pin::new(&mut never), receiving::PATIENCE) => arrived?,
+        read = frames.read_ahead() => read?,
     };
     Ok(handling.await?)
 }
@@ -348,7 +354,7 @@ mod tests {
         runtime.block_on(async {
             let (mut client, server) = tokio::io::duplex(64);
             client.write_all(sent).await.unwrap();
-            let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
+            let mut frames = Frames::new(server, 100, Budget::new(1 << 20, Default::default()));
             let mut silence = pin!(tokio::time::sleep(SOON));
             arrive(&mut frames, silence.as_mut(), SOON).await
         })
@@ -366,7 +372,7 @@ mod tests {
     async fn the_idle_time_counts_from_the_last_request() {
         const IDLE: Duration = Duration::from_secs(60);
         let (mut client, server) = tokio::io::duplex(64);
-        let mut frames = Frames::new(server, 100, Budget::new(1 << 20));
+        let mut frames = Frames::new(server, 100, Budget::new(1 << 20, Default::default()));
         let mut responses = Responses::new(tokio::io::empty(), IDLE);
         let (began, mut check) = (Instant::now(), pin!(tokio::time::sleep(IDLE)));
         let send = async {

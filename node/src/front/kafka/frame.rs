@@ -8,7 +8,9 @@
 use crate::front::receiving::{Budget, Held};
 use bytes::{BufMut, Bytes, BytesMut};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::ClientName;
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 pub(super) const LENGTH_BYTES: usize = 4;
@@ -43,7 +45,19 @@ pub struct Frames<R> {
 impl<R: AsyncRead + Unpin> Frames<R> {
     /// Refuses frames of more than `limit` bytes.
     pub fn new(io: R, limit: usize, budget: Budget) -> Self {
-        Frames { io, buffer: BytesMut::new(), limit, held: budget.part(), budget }
+        Frames { io, buffer: BytesMut::new(), limit, held: budget.part(Arc::default()), budget }
+    }
+
+    /// The client for which the memory of the next frames counts.
+    pub fn client(&self) -> &Arc<ClientName> {
+        self.held.client()
+    }
+
+    /// Names that client. A frame that has its room already keeps the earlier name.
+    pub fn set_client(&mut self, client: ClientName) {
+        if self.held.is_empty() {
+            self.held = self.budget.part(Arc::new(client));
+        }
     }
 
     pub fn set_limit(&mut self, limit: usize) {
@@ -98,6 +112,16 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         Ok((missing, missing.min(piece)))
     }
 
+    /// Reads the next frame as far as that takes no room in the budget. Cancel safe.
+    pub async fn read_ahead(&mut self) -> Result<(), FrameError> {
+        loop {
+            let (_, next) = self.next_read()?;
+            if !self.held.covers(self.buffer.len() + next) || self.read_some().await? {
+                return Ok(());
+            }
+        }
+    }
+
     /// Waits until the budget has room for the frame; the next read needs it. Cancel safe.
     pub async fn make_room(&mut self) {
         // The next read reports a frame that is refused.
@@ -148,7 +172,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         if self.buffer.is_empty() {
             self.buffer = BytesMut::new();
         }
-        let held = std::mem::replace(&mut self.held, self.budget.part());
+        let next = self.budget.part(self.client().clone());
+        let held = std::mem::replace(&mut self.held, next);
         Some((frame.split_off(LENGTH_BYTES).freeze(), held))
     }
 }
@@ -166,7 +191,7 @@ mod tests {
     fn frames_are_complete_however_their_bytes_arrive() {
         runtime().block_on(async {
             let (mut client, server) = tokio::io::duplex(7);
-            let mut frames = Frames::new(server, 100, Budget::new(4 << 10));
+            let mut frames = Frames::new(server, 100, Budget::new(4 << 10, Default::default()));
             let sent = tokio::spawn(async move {
                 for body in [&b"first"[..], b"", b"the third one"] {
                     client.write_all(&(body.len() as u32).to_be_bytes()).await.unwrap();
@@ -187,7 +212,7 @@ mod tests {
         runtime().block_on(async {
             for declared in [101i32, i32::MAX, -1] {
                 let (mut client, server) = tokio::io::duplex(64);
-                let mut frames = Frames::new(server, 100, Budget::new(4 << 10));
+                let mut frames = Frames::new(server, 100, Budget::new(4 << 10, Default::default()));
                 client.write_all(&declared.to_be_bytes()).await.unwrap();
                 assert!(matches!(frames.fill().await, Err(FrameError::TooLarge { .. })));
                 assert!(frames.buffer.capacity() <= 2 * PIECE_MIN);
@@ -199,7 +224,7 @@ mod tests {
     fn memory_grows_with_received_bytes_and_not_with_the_declared_length() {
         runtime().block_on(async {
             let (mut client, server) = tokio::io::duplex(1 << 20);
-            let mut frames = Frames::new(server, 1 << 30, Budget::new(4 << 10));
+            let mut frames = Frames::new(server, 1 << 30, Budget::new(4 << 10, Default::default()));
             client.write_all(&(1i32 << 29).to_be_bytes()).await.unwrap();
             client.write_all(&[1; 10_000]).await.unwrap();
             let wait = frames.fill();
@@ -212,7 +237,7 @@ mod tests {
     #[test]
     fn large_frames_share_a_budget_and_wait_for_it() {
         runtime().block_on(async {
-            let budget = Budget::new(200 << 10);
+            let budget = Budget::new(200 << 10, Default::default());
             let large = async |budget: &Budget| {
                 let (mut client, server) = tokio::io::duplex(1 << 20);
                 client.write_all(&(200i32 << 10).to_be_bytes()).await.unwrap();
@@ -236,7 +261,7 @@ mod tests {
     fn large_frames_that_arrive_at_the_same_time_all_become_whole() {
         const LEN: usize = 300 << 10;
         runtime().block_on(async {
-            let budget = Budget::new(512 << 10);
+            let budget = Budget::new(512 << 10, Default::default());
             let receive = async || {
                 let (mut client, server) = tokio::io::duplex(8 << 10);
                 let mut frames = Frames::new(server, 1 << 20, budget.clone());
@@ -262,7 +287,7 @@ mod tests {
                 client.write_all(&(len as u32).to_be_bytes()).await.unwrap();
                 client.write_all(&vec![1; len]).await.unwrap();
             }
-            let mut frames = Frames::new(server, 1 << 20, Budget::new(1 << 20));
+            let mut frames = Frames::new(server, 1 << 20, Budget::new(1 << 20, Default::default()));
             frames.fill().await.unwrap();
             assert_eq!(frames.take().unwrap().0.len(), 300 << 10);
             assert_eq!(frames.buffer.capacity(), 0);

@@ -13,6 +13,8 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_core::access::authorize::canonical_host;
+use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 const NOT_REGISTERED_YET: Duration = Duration::from_millis(20);
@@ -39,6 +41,7 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
                     context.config.connections_max_per_ip
                 );
                 connections.limited(&address, &Cause::new("address", text));
+                context.bottlenecks.refused(too_many_from(&address));
                 continue;
             };
             let stranger = match front.service.listener.login_required {
@@ -70,6 +73,12 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
         () = stopping.cancelled() => {}
         () = accepting => {}
     }
+}
+
+/// Describes the refusal of a connection because its own host has too many.
+fn too_many_from(address: &str) -> Bottleneck {
+    let client = ClientName::of_address(canonical_host(host_of(address)).into());
+    Bottleneck { limit: Limit::AddressConnections, owner: Owner::Client(client), affected: Affected::Node }
 }
 
 /// Connections whose clients have not logged in yet. They get half of all connections, and an address a

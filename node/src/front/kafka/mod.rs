@@ -67,8 +67,8 @@ impl KafkaFront {
         let front = KafkaFront {
             sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default()))),
             share_sessions: Arc::default(),
-            receiving: Budget::new(service.context().config.queued_max_request_bytes as usize),
-            building: Budget::new(service.context().config.queued_max_request_bytes as usize),
+            receiving: Budget::of_node(service.context()),
+            building: Budget::of_node(service.context()),
             notices: Arc::new(Notices::of_ended("Kafka")),
             late_commits: Arc::default(),
             takeovers: Arc::default(),

@@ -9,10 +9,12 @@
 //! closed; a connection takes its slot only after its TLS handshake, and those under way have their own limit
 //! ([`Handshakes`]), so that silent hosts keep nobody out; a connection that has not sent the HTTP/2 preface after
 //! [`Limits::handshake`], or the time of [`Acceptor::with_idle`], is closed (HTTP/2's own pings notice later silence);
+//! a listener for clients keeps its last slots for hosts with few connections ([`hosts`]);
 //! whatever remote hosts do, few lines are logged about it.
 
 mod closing;
 mod halves;
+mod hosts;
 
 use super::first_bytes::{Farewell, TLS_HANDSHAKE};
 use super::introduction::Introducer;
@@ -24,13 +26,14 @@ use crate::env::{AcceptedSocket, Listener, Socket, WritePinned};
 use bytes::Bytes;
 use closing::Closed;
 use futures::future::BoxFuture;
+use hosts::{HostSlot, Hosts};
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
-use strandline_limits::{Crowding, Disconnect};
+use strandline_limits::{Bottlenecks, Crowding, Disconnect};
 use strandline_raft::io::BoxedIo;
 use strandline_storage::disk::Pinned;
 use strandline_wire::introduction;
@@ -80,6 +83,8 @@ pub struct Acceptor {
     listener: Box<dyn Listener>,
     limits: Limits,
     slots: Arc<Semaphore>,
+    /// `None` on a listener for other nodes.
+    hosts: Option<Arc<Hosts>>,
     /// `None` if clients of other protocols are not told apart.
     protocol: Option<TlsListener>,
     /// `None` without TLS.
@@ -159,6 +164,7 @@ impl Acceptor {
             listener,
             limits,
             slots,
+            hosts: None,
             protocol: None,
             handshakes: None,
             introducer: None,
@@ -167,6 +173,12 @@ impl Acceptor {
             quiet_until: None,
             idle: None,
         }
+    }
+
+    /// Keeps the last slots for hosts with few connections, and records refusals in `bottlenecks`.
+    pub fn with_fair_slots(mut self, bottlenecks: Bottlenecks) -> Self {
+        self.hosts = Some(Arc::new(Hosts::new(self.limits.max_connections, bottlenecks)));
+        self
     }
 
     /// Refuses clients of other protocols than this one, and names their mistake.
@@ -221,9 +233,7 @@ impl Acceptor {
             };
             match event {
                 // Dropping a connection closes it.
-                Event::Accepted(Ok(_)) if self.slots.available_permits() == 0 => {
-                    count(&self.unserved.refused)
-                }
+                Event::Accepted(Ok((_, remote))) if !self.has_slot_for(&remote) => self.refuse(),
                 Event::Accepted(Ok((io, remote))) => match &mut self.handshakes {
                     Some(handshakes) => {
                         let io = self.unserved.screen(io, &remote, None);
@@ -258,16 +268,32 @@ impl Acceptor {
         }
     }
 
+    fn has_slot_for(&self, remote: &str) -> bool {
+        let free = self.slots.available_permits();
+        free > 0 && self.hosts.as_ref().is_none_or(|hosts| hosts.may_take(remote, free))
+    }
+
+    /// Counts a connection for which there is no slot.
+    fn refuse(&self) {
+        count(&self.unserved.refused);
+        if let Some(hosts) = &self.hosts {
+            hosts.report_refusal();
+        }
+    }
+
     fn serve(
         &self,
         io: Box<dyn Socket>,
         remote: Arc<str>,
         certificate_subject: Option<Arc<str>>,
     ) -> Option<ServedIo> {
-        let Ok(slot) = self.slots.clone().try_acquire_owned() else {
-            count(&self.unserved.refused);
+        if !self.has_slot_for(&remote) {
+            self.refuse();
             return None;
-        };
+        }
+        // Only this acceptor takes slots.
+        let permit = self.slots.clone().try_acquire_owned().ok()?;
+        let slot = Slot { _permit: permit, _of_host: self.hosts.as_ref().map(|hosts| hosts.enter(&remote)) };
         let is_plain = self.handshakes.is_none();
         let io = self.unserved.screen(io, &remote, self.protocol);
         self.unserved.crowding.slot_taken();
@@ -371,6 +397,12 @@ pub struct Remote {
     pub certificate_subject: Option<Arc<str>>,
 }
 
+/// The place of a connection in its listener, until this is dropped.
+struct Slot {
+    _permit: OwnedSemaphorePermit,
+    _of_host: Option<HostSlot>,
+}
+
 /// An accepted connection, in the form that tonic expects.
 pub struct ServedIo {
     io: Box<dyn Socket>,
@@ -386,7 +418,7 @@ pub struct ServedIo {
     /// Likewise, on a listener for clients.
     introducer: Option<Introducer>,
     /// `None` when the connection has been refused, or is within the process.
-    slot: Option<OwnedSemaphorePermit>,
+    slot: Option<Slot>,
     unserved: Arc<Unserved>,
     disconnect: Disconnect,
     /// Whether the close that `disconnect` has ordered is recorded.

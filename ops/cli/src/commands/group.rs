@@ -1,5 +1,6 @@
 //! `strandline group`.
 
+use super::bottlenecks::Bottlenecks;
 use super::watch::count;
 use super::{connect, preview};
 use crate::cli::Global;
@@ -110,7 +111,10 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             let pending = pending_offsets(&admin, &group).await?;
             let mut document = document(&description, &progress);
             document["pending_offsets"] = pending.iter().map(Pending::document).collect();
-            out.show(&document, || page(&description, &progress) + pending_table(&pending).as_str())
+            let bottlenecks = Bottlenecks::receive(admin.group_bottlenecks(&description), out).await;
+            document["bottlenecks"] = bottlenecks.document();
+            let sections = [page(&description, &progress), pending_table(&pending), bottlenecks.section()];
+            out.show(&document, || sections.concat())
         }
         GroupCommand::Reset { group, topic, partitions, to, create, dry_run } => {
             if !create {

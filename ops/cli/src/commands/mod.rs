@@ -4,6 +4,7 @@ pub mod acl;
 pub mod apply;
 pub mod backup;
 pub mod bench;
+mod bottlenecks;
 pub mod cert;
 pub mod cluster;
 pub mod completions;

@@ -6,6 +6,7 @@ use std::process::{Output, Stdio};
 use std::time::Duration;
 use strandline_client::{Client, ClientBuilder, Credentials, ErrorCode, ErrorKind, Record};
 
+mod bottlenecks;
 mod decoding;
 mod doors;
 mod gateways;

@@ -206,6 +206,14 @@ impl GroupState {
         }
     }
 
+    /// Returns a member for which the rebalance in progress waits, because it has not joined yet.
+    pub fn awaited_member(&self) -> Option<&GroupMember> {
+        if !matches!(self.phase, Phase::Preparing { .. }) {
+            return None;
+        }
+        self.members.values().find(|member| !member.joined).map(|member| &member.info)
+    }
+
     /// The agreed generation; 0 before the first.
     pub(super) fn generation(&self) -> Generation {
         self.agreed.as_ref().map_or(Generation(0), |g| g.generation)

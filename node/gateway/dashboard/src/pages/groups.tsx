@@ -12,6 +12,7 @@ import { useSorting } from "../sorting";
 import type { Group, GroupLag, GroupSummary } from "../types";
 import { Badge, Empty, Panel, SearchBox, Stat, ProblemMessage, groupTone } from "../ui";
 import { VisibleList } from "../visible";
+import { Bottlenecks } from "./bottlenecks";
 import { ResetOffsets } from "./group_reset";
 import { SkipDialog } from "./group_skip";
 import { GroupCharts } from "./history";
@@ -233,6 +234,7 @@ function Detail({ name, theme }: { name: string; theme: string }) {
           <Empty title={`Consumer group ${name} does not exist`}>It may have been deleted, or it may be a <a href={link("queues") + query({ search: name })}>queue</a>.</Empty>
         </Panel>
       )}
+      {!isMissing && group !== undefined && <Bottlenecks path={path} />}
       {!isMissing && (group ?? problem) !== undefined && <Figures name={name} group={group} lag={lag} theme={theme} changed={reload} />}
     </>
   );

@@ -9,6 +9,7 @@ import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
 import { Badge, Empty, Panel, ProblemMessage, Stat, Tabs, groupTone } from "../ui";
 import { RowsTable } from "../visible";
+import { Bottlenecks } from "./bottlenecks";
 import { TopicCharts } from "./history";
 import { Partitions } from "./partitions";
 import { RecordSwitches, Records } from "./records";
@@ -135,6 +136,7 @@ export function Topic({ name, theme }: { name: string; theme: string }) {
             <Retention settings={settings.data?.configs} />
             <Stat label="Groups" value={count(usage.data?.groups.length)} note={usage.data?.groupsComplete === false ? "or more" : ""} />
           </div>
+          {data !== undefined && <Bottlenecks path={topicPath(name)} />}
           <TopicCharts topic={name} theme={theme} />
           <Panel
             title={<Tabs label="View" tabs={TABS} now={tab} go={(id) => setParameters({ tab: id === "records" ? "" : id, search: "", sort: "" })} />}

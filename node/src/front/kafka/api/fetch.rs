@@ -126,6 +126,9 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     let (mut read, memory) = wait(call, &request, &mut begun).await;
     let turn =
         call.admit(Traffic::Consumed, read.iter().map(|read| read.answer.records.len()).sum(), MAX_MUTE);
+    let with_records = read.iter().filter(|read| !read.answer.records.is_empty());
+    let topic_ids = with_records.filter_map(|read| Some(find(&context.image(), &read.key).ok()?.topic));
+    call.report_quota(Traffic::Consumed, turn.as_ref().ok().map(|turn| turn.throttle), topic_ids);
     if turn.is_err() {
         // Kafka answers a throttled fetch without partitions too (KIP-219).
         read.clear();

@@ -1,7 +1,7 @@
 //! Produce: appends batches on the task that decoded them, and answers as they become durable.
 
 use super::{NONE, Node, node_of, text, topic_name, topic_of, wire_id};
-use crate::access::quota::{MAX_MUTE, Turn};
+use crate::access::quota::{MAX_MUTE, Traffic, Turn};
 use crate::context::meters::Sent;
 use crate::error::ServeError;
 use crate::front::kafka::call::{Call, DeferredAnswer, Pending, Refusal};
@@ -86,6 +86,10 @@ pub async fn start(
         turn = Box::pin(turn_without_acks(&call, bytes, overdraft)).await;
     }
     let throttled = turn.as_ref().map_or(MAX_MUTE, |turn| turn.throttle);
+    let topic_ids = request.topic_data.iter().filter_map(|topic| {
+        topic_of(&call.context().image(), &topic.name, topic.topic_id).map(|known| known.id)
+    });
+    call.report_quota(Traffic::Produced, turn.is_ok().then_some(throttled), topic_ids);
     let partitions = request.topic_data.iter().map(|topic| topic.partition_data.len()).sum();
     let span = spans::Request::produce("kafka", partitions, bytes);
     span.record_topic(&call.service.broker, || {

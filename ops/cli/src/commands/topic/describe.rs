@@ -1,6 +1,7 @@
 //! `strandline topic list` and `strandline topic describe`.
 
 use super::tiers::Tiers;
+use crate::commands::bottlenecks::Bottlenecks;
 use crate::exit::Failure;
 use crate::output::{Output, grouped};
 use crate::table::{facts, list, or_dash, table};
@@ -56,6 +57,9 @@ pub async fn show(
         tiers.add_to(&mut document);
         page += &format!("\n\n{}", tiers.page());
     }
+    let bottlenecks = Bottlenecks::receive(admin.topic_bottlenecks(name), out).await;
+    document["bottlenecks"] = bottlenecks.document();
+    page += &bottlenecks.section();
     out.show(&document, || page)
 }
 
