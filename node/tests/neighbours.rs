@@ -135,7 +135,7 @@ fn a_client_with_many_unanswered_batches_is_refused_and_others_are_not() {
     *partitions = vec![partitions[0].clone(); 500];
     shared.flood(1, &request, 20);
     run_for(SECOND);
-    let owners = shared.owners(1, Limit::WriteMemory, "backfill");
+    let owners = shared.owners(1, Limit::UnansweredBatches, "backfill");
     assert!(matches!(&owners[..], [owner] if is_neighbour(owner)), "{owners:?}");
     shared.assert_write_within(1, "orders", SMALL, SECOND / 10);
 }

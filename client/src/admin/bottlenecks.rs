@@ -18,7 +18,7 @@ use strandline_wire::{shell, v1};
 pub struct Bottleneck {
     /// Id of the node on which the requests were held back.
     pub node: u64,
-    /// Stable name of the limit, such as `write-memory`. Later releases may add names.
+    /// Stable name of the limit, such as `request-memory`. Later releases may add names.
     pub limit: String,
     /// The limit in words, with its configuration key.
     pub description: String,

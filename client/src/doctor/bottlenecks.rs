@@ -97,13 +97,18 @@ fn cure(bottleneck: &Bottleneck) -> String {
         ("produce-quota" | "consume-quota", _) => {
             "`strandline quota list` shows the quota; raise or remove it if the client needs more".to_owned()
         }
-        ("write-memory" | "journal", owner) => match quota_option(owner) {
+        ("journal", owner) => match quota_option(owner) {
             Some(option) => format!(
                 "stop that client, or limit it to a rate that the disks can take, as in `strandline quota set {option} \
                  --producer-byte-rate 1MB`"
             ),
             None => "let the largest writers write less".to_owned(),
         },
+        ("unanswered-batches", _) => {
+            "`strandline cluster status` shows whether the client's partitions lack replicas; repair those, or let it \
+             send fewer batches at once"
+                .to_owned()
+        }
         ("producers", _) => "let that application reuse its producers".to_owned(),
         ("rebalance", _) => "stop that member, or let it poll more often".to_owned(),
         ("groups", _) => {

@@ -147,7 +147,7 @@ impl<'a> Appends<'a> {
         let Some(unanswered) = context.unanswered.add(&client, self.results.batches()) else {
             let affected = self.service.affected_topic(first);
             context.bottlenecks.refused(Bottleneck {
-                limit: Limit::WriteMemory,
+                limit: Limit::UnansweredBatches,
                 owner: Owner::Client(client),
                 affected,
             });

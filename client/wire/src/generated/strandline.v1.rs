@@ -1705,7 +1705,7 @@ pub struct DescribeBottlenecksResponse {
 pub struct Bottleneck {
     #[prost(uint64, tag = "1")]
     pub node_id: u64,
-    /// such as write-memory
+    /// such as request-memory
     #[prost(string, tag = "2")]
     pub limit: ::prost::alloc::string::String,
     /// the limit in words, with its configuration key

@@ -25,7 +25,7 @@ pub(crate) struct BottleneckList {
 #[derive(Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 struct BottleneckEntry {
-    /// Name of the limit, such as `write-memory`.
+    /// Name of the limit, such as `request-memory`.
     limit: String,
     /// The node on which requests were held back.
     node: u64,

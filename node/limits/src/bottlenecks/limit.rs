@@ -20,7 +20,7 @@ macro_rules! limits {
             /// All limits.
             pub const ALL: &[Limit] = &[$(Limit::$variant),*];
 
-            /// Returns the stable name for scripts, such as `write-memory`.
+            /// Returns the stable name for scripts, such as `request-memory`.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Limit::$variant => $name,)*
@@ -44,8 +44,8 @@ macro_rules! limits {
 }
 
 limits! {
-    WriteMemory: "write-memory", Writers, "the memory for writes (produce.inflight.max.bytes)";
-    Journal: "journal", Writers, "room in the journal";
+    Journal: "journal", Writers, "room in the journal (produce.inflight.max.bytes)";
+    UnansweredBatches: "unanswered-batches", Writers, "the limit of batches that wait for their acknowledgement";
     Followers: "followers", Writers, "replication to followers";
     Producers: "producers", Writers, "the partition's table of producers";
     ProduceQuota: "produce-quota", Writers, "the quota producer_byte_rate";
