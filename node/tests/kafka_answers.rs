@@ -45,7 +45,6 @@ const DIFFERENCES: &[(&str, &str)] = &[
     ("produce more records than promised", NAMED),
     ("produce no records where two billion are promised", NAMED),
     ("idempotent: the first batch again", "Kafka tells the time of the batch as that of its append"),
-    ("idempotent: an unknown producer in the middle", "it may have overtaken a batch, so it must come again"),
     ("fetch beyond the end", START),
     ("fetch before the start", START),
     (

@@ -2,7 +2,6 @@
 
 use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, cluster};
-use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::{self, ProduceRequest};
 use std::sync::{Arc, OnceLock};
@@ -127,6 +126,15 @@ fn a_topic_that_waits_for_a_frozen_follower_delays_no_other() {
 }
 
 #[test]
+fn the_frozen_follower_is_named_and_not_the_one_that_keeps_up() {
+    let shared = Shared::start(&[("backfill", &[1, 2, 3])]);
+    shared.node(2).hang(60 * SECOND);
+    shared.flood(1, &write("backfill", -1, SMALL), 5);
+    run_for(45 * SECOND);
+    assert_eq!(shared.owners(1, Limit::Followers, "backfill"), [Owner::Node(2)]);
+}
+
+#[test]
 fn a_client_with_many_unanswered_batches_is_refused_and_others_are_not() {
     let shared = Shared::start(&[("backfill", &[1, 2]), ("orders", &[1])]);
     shared.node(2).hang(60 * SECOND);
@@ -163,15 +171,24 @@ fn a_follower_replicates_while_a_client_outruns_its_disk() {
 }
 
 #[test]
-fn a_request_that_times_out_or_loses_its_client_while_it_waits_for_room_is_not_appended() {
+fn a_request_that_loses_its_client_while_it_waits_for_room_is_not_appended() {
     let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
     shared.outrun_disk(1, 200_000);
     block_on(async { Wire::introduced(shared.node(1)).await.send(9, &write("orders", -1, 900_000)).await });
-    let (code, _) = shared.ask(1, &write("orders", -1, 900_000).with_timeout_ms(10));
-    assert_eq!(code, ResponseError::RequestTimedOut.code());
+    run_for(SECOND / 100);
     shared.node(1).pace().heal();
     run_for(10 * SECOND);
     assert_eq!(shared.log_end(1, "orders"), 0);
+}
+
+#[test]
+fn the_timeout_of_a_request_begins_when_it_has_room() {
+    let shared = Shared::start(&[("logs", &[1]), ("orders", &[1])]);
+    shared.outrun_disk(1, 200_000);
+    let timeout = 3 * SECOND;
+    let (code, took) =
+        shared.ask(1, &write("orders", -1, 900_000).with_timeout_ms(timeout.as_millis() as i32));
+    assert!(code == 0 && took > timeout, "code {code} after {took:?}");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Idempotent producers that a partition does not know: the order of their first batches, and their room in its table.
 
 use crate::common::wire::{Wire, batch, built};
-use crate::common::{Node, client, on_one_node, sdk, steady_cluster};
+use crate::common::{Node, client, cluster, on_one_node, sdk, steady_cluster};
 use crate::secured::{admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
 use kafka_protocol::error::ResponseError::{
@@ -10,13 +10,14 @@ use kafka_protocol::error::ResponseError::{
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest};
+use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest, InitProducerIdRequest};
 use std::ops::Range;
+use std::time::Duration;
 use strandline_client::Record;
 use strandline_kafka::requests::{metadata_of, produce, topic_name};
 use strandline_node::config::ClientAuthentication;
 use strandline_record::Compression;
-use strandline_testbed::block_on;
+use strandline_testbed::{block_on, run_for};
 
 /// Builds a batch of producer 7 with a record of 1 KB for each sequence.
 fn numbered(sequences: Range<i32>) -> Bytes {
@@ -79,6 +80,10 @@ fn a_first_batch_that_went_to_another_node_is_not_overtaken() {
         let leader = &mut Wire::introduced(&nodes[at]).await;
         leader.produce_until_taken(9, &produce("t", 0, -1, batch(&["earlier"]))).await;
 
+        // The first block of ids, which includes that of `numbered`, is given out after the topic's creation.
+        let init = InitProducerIdRequest::default().with_transactional_id(None);
+        assert_eq!(leader.ask(4, &init).await.producer_id.0, 0);
+
         let former = &mut Wire::introduced(&nodes[(at + 1) % 3]).await;
         assert_eq!(send(former, numbered(0..1)).await, Err(NotLeaderOrFollower.code()));
         assert_eq!(send(leader, numbered(1..2)).await, Err(NotEnoughReplicas.code()));
@@ -87,9 +92,33 @@ fn a_first_batch_that_went_to_another_node_is_not_overtaken() {
     });
 }
 
-/// librdkafka would fail for good if its oldest batch were out of order.
 #[test]
-fn a_producer_continues_in_a_topic_that_was_created_again_after_one_retry() {
+fn a_first_batch_that_went_to_a_frozen_leader_is_not_overtaken() {
+    let mut nodes = cluster(3, 5);
+    nodes.iter_mut().for_each(Node::start);
+    block_on(client(&nodes[0], 3));
+    let leader_at = |asked: &Node| {
+        let metadata = block_on(async { Wire::introduced(asked).await.ask(12, &metadata_of("t")).await });
+        metadata.topics[0].partitions[0].leader_id.0 as usize - 1
+    };
+    assert_eq!(block_on(async { Wire::introduced(&nodes[0]).await.create_topic("t", 1, &[]).await }), 0);
+    run_for(Duration::from_secs(1));
+    let frozen = leader_at(&nodes[0]);
+    nodes[frozen].hang(Duration::from_secs(60));
+    run_for(Duration::from_secs(25));
+
+    let successor = leader_at(&nodes[(frozen + 1) % 3]);
+    block_on(async {
+        let wire = &mut Wire::introduced(&nodes[successor]).await;
+        assert_eq!(send(wire, numbered(1..2)).await, Err(NotEnoughReplicas.code()));
+        assert_eq!(send(wire, numbered(0..1)).await, Ok(0));
+        assert_eq!(send(wire, numbered(1..2)).await, Ok(1));
+    });
+}
+
+/// KafkaJS could lose a record if it had to repeat the request.
+#[test]
+fn a_producer_continues_without_an_error_in_a_topic_that_was_created_again() {
     on_one_node(async |node| {
         let wire = &mut Wire::introduced(node).await;
         create(wire, &[]).await;
@@ -98,15 +127,13 @@ fn a_producer_continues_in_a_topic_that_was_created_again_after_one_retry() {
         assert_eq!(wire.ask(5, &delete).await.responses[0].error_code, 0);
         create(wire, &[]).await;
 
-        assert_eq!(send(wire, numbered(5..6)).await, Err(NotEnoughReplicas.code()));
-        assert_eq!(send(wire, numbered(6..7)).await, Err(NotEnoughReplicas.code()));
         assert_eq!(send(wire, numbered(5..6)).await, Ok(1));
         assert_eq!(send(wire, numbered(6..7)).await, Ok(2));
     });
 }
 
 #[test]
-fn producers_whose_batches_are_deleted_continue_in_order_after_a_restart() {
+fn producers_whose_batches_are_deleted_continue_without_an_error_after_a_restart() {
     let mut nodes = steady_cluster(1, 5);
     nodes[0].start();
     let producer = block_on(async {
@@ -125,11 +152,7 @@ fn producers_whose_batches_are_deleted_continue_in_order_after_a_restart() {
     nodes[0].start();
     block_on(async {
         producer.send_and_wait(Record::to("t").value("v")).await.unwrap();
-        // The second of two batches in flight arrives first.
         let wire = &mut Wire::introduced(&nodes[0]).await;
-        assert_eq!(send(wire, numbered(2..3)).await, Err(NotEnoughReplicas.code()));
-        assert_eq!(send(wire, numbered(1..2)).await, Err(NotEnoughReplicas.code()));
-        assert_eq!(send(wire, numbered(2..3)).await, Err(NotEnoughReplicas.code()));
         assert_eq!(send(wire, numbered(1..2)).await, Ok(4));
         assert_eq!(send(wire, numbered(2..3)).await, Ok(5));
     });

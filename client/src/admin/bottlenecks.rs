@@ -58,7 +58,7 @@ pub enum BottleneckOwner {
     Node(u64),
     /// The open transaction of this transactional id.
     Transaction(String),
-    /// Another client. Its names need the permission Describe on the cluster.
+    /// Another client. Its names need the permission Describe on the cluster, or on its transactional id.
     Hidden,
     /// No party can be named.
     Unknown,
@@ -187,6 +187,9 @@ impl Bottleneck {
         };
         match &self.owner {
             BottleneckOwner::Unknown => held_back,
+            BottleneckOwner::Node(leader) if self.limit == "journal" && *leader != self.node => {
+                format!("{held_back}; most of it is used by replication from node {leader}")
+            }
             owner => format!("{held_back}; the cause is {owner}"),
         }
     }
@@ -252,9 +255,7 @@ impl fmt::Display for BottleneckOwner {
             }
             BottleneckOwner::Node(node) => write!(f, "node {node}"),
             BottleneckOwner::Transaction(id) => write!(f, "the transaction of {}", shell::word(id)),
-            BottleneckOwner::Hidden => {
-                f.write_str("another client, whose name needs Describe on the cluster")
-            }
+            BottleneckOwner::Hidden => f.write_str("another client, which this user may not describe"),
             BottleneckOwner::Unknown => f.write_str("not known"),
         }
     }

@@ -13,6 +13,8 @@ const LONG_WAIT: Duration = Duration::from_secs(3);
 const OVER_AFTER: Duration = Duration::from_secs(10);
 /// Most findings for one limit.
 const OWNERS_MAX: usize = 3;
+/// The client id with which a gateway writes for its callers.
+const GATEWAY_CLIENT_ID: &str = "strandline-gateway";
 
 /// Returns the findings for bottlenecks that are sorted with the worst first.
 pub(super) fn examine(bottlenecks: &[Bottleneck]) -> Vec<Finding> {
@@ -75,16 +77,23 @@ fn finding(cause: &[&Bottleneck]) -> Finding {
         kind: if is_urgent(cause[0]) { &CLIENTS_HELD_BACK } else { &CLIENTS_SLOWED },
         what: sum.sentence(&at),
         cure: cure(&sum),
-        nodes: match sum.owner {
-            BottleneckOwner::Node(node) => vec![node],
-            _ => Vec::new(),
-        },
+        nodes: Vec::from_iter(node_to_repair(&sum)),
         effect_of: None,
     }
 }
 
+/// Returns the node that is too slow. A leader whose replication fills a journal is not to blame for that disk.
+fn node_to_repair(bottleneck: &Bottleneck) -> Option<u64> {
+    let BottleneckOwner::Node(owner) = bottleneck.owner else { return None };
+    Some(if bottleneck.limit == "journal" { bottleneck.node } else { owner })
+}
+
 fn cure(bottleneck: &Bottleneck) -> String {
     match (bottleneck.limit.as_str(), &bottleneck.owner) {
+        ("journal", BottleneckOwner::Node(_)) => format!(
+            "the disk of node {} does not keep up with the writes to its replicas; check it, or write less",
+            bottleneck.node
+        ),
         (_, BottleneckOwner::Node(node)) => {
             format!(
                 "`strandline cluster status` shows the state of node {node}; start or repair it if it is not well"
@@ -109,6 +118,10 @@ fn cure(bottleneck: &Bottleneck) -> String {
              send fewer batches at once"
                 .to_owned()
         }
+        ("http-producers", _) => {
+            "`strandline topic describe` shows whether the topic accepts writes; if it does, send smaller requests"
+                .to_owned()
+        }
         ("producers", _) => "let that application reuse its producers".to_owned(),
         ("rebalance", _) => "stop that member, or let it poll more often".to_owned(),
         ("groups", _) => {
@@ -122,10 +135,11 @@ fn cure(bottleneck: &Bottleneck) -> String {
     }
 }
 
-/// Returns the option of `quota set` that selects a client: its user, or its id if it has not logged in.
+/// Returns the option of `quota set` that selects a client: its user, or its id if it has not logged in. A gateway
+/// has none, because its quota would slow all HTTP callers.
 fn quota_option(owner: &BottleneckOwner) -> Option<String> {
     let BottleneckOwner::Client { principal: Some(principal), client_id, .. } = owner else { return None };
-    if principal.starts_with("Node:") {
+    if principal.starts_with("Node:") || client_id.as_deref() == Some(GATEWAY_CLIENT_ID) {
         return None;
     }
     match user_name(principal) {
@@ -172,6 +186,18 @@ mod tests {
         assert!(
             findings[0].cure.contains("`strandline quota set --client-id bulk --producer-byte-rate 1MB`")
         );
+    }
+
+    #[test]
+    fn neither_a_gateway_nor_a_leader_is_blamed_for_a_full_journal() {
+        let findings = examine(&[wait("journal", GATEWAY_CLIENT_ID, "a", 4000)]);
+        assert!(!findings[0].cure.contains("quota"), "{findings:?}");
+
+        let findings =
+            examine(&[Bottleneck { owner: BottleneckOwner::Node(2), ..wait("journal", "", "a", 4000) }]);
+        assert!(findings[0].what.ends_with("replication from node 2"), "{findings:?}");
+        assert!(findings[0].cure.starts_with("the disk of node 1"), "{findings:?}");
+        assert_eq!(findings[0].nodes, [1]);
     }
 
     #[test]

@@ -19,7 +19,8 @@ const UNSETTLED_MAX: usize = 1 << 20;
 ///
 /// `flush` and `close` return when all records of this sink are acknowledged. They leave the producer open. `send`
 /// flushes after each record, so use `feed`, `send_all` or `forward` for many. After an error, the sink can go on with
-/// the next record; later records may have been written already.
+/// the next record; later records may have been written already. Flush or close a sink before you drop it, or its last
+/// record may not be sent.
 ///
 /// ```no_run
 /// use futures::{StreamExt, stream};
@@ -117,6 +118,15 @@ impl Sink<Record> for ProducerSink {
 
     fn poll_close(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
         self.poll_flush(cx)
+    }
+}
+
+impl Drop for ProducerSink {
+    fn drop(&mut self) {
+        // Nobody could wait for a record that is added later, or learn of its failure.
+        if let Some(sending) = &self.sending {
+            sending.abort();
+        }
     }
 }
 

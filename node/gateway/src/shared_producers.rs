@@ -1,4 +1,4 @@
-//! The producers that gather the records of many requests into batches. Each destination has its own, because a
+//! The producers that gather the records of many requests into batches. Each topic has its own, because a
 //! producer's buffer, its streams and each of its requests wait for the slowest partition in them.
 
 use parking_lot::Mutex;
@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::{Error, Producer, ProducerBuilder};
 
-/// Most destinations with a producer of their own. It bounds the streams to a node, and the producer ids in a partition.
+/// Most topics with a producer of their own. It bounds the streams to a node, and the producer ids in a partition.
 const OWN_PRODUCERS: usize = 64;
 
 #[derive(Debug)]
 pub(crate) struct SharedProducers {
     builder: ProducerBuilder,
     /// A producer is idle while this map has the only reference to it.
-    by_destination: Mutex<BTreeMap<Arc<str>, Arc<Producer>>>,
-    /// Serves all further destinations while no other producer is idle.
+    by_topic: Mutex<BTreeMap<Arc<str>, Arc<Producer>>>,
+    /// Serves all further topics while no other producer is idle.
     overflow: Arc<Producer>,
 }
 
@@ -23,29 +23,29 @@ impl SharedProducers {
     /// The settings of `builder` are invalid.
     pub(crate) fn new(builder: ProducerBuilder) -> Result<Self, Error> {
         let overflow = Arc::new(builder.clone().build()?);
-        Ok(SharedProducers { builder, by_destination: Mutex::default(), overflow })
+        Ok(SharedProducers { builder, by_topic: Mutex::default(), overflow })
     }
 
-    /// Returns the producer of a destination. The caller must keep it until its records have their results.
+    /// Returns the producer of a topic. The caller must keep it until its records have their results.
     ///
     /// # Errors
     /// A new producer could not be built.
-    pub(crate) fn of(&self, destination: &Arc<str>) -> Result<Arc<Producer>, Error> {
-        let mut producers = self.by_destination.lock();
-        if let Some(producer) = producers.get(destination) {
+    pub(crate) fn of(&self, topic: &Arc<str>) -> Result<Arc<Producer>, Error> {
+        let mut producers = self.by_topic.lock();
+        if let Some(producer) = producers.get(topic) {
             return Ok(producer.clone());
         }
         let producer = if producers.len() < OWN_PRODUCERS {
             Arc::new(self.builder.clone().build()?)
         } else {
             let idle = producers.iter().find(|(_, producer)| Arc::strong_count(producer) == 1);
-            let former = idle.map(|(destination, _)| destination.clone());
+            let former = idle.map(|(topic, _)| topic.clone());
             match former.and_then(|former| producers.remove(&former)) {
                 Some(producer) => producer,
                 None => return Ok(self.overflow.clone()),
             }
         };
-        producers.insert(destination.clone(), producer.clone());
+        producers.insert(topic.clone(), producer.clone());
         Ok(producer)
     }
 }
@@ -56,7 +56,7 @@ mod tests {
     use crate::app::App;
 
     #[tokio::test]
-    async fn a_busy_producer_serves_one_destination_and_an_idle_one_is_used_again() {
+    async fn a_busy_producer_serves_one_topic_and_an_idle_one_is_used_again() {
         let app = App::without_cluster();
         let of = |number: usize| app.shared_producers.of(&number.to_string().into()).unwrap();
         let mut busy: Vec<_> = (0..OWN_PRODUCERS).map(of).collect();

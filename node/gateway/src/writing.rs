@@ -1,7 +1,8 @@
 //! Writes the records of one request, in batches that it shares with other requests if it can.
 //!
 //! A node refuses a batch as a whole, so another caller's invalid record may be the reason. Refused records are
-//! therefore sent once more, by a producer that serves only their request.
+//! therefore sent once more, by a producer that serves only their request. The records of each topic are written
+//! apart, so that a topic that does not respond holds up no producer of another.
 //!
 //! Invariants
 //! - Records are sent again only if they were certainly not written, so none is stored twice.
@@ -13,11 +14,13 @@ use crate::app::{App, AppState};
 use crate::draft::Draft;
 use crate::http::admission::Permit;
 use crate::http::problem::Problem;
-use crate::lanes::Topics;
-use futures::future::BoxFuture;
+use axum::http::StatusCode;
+use futures::future::{BoxFuture, join_all};
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Producer, Record};
 
 /// The reason why a record was not acknowledged.
@@ -25,75 +28,99 @@ use strandline_client::{Delivery, Error, ErrorCode, Producer, Record};
 pub(crate) enum WriteFailure {
     /// The error of the SDK, which tells whether the record may have been written.
     Cluster(Error),
-    /// Its shared batch was refused, and no producer became free to send it again. It was not written.
+    /// It needed a producer of its own, and none became free. It was not written.
     NoProducer(Problem),
 }
 
 /// The outcome of one record.
 pub(crate) type Written = Result<Delivery, WriteFailure>;
 
-/// Returns the name under which writes to these topics are counted: the names with commas between them.
-pub(crate) fn destination_of(topics: &Topics) -> Arc<str> {
-    match topics.first() {
-        Some(topic) if topics.len() == 1 => topic.clone(),
-        _ => topics.iter().map(|topic| &**topic).collect::<Vec<_>>().join(",").into(),
-    }
-}
+/// Time by which a request may outlast its timeout, so that the producers can report their own first.
+const TIMEOUT_GRACE: Duration = Duration::from_secs(1);
 
-/// Writes records to `topics`, and returns their outcomes in the same order. The write continues if this is cancelled.
+/// Writes records, and returns their outcomes in the same order. The write continues if this is cancelled.
 ///
 /// # Errors
-/// 503 if no producer becomes free in time. Nothing was written then.
+/// 503 if no producer becomes free in time. Nothing was written then. 504 if the waits for producers and for the
+/// cluster together exceed the request's timeout.
 pub(crate) async fn write(
     app: &AppState,
     permit: Permit,
-    topics: Topics,
-    drafts: impl IntoIterator<Item = Draft>,
+    drafts: Vec<Draft>,
 ) -> Result<Vec<Written>, Problem> {
+    let timeout = app.config.request_timeout + TIMEOUT_GRACE;
     let app = app.clone();
-    let records: Vec<Record> = drafts.into_iter().map(Record::from).collect();
     let work = async move {
-        let written = write_records(&app, topics, records).await;
+        let written = write_drafts(&app, drafts).await;
         drop(permit);
         written
     };
-    Uncancellable(Some(Box::pin(work))).await
+    let Ok(written) = tokio::time::timeout(timeout, Uncancellable(Some(Box::pin(work)))).await else {
+        return Err(too_late());
+    };
+    let has_no_producer = |written: &Written| matches!(written, Err(WriteFailure::NoProducer(_)));
+    match written.first() {
+        Some(Err(WriteFailure::NoProducer(problem))) if written.iter().all(has_no_producer) => {
+            Err(problem.clone())
+        }
+        _ => Ok(written),
+    }
 }
 
-async fn write_records(app: &App, topics: Topics, records: Vec<Record>) -> Result<Vec<Written>, Problem> {
-    let producer = app.shared_producers.of(&destination_of(&topics))?;
+fn too_late() -> Problem {
+    let detail = "the cluster did not acknowledge the records in time";
+    Problem::new(StatusCode::GATEWAY_TIMEOUT, "outcome-unknown", detail)
+        .hint("they may still be written; check before you send them again")
+        .may_have_happened(true)
+}
+
+/// The records of a request for one topic, with their positions in the request.
+#[derive(Default)]
+struct TopicRecords {
+    indexes: Vec<usize>,
+    records: Vec<Record>,
+}
+
+async fn write_drafts(app: &App, drafts: Vec<Draft>) -> Vec<Written> {
+    let mut by_topic: BTreeMap<Arc<str>, TopicRecords> = BTreeMap::new();
+    for (index, draft) in drafts.into_iter().enumerate() {
+        let of_topic = by_topic.entry(draft.topic.clone()).or_default();
+        of_topic.indexes.push(index);
+        of_topic.records.push(draft.into());
+    }
+    let writes = by_topic.into_iter().map(|(topic, TopicRecords { indexes, records })| async move {
+        indexes.into_iter().zip(write_topic(app, &topic, records).await)
+    });
+    let mut written: Vec<(usize, Written)> = join_all(writes).await.into_iter().flatten().collect();
+    written.sort_by_key(|(index, _)| *index);
+    written.into_iter().map(|(_, result)| result).collect()
+}
+
+async fn write_topic(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<Written> {
+    let producer = match app.shared_producers.of(topic) {
+        Ok(producer) => producer,
+        Err(error) => return without_producer(&error.into(), records.len()),
+    };
     let Some(handles) = producer.try_send_together(&records) else {
-        return write_alone(app, topics, records).await;
+        return write_alone(app, topic, records).await;
     };
     let mut written = Vec::with_capacity(handles.len());
-    let mut refused_indexes = Vec::new();
-    let mut refused_records = Vec::new();
+    let mut refused = TopicRecords::default();
     for (index, (handle, record)) in handles.into_iter().zip(records).enumerate() {
         let result = handle.await;
         if result.as_ref().is_err_and(may_concern_another_record) {
-            refused_indexes.push(index);
-            refused_records.push(record);
+            refused.indexes.push(index);
+            refused.records.push(record);
         }
         written.push(result.map_err(WriteFailure::Cluster));
     }
-    if refused_records.is_empty() {
-        return Ok(written);
-    }
-
-    match write_alone(app, topics, refused_records).await {
-        Ok(again) => {
-            for (index, result) in refused_indexes.into_iter().zip(again) {
-                written[index] = result;
-            }
-        }
-        Err(problem) if refused_indexes.len() == written.len() => return Err(problem),
-        Err(problem) => {
-            for index in refused_indexes {
-                written[index] = Err(WriteFailure::NoProducer(problem.clone()));
-            }
+    if !refused.records.is_empty() {
+        let again = write_alone(app, topic, refused.records).await;
+        for (index, result) in refused.indexes.into_iter().zip(again) {
+            written[index] = result;
         }
     }
-    Ok(written)
+    written
 }
 
 /// Whether a batch was certainly not written, for a reason that one of its records can cause. A large record shares a
@@ -103,8 +130,15 @@ fn may_concern_another_record(error: &Error) -> bool {
         && !error.may_have_happened()
 }
 
-async fn write_alone(app: &App, topics: Topics, records: Vec<Record>) -> Result<Vec<Written>, Problem> {
-    app.private_producers.lend(topics, |producer| send_all(producer, records)).await
+async fn write_alone(app: &App, topic: &Arc<str>, records: Vec<Record>) -> Vec<Written> {
+    let count = records.len();
+    let lent =
+        app.private_producers.lend([topic.clone()].into(), |producer| send_all(producer, records)).await;
+    lent.unwrap_or_else(|problem| without_producer(&problem, count))
+}
+
+fn without_producer(problem: &Problem, records: usize) -> Vec<Written> {
+    (0..records).map(|_| Err(WriteFailure::NoProducer(problem.clone()))).collect()
 }
 
 /// Sends all records, and then waits for all of them.
@@ -161,7 +195,7 @@ mod tests {
         let app = App::without_cluster();
         let (parts, ()) = axum::http::Request::new(()).into_parts();
         let permit = app.admission.admit(&parts, Class::Write, 100).unwrap();
-        let cancelled = write(&app, permit, ["t".into()].into(), [Draft::to("t").value("x")]).now_or_never();
+        let cancelled = write(&app, permit, vec![Draft::to("t").value("x")]).now_or_never();
         assert!(cancelled.is_none());
         assert_eq!(app.admission.in_use().bytes, 100);
         sleep(2 * app.config.request_timeout).await;

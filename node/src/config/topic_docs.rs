@@ -19,7 +19,7 @@ pub fn topic_markdown() -> String {
          `topic describe --defaults` shows the value in effect, and whether it comes from the topic or from a default.\n\n\
          Sizes accept a suffix (`KiB`, `MiB`, `GiB`, `TiB`), and so do times (`ms`, `s`, `min`, `h`, `d`). Kafka's tools\n\
          change the same settings, but with plain numbers.\n\n\
-         Numbers have Kafka's ranges, and read back as you set them. Some take effect only within narrower limits:\n\
+         A number that Kafka accepts is valid here, and reads back as it was set. Some take effect only within narrower limits:\n\
          `max.message.bytes=100MiB` acts as 60 MiB, and `topic describe` shows both numbers. A cluster with a metadata\n\
          version before 15 stores the number in effect instead; set yours again after `cluster upgrade`.\n",
     );

@@ -40,16 +40,15 @@ impl UnansweredBatches {
         UnansweredBatches { limit: inflight_max_bytes / BYTES_PER_BATCH, counts: Arc::default() }
     }
 
-    /// Counts the `batches` (> 0) of a request, or returns `None` if the client has its share. A client without
-    /// unanswered batches is never refused.
+    /// Counts the `batches` (> 0) of a request, or returns `None` if the client has its share. All clients
+    /// together exceed the limit by less than one request.
     pub fn add(&self, client: &ClientName, batches: usize) -> Option<Unanswered> {
         let mut counts = self.counts.lock();
         let free = self.limit.saturating_sub(counts.total);
-        let own = counts.by_client.entry(client.clone()).or_default();
-        if *own > free {
+        if counts.by_client.get(client).copied().unwrap_or(0) >= free {
             return None;
         }
-        *own += batches;
+        *counts.by_client.entry(client.clone()).or_default() += batches;
         counts.total += batches;
         Some(Unanswered { counts: self.counts.clone(), client: client.clone(), batches })
     }
@@ -77,12 +76,12 @@ mod tests {
     }
 
     #[test]
-    fn each_stuck_client_leaves_room_for_the_next() {
+    fn each_stuck_client_leaves_room_for_the_next_up_to_the_limit() {
         let batches = UnansweredBatches::new(16 * BYTES_PER_BATCH);
-        let held = ["a", "b", "c", "d", "e"].map(|client_id| fill(&batches, client_id));
-        assert_eq!(held.each_ref().map(Vec::len), [9, 4, 2, 1, 1]);
+        let held = ["a", "b", "c", "d", "e", "f"].map(|client_id| fill(&batches, client_id));
+        assert_eq!(held.each_ref().map(Vec::len), [8, 4, 2, 1, 1, 0]);
         drop(held);
         assert!(batches.counts.lock().by_client.is_empty());
-        assert_eq!(fill(&batches, "e").len(), 9);
+        assert_eq!(fill(&batches, "e").len(), 8);
     }
 }

@@ -54,7 +54,7 @@ impl Partition {
     /// Returns the follower that has been behind for longest, or one without which the ISR is too small.
     fn awaited_follower(&self, leading: &Leading, now_ms: u64) -> Option<BrokerId> {
         let isr = leading.core.committed_isr();
-        let waits = leading.core.waits(now_ms).filter(|(id, _)| isr.contains(id));
+        let waits = leading.core.waits(now_ms).filter(|(id, waited_ms)| *waited_ms > 0 && isr.contains(id));
         if let Some((slowest, _)) = waits.max_by_key(|(_, waited_ms)| *waited_ms) {
             return Some(slowest);
         }

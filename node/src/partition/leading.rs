@@ -40,13 +40,13 @@ impl Waiting {
 }
 
 impl Leading {
-    pub fn new(core: Leader) -> Self {
+    pub(super) fn new(core: Leader, first_batches: FirstBatches) -> Self {
         Leading {
             core,
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
             feeds: BTreeMap::new(),
-            first_batches: FirstBatches::default(),
+            first_batches,
             transactions: LeaderTransactions::default(),
             tier: None,
         }

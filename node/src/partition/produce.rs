@@ -232,7 +232,8 @@ impl Partition {
             let room = self.log.check_room_for_producer(stamp.id, &owner_of(client));
             room.map_err(|error| self.append_error(error))?;
         }
-        self.leading(state, None)?.first_batches.check(stamp)
+        let next_id = self.context.image().next_producer_id;
+        self.leading(state, None)?.first_batches.check(stamp, next_id, self.context.now_ms())
     }
 
     /// Returns the topic's rules for new batches, and `max.message.bytes`. Locks the state.

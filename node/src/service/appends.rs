@@ -21,33 +21,20 @@ const MAX_PRODUCE_TIMEOUT: Duration = Duration::from_secs(120);
 impl Service {
     /// Waits until the journal has room for the `bytes` of a client's request. A long wait is reported for the topic of
     /// `first`.
-    ///
-    /// # Errors
-    /// [`ServeError::JournalFull`] after `timeout`.
     pub async fn journal_room(
         &self,
         client: ClientName,
         bytes: usize,
         first: Option<TopicPartition>,
-        timeout: Option<Duration>,
-    ) -> Result<Room, ServeError> {
+    ) -> Room {
         let context = self.context();
         let mut room = context.journal_room.ask(Lane::of_request(bytes), Owner::Client(client), bytes);
         let describe = || {
             let owner = context.journal_room.largest_owner().unwrap_or(Owner::Unknown);
             Bottleneck { limit: Limit::Journal, owner, affected: self.affected_topic(first) }
         };
-        let wait = context.bottlenecks.during(describe, room.granted());
-        match timeout {
-            None => wait.await,
-            Some(timeout) => {
-                if tokio::time::timeout(timeout.min(MAX_PRODUCE_TIMEOUT), wait).await.is_err() {
-                    context.bottlenecks.refused(describe());
-                    return Err(ServeError::JournalFull);
-                }
-            }
-        }
-        Ok(room)
+        context.bottlenecks.during(describe, room.granted()).await;
+        room
     }
 
     /// Returns the time at which a produce request that starts now times out.
@@ -66,6 +53,8 @@ impl Service {
 pub struct Appends<'a> {
     service: &'a Service,
     acks: Acks,
+    timeout: Duration,
+    /// The timeout counts from the admission, so that a batch that is appended late has its time for the followers.
     deadline_ms: u64,
     results: Arc<ProduceCall>,
     scope: ProduceScope,
@@ -83,6 +72,7 @@ impl<'a> Appends<'a> {
         Appends {
             service,
             acks,
+            timeout,
             deadline_ms,
             results,
             scope: ProduceScope::default(),
@@ -112,7 +102,8 @@ impl<'a> Appends<'a> {
     /// the first [`Appends::append`], which reports a refusal. The front does not read from the client meanwhile.
     ///
     /// Returns `false` if `client_gone` completes first. The request must then be dropped. A request with `acks=0` is
-    /// never dropped or refused, because its producer would not send it again.
+    /// never dropped or refused, because its producer would not send it again. The wait has no timeout, because the
+    /// client's later requests would then pass this one.
     pub async fn admit(
         &mut self,
         client: ClientName,
@@ -127,6 +118,7 @@ impl<'a> Appends<'a> {
             admitted = self.take_room(client, bytes, first) => admitted,
             () = client_gone, if is_repeatable => return false,
         };
+        self.deadline_ms = self.service.produce_deadline_ms(self.timeout);
         match admitted {
             Ok(room) => self.scope.room = Some(room),
             Err(refusal) => self.refusal = Some(refusal),
@@ -140,22 +132,22 @@ impl<'a> Appends<'a> {
         bytes: usize,
         first: Option<TopicPartition>,
     ) -> Result<Room, ServeError> {
-        if self.acks == Acks::None {
-            return self.service.journal_room(client, bytes, first, None).await;
+        if self.acks != Acks::None {
+            self.count_unanswered(&client, first)?;
         }
+        Ok(self.service.journal_room(client, bytes, first).await)
+    }
+
+    fn count_unanswered(&self, client: &ClientName, first: Option<TopicPartition>) -> Result<(), ServeError> {
         let context = self.service.context();
-        let Some(unanswered) = context.unanswered.add(&client, self.results.batches()) else {
+        let Some(unanswered) = context.unanswered.add(client, self.results.batches()) else {
+            let owner = Owner::Client(client.clone());
             let affected = self.service.affected_topic(first);
-            context.bottlenecks.refused(Bottleneck {
-                limit: Limit::UnansweredBatches,
-                owner: Owner::Client(client),
-                affected,
-            });
+            context.bottlenecks.refused(Bottleneck { limit: Limit::UnansweredBatches, owner, affected });
             return Err(ServeError::TooManyUnanswered);
         };
         self.results.count_as(unanswered);
-        let timeout = Duration::from_millis(self.deadline_ms.saturating_sub(context.now_ms()));
-        self.service.journal_room(client, bytes, first, Some(timeout)).await
+        Ok(())
     }
 
     /// Lets the log keep the buffer of the request's only batch, which fills it, and saves a copy.

@@ -1,7 +1,7 @@
 //! The bottlenecks of the cluster, as one client may see them.
 //!
-//! A client that may describe the cluster sees all of them. Any other sees those of the topics and groups that it may
-//! describe, and learns the names of no other user's clients.
+//! A client sees those of the topics and groups that it may describe. It learns the names of other users' clients only if
+//! it may describe the cluster.
 
 use super::Caller;
 use crate::access::Resource;
@@ -47,16 +47,12 @@ impl Caller {
                 None => response.silent_nodes.push(broker.id.0),
             }
         }
-        if self.sees(Describe, Resource::Cluster) {
-            response.bottlenecks = selected;
-        } else {
-            response.bottlenecks = selected.into_iter().filter_map(|it| self.visible_part(it)).collect();
-        }
+        response.bottlenecks = selected.into_iter().filter_map(|it| self.visible_part(it)).collect();
         bottlenecks::keep_worst(&mut response.bottlenecks);
         Ok(response)
     }
 
-    /// Returns the part of a bottleneck that a client sees if it may not describe the cluster.
+    /// Returns the part of a bottleneck that the client may see.
     fn visible_part(&self, mut bottleneck: Bottleneck) -> Option<Bottleneck> {
         if bottleneck.topic.as_ref().is_some_and(|topic| !self.sees_topic(topic)) {
             return None;
@@ -80,7 +76,7 @@ impl Caller {
         }
         let who = self.identity();
         let is_same_user = !who.is_anonymous() && *who.principal == owner.principal;
-        owner.node_id.is_some() || is_same_user
+        owner.node_id.is_some() || is_same_user || self.sees(Describe, Resource::Cluster)
     }
 }
 

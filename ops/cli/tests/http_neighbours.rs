@@ -95,6 +95,9 @@ impl Drop for Frozen {
     }
 }
 
+/// Topics that requests name beside the stalled one.
+const OTHERS: [&str; 2] = ["audit", "usage"];
+
 #[test]
 fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
     let dev = Dev::start(3);
@@ -107,6 +110,9 @@ fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
         "--config=min.insync.replicas=3",
     ]);
     dev.ok(&["topic", "create", "healthy", "--partitions=3", "--replication=1"]);
+    for topic in OTHERS {
+        dev.ok(&["topic", "create", topic, "--partitions=1", "--replication=1"]);
+    }
     dev.wait_in_sync();
     let leader = partitions(&dev.cli(), "stuck")[0]["leader"].as_u64().unwrap();
     let of_leader = partitions(&dev.cli(), "healthy").iter().position(|it| it["leader"] == leader).unwrap();
@@ -121,7 +127,16 @@ fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
         let event = json!({"topic": topic, "partition": partition, "value": 1});
         post(&gateway.address, "/produce", &event.to_string())
     };
-    write("stuck", 0).expect(200);
+    let write_both = |other: usize| -> Answer {
+        let events =
+            json!([{"topic": "stuck", "value": 1}, {"topic": OTHERS[other % OTHERS.len()], "value": 1}]);
+        post(&gateway.address, "/produce", &events.to_string())
+    };
+    for (other, topic) in OTHERS.iter().enumerate() {
+        let written = write_both(other).expect(200);
+        assert_eq!(written["results"][0]["topic"], "stuck");
+        assert_eq!(written["results"][1]["topic"], *topic);
+    }
     write("healthy", of_leader).expect(200);
 
     thread::scope(|scope| {
@@ -129,7 +144,7 @@ fn writes_that_wait_for_a_frozen_follower_leave_room_for_another_topic() {
         let mut waiting = Vec::new();
         // As many as the gateway has slots, one after the other.
         for admitted in 1..=20 {
-            let request = scope.spawn(|| write("stuck", 0));
+            let request = scope.spawn(move || write_both(admitted));
             let gauge = format!(r#"strandline_http_in_flight_requests{{class="write"}} {admitted}"#);
             let is_admitted = || get(&gateway.address, "/metrics").body.lines().any(|line| line == gauge);
             wait_for("a write to wait or to be refused", || request.is_finished() || is_admitted());

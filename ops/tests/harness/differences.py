@@ -23,8 +23,6 @@ _REASONS: list[tuple[str, list[str], str]] = [
      "this node may be behind the one that gave the epoch, so the client looks for the coordinator again"),
     ("records", ["offsets that do not grow"], "two records would have the same offset"),
     ("records", ["the same again"], "Kafka reports the batch's newest timestamp as a time of the append, which the records do not have"),
-    ("records", ["an unknown producer in the middle", "the unknown producer again"],
-     "the batch may have overtaken an earlier one, which would then never be stored, so it is appended when it comes again"),
     ("fetches", ["beyond the end", "a negative offset"], LOG_START),
     ("fetch sessions", ["beyond the end", "still beyond the end", "a missing partition"], LOG_START),
     ("deleted records", ["a fetch of a deleted record"], LOG_START),

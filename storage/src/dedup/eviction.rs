@@ -32,15 +32,20 @@ impl Shared {
         for log in self.all_logs() {
             topics.entry(log.topic_partition().topic).or_default().add(&log, now_ms);
         }
-        topics.retain(|_, topic| topic.count > 0);
+        let mut topics: Vec<TopicKeys> = topics.into_values().collect();
+        let mut by_count: BinaryHeap<(usize, usize)> =
+            topics.iter().enumerate().map(|(at, topic)| (topic.count, at)).collect();
         loop {
             let shortage = self.dedup.shortage();
             if shortage == 0 {
                 return;
             }
-            let with_keys = topics.values_mut().filter(|topic| !topic.by_age.is_empty());
-            let Some(largest) = with_keys.max_by_key(|topic| topic.count) else { return };
+            let Some((_, at)) = by_count.pop() else { return };
+            let largest = &mut topics[at];
             largest.drop_oldest(shortage);
+            if !largest.by_age.is_empty() {
+                by_count.push((largest.count, at));
+            }
         }
     }
 }

@@ -24,7 +24,6 @@ use crate::app::{App, AppState, check_topic_name};
 use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::input::otlp;
-use crate::lanes::Topics;
 use crate::private_producers::topics_of;
 use crate::writing::{self, WriteFailure, Written};
 use axum::extract::State;
@@ -278,13 +277,13 @@ async fn answer(app: AppState, target: Target, request: WriteRequest) -> Respons
 }
 
 async fn carry_out(app: &AppState, target: &Target, mut request: WriteRequest) -> Outcome {
-    let CheckedRequest { records, topics, single, mut rejections } = check(app, target, &mut request).await?;
+    let CheckedRequest { records, single, mut rejections } = check(app, target, &mut request).await?;
     let topic = &target.topic;
     if single {
         if let Some((_, rejection)) = rejections.pop_first() {
             return Err(rejection);
         }
-        let mut written = writing::write(app, request.permit, topics, records).await?;
+        let mut written = writing::write(app, request.permit, records).await?;
         let written = written.pop().ok_or_else(|| Problem::invalid("the body contains no event"))?;
         let written = written.map_err(|failure| match failure {
             WriteFailure::Cluster(error) => failed(app, topic, error),
@@ -305,14 +304,13 @@ async fn carry_out(app: &AppState, target: &Target, mut request: WriteRequest) -
             accepted.push(record);
         }
     }
-    let written = writing::write(app, request.permit, topics, accepted).await?;
+    let written = writing::write(app, request.permit, accepted).await?;
     batch_outcome(app, target, written, rejections)
 }
 
 /// The records of a request that may be written.
 struct CheckedRequest {
     records: Vec<Draft>,
-    topics: Topics,
     /// The request has a single event, which is answered without `results`.
     single: bool,
     rejections: Rejections,
@@ -324,8 +322,7 @@ async fn check(app: &App, target: &Target, request: &mut WriteRequest) -> Result
         aside::run_if(request.is_large(), async { parse(target, &request.headers, &request.body) }).await?;
     // Records repeat the resource of an export, the header of a table, or the name of a header.
     app.count_expansion(request, records.iter().map(Draft::bytes).sum())?;
-    let topics = topics_of(&records);
-    app.admission.redirect(&mut request.permit, writing::destination_of(&topics))?;
+    app.admission.redirect(&mut request.permit, topics_of(&records))?;
     // Consecutive records nearly always have the same topic, which is then looked up once.
     let mut looked = None;
     let mut wants_ids = false;
@@ -349,7 +346,7 @@ async fn check(app: &App, target: &Target, request: &mut WriteRequest) -> Result
     for extension in &app.host.extensions {
         rejections.append(&mut extension.screen(&records).await?);
     }
-    Ok(CheckedRequest { records, topics, single, rejections })
+    Ok(CheckedRequest { records, single, rejections })
 }
 
 /// Refuses a partition that the topic does not have.

@@ -186,6 +186,10 @@ impl Bottlenecks {
         }
         entry.last = now;
         entry.impact.delayed += more.delayed;
+        if !more.total_wait.is_zero() {
+            // A wait whose owner has changed was counted for the earlier owner.
+            entry.impact.delayed = entry.impact.delayed.max(1);
+        }
         entry.impact.refused += more.refused;
         entry.impact.total_wait = entry.impact.total_wait.saturating_add(more.total_wait);
         entry.impact.longest_wait = entry.impact.longest_wait.max(more.longest_wait);

@@ -34,11 +34,9 @@ pub async fn records(caller: &Caller, request: v1::RestoreRecordsRequest) -> Res
         sleep(UPLOADS_PAUSE).await;
     }
     caller.turn_to_write(request.batches.len(), MAX_THROTTLE, None, std::future::pending()).await?;
-    let timeout = Some(timeout_of(request.timeout_ms));
-    let room = caller
-        .service
-        .journal_room(caller.name(), request.batches.len(), Some(partition.tp()), timeout)
-        .await?;
+    let room = caller.service.journal_room(caller.name(), request.batches.len(), Some(partition.tp()));
+    let room = tokio::time::timeout(timeout_of(request.timeout_ms), room).await;
+    let room = room.map_err(|_| ServeError::JournalFull)?;
     let deadline_ms = caller.service.produce_deadline_ms(timeout_of(request.timeout_ms));
     let backup = BackupBatches {
         batches: request.batches,

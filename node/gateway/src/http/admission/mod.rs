@@ -21,6 +21,7 @@ use super::access;
 use super::problem::Problem;
 use crate::app::is_topic_name;
 use crate::config::GatewayConfig;
+use crate::lanes::Topics;
 use crate::reporter::{self, Reporter};
 use adjustable_semaphore::{AdjustablePermit, AdjustableSemaphore};
 use axum::http::request::Parts;
@@ -216,12 +217,13 @@ impl Admission {
         Ok(Permit { _slot: slot, slot_share, bytes, byte_share, recipient })
     }
 
-    /// Counts an admitted write for the topics that its body names.
+    /// Counts an admitted write for each of the topics that its body names.
     ///
     /// # Errors
-    /// 429 with the time to wait, if the caller's writes to them have their share already.
-    pub(crate) fn redirect(&self, permit: &mut Permit, destination: Arc<str>) -> Result<(), Problem> {
-        let holder = Holder { destination: Some(destination), ..permit.slot_share.holder().clone() };
+    /// 429 with the time to wait, if the caller's writes to one of them have their share already.
+    pub(crate) fn redirect(&self, permit: &mut Permit, topics: Topics) -> Result<(), Problem> {
+        let user = permit.slot_share.holder().user.clone();
+        let holder = Holder { user, destinations: topics.into_iter().collect() };
         if holder == *permit.slot_share.holder() {
             return Ok(());
         }
@@ -264,7 +266,7 @@ impl Admission {
     /// Reports that a request of `refused` has exceeded a limit.
     fn report(&self, limit: Limit, refused: &Holder, owner: impl FnOnce() -> Owner) {
         self.reporter.refused(|| {
-            let topic = refused.destination.clone().filter(|destination| is_topic_name(destination));
+            let topic = refused.destinations.iter().find(|destination| is_topic_name(destination)).cloned();
             Bottleneck { limit, owner: owner(), affected: topic.map_or(Affected::Node, Affected::Topic) }
         });
     }
@@ -343,8 +345,11 @@ impl Admission {
 fn holder_of(parts: &Parts, class: Class) -> Holder {
     let waits = class == Class::Read && parts.uri.query().is_some_and(|query| query.contains("wait_ms="));
     let user = User { principal: access::principal(), waits };
-    let destination = (class == Class::Write).then(|| destination_of(&parts.uri));
-    Holder { user, destination }
+    let destinations = match class {
+        Class::Write => [destination_of(&parts.uri)].into(),
+        Class::Read => Arc::default(),
+    };
+    Holder { user, destinations }
 }
 
 /// Returns the topic to which an address writes records, or else its path.

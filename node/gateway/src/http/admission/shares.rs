@@ -27,7 +27,7 @@ pub(crate) fn is_fair(held: usize, free: usize) -> bool {
 pub(super) struct Holder {
     pub(super) user: User,
     /// The topics of a write, or else its path. Reads have none.
-    pub(super) destination: Option<Arc<str>>,
+    pub(super) destinations: Arc<[Arc<str>]>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,13 +38,15 @@ pub(super) struct User {
     pub(super) waits: bool,
 }
 
-/// The holders of one limit. It has no more entries than there are requests in flight.
+/// The holders of one limit. It has entries only for the requests in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Shares(Arc<Mutex<Ledger>>);
 
 #[derive(Debug)]
 struct Ledger {
     users: BTreeMap<User, usize>,
+    /// A write counts in full for each of its destinations, because it waits for the slowest.
+    destinations: BTreeMap<(User, Arc<str>), usize>,
     holders: BTreeMap<Holder, Holding>,
     request_timeout: Duration,
 }
@@ -70,7 +72,12 @@ pub(super) struct Share {
 
 impl Shares {
     pub(super) fn new(request_timeout: Duration) -> Self {
-        let ledger = Ledger { users: BTreeMap::new(), holders: BTreeMap::new(), request_timeout };
+        let ledger = Ledger {
+            users: BTreeMap::new(),
+            destinations: BTreeMap::new(),
+            holders: BTreeMap::new(),
+            request_timeout,
+        };
         Shares(Arc::new(Mutex::new(ledger)))
     }
 
@@ -124,8 +131,7 @@ impl Ledger {
             // The further amount after which the user would hold FACTOR times what is free.
             left = left.saturating_mul(FACTOR).saturating_sub(of_user).div_ceil(FACTOR + 1);
         }
-        let of_destination = self.holders.get(holder).map_or(0, |holding| holding.amount);
-        holder.destination.is_none() || is_fair(of_destination, left)
+        holder.by_destination().all(|key| is_fair(self.destinations.get(&key).copied().unwrap_or(0), left))
     }
 
     fn add(&mut self, holder: &Holder, address: Option<IpAddr>, amount: usize, now: Instant) {
@@ -133,6 +139,9 @@ impl Ledger {
             return;
         }
         *self.users.entry(holder.user.clone()).or_default() += amount;
+        for key in holder.by_destination() {
+            *self.destinations.entry(key).or_default() += amount;
+        }
         let new = Holding { amount: 0, address, responded: now };
         let holding = self.holders.entry(holder.clone()).or_insert(new);
         holding.amount += amount;
@@ -140,11 +149,9 @@ impl Ledger {
     }
 
     fn remove(&mut self, holder: &Holder, amount: usize) {
-        if let Some(held) = self.users.get_mut(&holder.user) {
-            *held -= amount;
-            if *held == 0 {
-                self.users.remove(&holder.user);
-            }
+        subtract(&mut self.users, &holder.user, amount);
+        for key in holder.by_destination() {
+            subtract(&mut self.destinations, &key, amount);
         }
         if let Some(holding) = self.holders.get_mut(holder) {
             holding.amount -= amount;
@@ -152,6 +159,21 @@ impl Ledger {
                 self.holders.remove(holder);
             }
         }
+    }
+}
+
+/// Lowers an amount, and removes it at zero.
+fn subtract<K: Ord>(amounts: &mut BTreeMap<K, usize>, key: &K, amount: usize) {
+    let Some(held) = amounts.get_mut(key) else { return };
+    *held -= amount;
+    if *held == 0 {
+        amounts.remove(key);
+    }
+}
+
+impl Holder {
+    fn by_destination(&self) -> impl Iterator<Item = (User, Arc<str>)> {
+        self.destinations.iter().map(|destination| (self.user.clone(), destination.clone()))
     }
 }
 
@@ -208,7 +230,10 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(15);
 
     fn writer(principal: &str, topic: &str) -> Holder {
-        Holder { user: User { principal: principal.into(), waits: false }, destination: Some(topic.into()) }
+        Holder {
+            user: User { principal: principal.into(), waits: false },
+            destinations: [topic.into()].into(),
+        }
     }
 
     /// Takes slots of a limit of 256 until `holder` is refused. Returns their number.
@@ -225,7 +250,8 @@ mod tests {
         let shares = Shares::new(TIMEOUT);
         let mut taken = Vec::new();
         for (user, total) in [("a", 205), ("b", 246), ("c", 254)] {
-            let reader = Holder { user: User { principal: user.into(), waits: true }, destination: None };
+            let reader =
+                Holder { user: User { principal: user.into(), waits: true }, destinations: Arc::default() };
             fill(&shares, &reader, &mut taken);
             assert_eq!(taken.len(), total, "{user}");
         }
@@ -246,6 +272,21 @@ mod tests {
         taken.clear();
         let counts = ["t", "u", "v"].map(|topic| fill(&shares, &writer("", topic), &mut taken));
         assert_eq!(counts, [205, 41, 8], "callers without names");
+    }
+
+    #[test]
+    fn a_destination_has_one_share_whatever_else_its_writes_name() {
+        let shares = Shares::new(TIMEOUT);
+        let mut taken = Vec::new();
+        for other in 0..256 {
+            let destinations = [other.to_string().into(), "stuck".into()].into();
+            let mixed = Holder { destinations, ..writer("", "stuck") };
+            taken.extend(shares.take(&mixed, None, 1, 256 - taken.len()));
+        }
+        assert_eq!(taken.len(), 205);
+        assert_eq!(fill(&shares, &writer("", "healthy"), &mut taken), 41);
+        drop(taken);
+        assert!(shares.0.lock().destinations.is_empty());
     }
 
     #[tokio::test(start_paused = true)]

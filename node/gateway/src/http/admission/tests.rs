@@ -56,8 +56,8 @@ fn writes_to_one_topic_leave_room_for_others_wherever_they_name_it() {
     assert_eq!(waiting.len(), 8);
     refused(admit("/produce?topic=stuck"));
     let mut named_in_body = admit("/produce").unwrap();
-    assert!(admission.redirect(&mut named_in_body, "stuck".into()).is_err());
-    admission.redirect(&mut named_in_body, "healthy".into()).unwrap();
+    assert!(admission.redirect(&mut named_in_body, ["healthy".into(), "stuck".into()].into()).is_err());
+    admission.redirect(&mut named_in_body, ["healthy".into()].into()).unwrap();
     drop(named_in_body);
     admit("/v1/topics/healthy/records").unwrap();
 }
