@@ -3,6 +3,7 @@
 //! A [`Budget`] bounds the memory for responses. A client may be silent or slow for `connections.max.idle.ms` while
 //! there is enough of everything. Shorter limits apply only when that memory or the connections ([`Crowding`]) run
 //! out. A [`Tally`] bounds what is built from a request, and [`aside`] keeps costly work away from other clients.
+//! A [`FairSemaphore`] lets the clients or topics that wait for a thread take turns.
 //! [`Bottlenecks`] records which limit has held clients back, and who had used it up.
 
 pub mod aside;
@@ -10,6 +11,7 @@ mod bottlenecks;
 mod budget;
 mod client_name;
 mod closing;
+mod fair_semaphore;
 mod repeats;
 mod tally;
 
@@ -17,5 +19,6 @@ pub use bottlenecks::{Affected, Bottleneck, Bottlenecks, Impact, Limit, Owner, R
 pub use budget::{Budget, InFlight, Part, Position, Recipient, Reservation, Usage};
 pub use client_name::ClientName;
 pub use closing::{CloseCounts, CloseReason, Crowding, Disconnect};
+pub use fair_semaphore::{FairPermit, FairSemaphore, QueueFull};
 pub use repeats::Repeats;
 pub use tally::{ELEMENTS_MAX, Excess, Scope, Tally};
