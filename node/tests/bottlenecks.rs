@@ -4,6 +4,7 @@
 use crate::common::transactional::{FLOWS, Transactional, committed_values};
 use crate::common::wire::{Wire, batch};
 use crate::common::{Node, client, cluster, sdk};
+use kafka_protocol::messages::fetch_request::ForgottenTopic;
 use kafka_protocol::messages::{ApiVersionsRequest, FetchRequest};
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -188,6 +189,28 @@ fn a_client_that_reads_no_responses_holds_no_memory_for_requests() {
                     .await
                     .expect("the write is not held back");
             }
+        },
+    );
+}
+
+#[test]
+fn a_large_long_poll_ends_when_another_request_needs_its_memory() {
+    on_a_node(
+        |config| config.queued_max_request_bytes = MIB as u64,
+        async |node, _| {
+            let mut writer = Wire::named(node, "writer").await;
+            write_first(&mut writer, "t", 1).await;
+            write_first(&mut writer, "other", 1).await;
+            let padding = ForgottenTopic::default().with_partitions((0..100_000).collect());
+            let long_poll = fetch("t", 0, 1).with_min_bytes(1).with_max_wait_ms(60_000);
+            let mut poller = Wire::named(node, "poller").await;
+            poller.send(11, &long_poll.with_forgotten_topics_data(vec![padding])).await;
+            let early = timeout(2 * SECOND, poller.receive::<FetchRequest>(11)).await;
+            assert!(early.is_err(), "the poll lasts while no request needs its memory");
+
+            timeout(20 * SECOND, write(&mut writer, "other", MIB)).await.expect("the write is not held back");
+            let (_, response) = poller.receive::<FetchRequest>(11).await;
+            assert_eq!(response.responses[0].partitions[0].error_code, 0);
         },
     );
 }

@@ -193,6 +193,14 @@ impl Held {
         self.held() == 0
     }
 
+    /// Waits until another request waits for room. Never completes if this request holds none.
+    pub async fn wanted(&self) {
+        if self.is_empty() {
+            std::future::pending::<()>().await;
+        }
+        self.budget.wanted().await;
+    }
+
     /// Whether this part is enough for a request of so many bytes.
     pub fn covers(&self, bytes: usize) -> bool {
         self.units(bytes) <= self.held()

@@ -102,6 +102,20 @@ impl<'a> FetchWait<'a> {
             _ = async { select_all(ends).await }, if !self.loads.is_empty() => false,
         };
     }
+
+    /// Like [`FetchWait::changed`], but the deadline passes when `cut_short` completes. An empty response still waits
+    /// up to [`LOAD_WAIT`] for its loads.
+    pub async fn changed_or_cut_short(&mut self, cut_short: impl Future<Output = ()>) {
+        tokio::select! {
+            biased;
+            () = cut_short => {}
+            () = self.changed() => return,
+        }
+        let now = Instant::now();
+        self.deadline = self.deadline.min(now);
+        self.load_deadline = self.load_deadline.map(|deadline| deadline.min(now + LOAD_WAIT));
+        self.changed().await;
+    }
 }
 
 /// The answer to a question for an offset.

@@ -28,7 +28,7 @@ use super::responses::{Responses, WriteError};
 use super::sasl::Login;
 use super::shape::ShapeError;
 use crate::env::WritePinned;
-use crate::front::receiving;
+use crate::front::receiving::{self, Held};
 use crate::net::ServedIo;
 use crate::net::tls::Cause;
 use crate::service::Overdraft;
@@ -49,6 +49,9 @@ const MAX_LOGIN_FRAME: usize = 64 << 10;
 const LOGIN_REQUEST: Duration = Duration::from_secs(10);
 /// Time for outstanding responses when the connection ends.
 const LAST_ANSWERS: Duration = Duration::from_secs(1);
+/// Time for which a long poll keeps memory that other requests wait for. It is the default of `fetch.max.wait.ms`. A
+/// consumer whose polls ended at once would repeat them without a pause.
+const SHORTEST_POLL: Duration = Duration::from_millis(500);
 /// Size from which a response is written only after other tasks have run.
 const LARGE_RESPONSE_BYTES: usize = 128 << 10;
 
@@ -244,7 +247,7 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
             responses.during(pin!(aside::run_if(built.is_some(), starting))).await??
         } else {
             let handling: BoxFuture<'_, _> = match call.key() {
-                Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call)),
+                Some(ApiKey::Fetch) => Box::pin(dispatch::fetch(call, memory_wanted(&held, built.as_ref()))),
                 key if login.handles(key) => Box::pin(login.handle(call)),
                 _ => Box::pin(dispatch::handle(call)),
             };
@@ -274,6 +277,23 @@ async fn converse<R: AsyncRead + Unpin, W: WritePinned>(
             responses.during(pin!(tokio::time::sleep(throttled))).await?;
         }
     }
+}
+
+/// Returns a future that completes when a long poll must end, because other requests wait for the memory of its frame
+/// or of its decoded lists. It allocates nothing for a request that holds neither.
+fn memory_wanted<'a>(frame: &'a Held, lists: Option<&'a Held>) -> BoxFuture<'a, ()> {
+    if frame.is_empty() && lists.is_none() {
+        return Box::pin(std::future::pending());
+    }
+    Box::pin(async move {
+        tokio::time::sleep(SHORTEST_POLL).await;
+        let Some(lists) = lists else { return frame.wanted().await };
+        tokio::select! {
+            biased;
+            () = frame.wanted() => {}
+            () = lists.wanted() => {}
+        }
+    })
 }
 
 /// Waits for a whole frame, until nothing has been read or written for `idle`. The timer `check` serves all requests of

@@ -5,15 +5,17 @@ use super::api;
 use super::call::{Call, Refusal};
 use super::{requests, versions};
 use crate::front::spans;
+use futures::future::BoxFuture;
 use kafka_protocol::error::ResponseError;
 use std::time::Duration;
 use tokio::time::Instant;
 use tracing::Instrument;
 
 /// Handles Fetch. The second value is the time for which the client is throttled after the response.
-pub async fn fetch(call: Call) -> Result<(Answer, Duration), Refusal> {
+/// A long poll ends early when `memory_wanted` completes.
+pub async fn fetch(call: Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answer, Duration), Refusal> {
     let began = Instant::now();
-    let (answer, throttled) = api::fetch::fetch(&call).await?;
+    let (answer, throttled) = api::fetch::fetch(&call, memory_wanted).await?;
     let meters = &call.context().meters.kafka.fetch;
     meters.took.record(began.elapsed());
     meters.throttle(throttled);

@@ -16,6 +16,8 @@ use crate::partition::{Fetched, PartitionOffsets, ReadRequest};
 use crate::remote::Load;
 use crate::service::FetchWait;
 use bytes::Bytes;
+use futures::FutureExt;
+use futures::future::BoxFuture;
 use futures::future::join_all;
 use kafka_protocol::error::ResponseError::{
     ClusterAuthorizationFailed, TopicAuthorizationFailed, UnknownTopicId, UnsupportedCompressionType,
@@ -87,7 +89,8 @@ impl Read {
     }
 }
 
-pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
+/// Serves a fetch. A long poll ends early when `memory_wanted` completes.
+pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Answer, Duration), Refusal> {
     let request: FetchRequest = call.decode()?;
     let wanted = wanted(call, &request);
     // Followers may not fetch on a listener for clients (CVE-2018-1288).
@@ -123,7 +126,7 @@ pub async fn fetch(call: &Call) -> Result<(Answer, Duration), Refusal> {
     };
     let span = spans::Request::fetch("kafka", begun.partitions.len());
     span.record_topic(&call.service.broker, || find(&context.image(), begun.partitions.first()?).ok());
-    let (mut read, memory) = wait(call, &request, &mut begun).await;
+    let (mut read, memory) = wait(call, &request, &mut begun, memory_wanted).await;
     let turn =
         call.admit(Traffic::Consumed, read.iter().map(|read| read.answer.records.len()).sum(), MAX_MUTE);
     let with_records = read.iter().filter(|read| !read.answer.records.is_empty());
@@ -227,7 +230,13 @@ fn record(partitions: &mut FetchSet, read: &[Read]) {
 }
 
 /// Reads whenever something changes, until there is enough data for a response.
-async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> (Vec<Read>, Reservation) {
+async fn wait(
+    call: &Call,
+    request: &FetchRequest,
+    begun: &mut SessionFetch,
+    memory_wanted: BoxFuture<'_, ()>,
+) -> (Vec<Read>, Reservation) {
+    let mut memory_wanted = memory_wanted.fuse();
     let context = call.context();
     let partitions = &mut *begun.partitions;
     let max_wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
@@ -260,10 +269,10 @@ async fn wait(call: &Call, request: &FetchRequest, begun: &mut SessionFetch) -> 
         }
         if bytes > 0 {
             drop((read, memory));
-            wait.changed().await;
+            wait.changed_or_cut_short(&mut memory_wanted).await;
             continue;
         }
-        wait.changed().await;
+        wait.changed_or_cut_short(&mut memory_wanted).await;
         // No partition has changed, so the result still holds. This is how most fetches of a quiet consumer end.
         if wait.has_timed_out() {
             return (read, memory);
