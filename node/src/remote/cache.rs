@@ -1,7 +1,7 @@
 //! A bounded cache whose loads are shared, and outlive the request that started them.
 //!
-//! Space is reserved before a load, in the order of arrival. A loaded value is held until its reader has used
-//! it: otherwise many readers would displace each other's values, and none would advance.
+//! Space is reserved before a load, and the loads that wait for it take turns by topic. A loaded value is held until
+//! its reader has used it: otherwise many readers would displace each other's values, and none would advance.
 
 use super::{Key, RemoteMeters};
 use futures::future::BoxFuture;
@@ -10,6 +10,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::FairSemaphore;
+use strandline_record::TopicId;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -74,7 +76,7 @@ pub(super) type Loader<V> = BoxFuture<'static, Result<(V, u64), String>>;
 pub(super) struct Cache<V> {
     state: Mutex<State<V>>,
     /// The queue of loads that wait for space.
-    turn: tokio::sync::Mutex<()>,
+    turn: FairSemaphore<TopicId>,
     released: Notify,
     meters: Arc<RemoteMeters>,
     stopping: CancellationToken,
@@ -106,7 +108,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
     pub fn new(capacity: u64, meters: &Arc<RemoteMeters>, stopping: &CancellationToken) -> Arc<Self> {
         let (entries, by_use) = Default::default();
         let state = State { capacity, entries, by_use, bytes: 0, ahead_bytes: 0, is_swept: false };
-        let (turn, released) = Default::default();
+        let turn = FairSemaphore::new(1);
+        let released = Notify::new();
         let meters = meters.clone();
         let stopping = stopping.clone();
         Arc::new(Cache { state: Mutex::new(state), turn, released, meters, stopping })
@@ -134,7 +137,7 @@ impl<V: Clone + Send + 'static> Cache<V> {
         }
         let ahead_bytes = if need == Need::Ahead { bytes } else { 0 };
         let may_load = need == Need::Now
-            || state.ahead_bytes + bytes <= state.capacity / 2 && self.turn.try_lock().is_ok();
+            || state.ahead_bytes + bytes <= state.capacity / 2 && self.turn.has_free_permit();
         if !may_load || !state.make_room(ahead_bytes, 1) {
             return Err(Miss::Failed("too many reads wait for it; try again".to_owned()));
         }
@@ -231,7 +234,8 @@ impl<V: Clone + Send + 'static> Cache<V> {
         };
         // Loads that kept their space while they wait for more could block each other.
         try_resize(0);
-        let _turn = self.turn.lock().await;
+        let (dir, ..) = key;
+        let _turn = self.turn.acquire(&dir.tp.topic).await;
         while !try_resize(bytes) {
             // Holds also end by time.
             _ = timeout(LINGER / 10, self.released.notified()).await;

@@ -7,9 +7,9 @@ use bytes::Bytes;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_bucket::{Block, BucketError, Entry, Header, Listed, ObjectName, PartitionDir, chain};
+use strandline_limits::FairSemaphore;
 use strandline_metadata::tier::{RemoteLog, Run};
-use strandline_record::Offset;
-use tokio::sync::{Mutex, Semaphore};
+use strandline_record::{Offset, TopicId};
 
 /// Most requests for readers at the same time. Each takes a connection.
 const REQUESTS_MAX: usize = 64;
@@ -34,34 +34,35 @@ pub(super) struct Listing {
     objects: Vec<(ObjectName, u64)>,
 }
 
-/// The limits for requests of readers.
+/// The limits for requests of readers. The requests that wait at a limit take turns by topic.
 pub(super) struct Pace {
     pub rate: Throttle,
-    turn: Mutex<()>,
-    requests: Semaphore,
+    turn: FairSemaphore<TopicId>,
+    requests: FairSemaphore<TopicId>,
 }
 
 impl Pace {
     pub fn new(rate: Throttle) -> Self {
-        Pace { rate, turn: Mutex::new(()), requests: Semaphore::new(REQUESTS_MAX) }
+        Pace { rate, turn: FairSemaphore::new(1), requests: FairSemaphore::new(REQUESTS_MAX) }
     }
 
     /// Charges `bytes` before the request, so that simultaneous ones cannot exceed the rate (KAFKA-19968).
     fn limit<V>(
         self: &Arc<Self>,
+        topic: TopicId,
         bytes: u64,
         request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
     ) -> Loader<V> {
         let pace = self.clone();
         Box::pin(async move {
             if bytes > 0 {
-                let _turn = pace.turn.lock().await;
+                let _turn = pace.turn.acquire(&topic).await;
                 while let Some(pause) = pace.rate.pause() {
                     tokio::time::sleep(pause).await;
                 }
                 pace.rate.spend(bytes, 0);
             }
-            let _permit = pace.requests.acquire().await;
+            let _permit = pace.requests.acquire(&topic).await;
             request.await.map(|(value, bytes)| (value, bytes as u64)).map_err(|error| error.to_string())
         })
     }
@@ -144,9 +145,8 @@ impl RemotePart<'_> {
             Ok((bytes, block.bytes as usize))
         };
         let bytes = block.bytes.into();
-        self.remote
-            .blocks
-            .get(self.key(run, block.base, block.end), need, bytes, || self.remote.pace.limit(bytes, read))
+        let key = self.key(run, block.base, block.end);
+        self.remote.blocks.get(key, need, bytes, || self.remote.pace.limit(dir.tp.topic, bytes, read))
     }
 
     fn use_once<V: Clone + Send + 'static>(
@@ -157,6 +157,65 @@ impl RemotePart<'_> {
         bytes: u64,
         request: impl Future<Output = Result<(V, usize), BucketError>> + Send + 'static,
     ) -> Result<V, Miss> {
-        cache.get(key, need, bytes, || self.remote.pace.limit(0, request)).inspect(|_| cache.release(key))
+        let topic = self.dir.tp.topic;
+        cache
+            .get(key, need, bytes, || self.remote.pace.limit(topic, 0, request))
+            .inspect(|_| cache.release(key))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::remote::until_loaded;
+    use strandline_record::{LeaderEpoch, PartitionId, RunName, TierId, TopicPartition};
+    use tokio::time::{Instant, sleep};
+    use tokio_util::sync::CancellationToken;
+    use uuid::Uuid;
+
+    const ROUND_TRIP: Duration = Duration::from_millis(100);
+
+    fn key_of(topic: TopicId, offset: i64) -> Key {
+        let tp = TopicPartition { topic, partition: PartitionId(0) };
+        let dir = PartitionDir { cluster: Uuid::nil(), tp, tier: TierId(1) };
+        let run = RunName { epoch: LeaderEpoch(0), number: 0, base: Offset::ZERO };
+        (dir, run, Offset(offset), Offset(offset + 1))
+    }
+
+    /// Returns the time for one load of a topic that comes after 2 000 loads of another. Each value has one byte.
+    async fn time_behind_a_flood(cache_bytes: u64) -> Duration {
+        let cache = Cache::<()>::new(cache_bytes, &Arc::default(), &CancellationToken::new());
+        let pace = Arc::new(Pace::new(Throttle::new(0)));
+        let get = |topic, offset| {
+            let request = async {
+                sleep(ROUND_TRIP).await;
+                Ok(((), 1))
+            };
+            cache.get(key_of(topic, offset), Need::Now, 1, || pace.limit(topic, 1, request))
+        };
+        let [busy, quiet] = [1, 2].map(|id| TopicId(Uuid::from_u128(id)));
+        let flood = (0..2000).map(async |offset| {
+            if until_loaded(|| get(busy, offset)).await.is_ok() {
+                cache.release(key_of(busy, offset));
+            }
+        });
+        let bystander = async {
+            sleep(ROUND_TRIP / 2).await;
+            let began = Instant::now();
+            until_loaded(|| get(quiet, 0)).await.unwrap();
+            began.elapsed()
+        };
+        let (_, took) = tokio::join!(futures::future::join_all(flood), bystander);
+        took
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn topics_take_turns_for_requests_to_the_bucket() {
+        assert!(time_behind_a_flood(1 << 20).await <= 3 * ROUND_TRIP);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn topics_take_turns_for_space_in_the_cache() {
+        assert!(time_behind_a_flood(8).await <= 4 * ROUND_TRIP);
     }
 }
