@@ -123,6 +123,14 @@ fn cure(bottleneck: &Bottleneck) -> String {
                 .to_owned()
         }
         ("producers", _) => "let that application reuse its producers".to_owned(),
+        ("logins", _) => "let the applications on that host reuse their connections".to_owned(),
+        ("compression", _) => {
+            "let that client compress its batches itself, or lower the topic's compression level".to_owned()
+        }
+        ("disk-reads", _) => {
+            "let fewer consumers read old records at once, or limit them with `strandline quota set`".to_owned()
+        }
+        ("schemas", _) => "let that client send fewer schemas at once".to_owned(),
         ("rebalance", _) => "stop that member, or let it poll more often".to_owned(),
         ("groups", _) => {
             "delete the groups that are no longer used; `strandline group list` shows all".to_owned()

@@ -3,6 +3,7 @@
 //! * Passwords are verified against the SCRAM credentials of the metadata, on threads that may block. Clients
 //!   of gRPC and HTTP send the password with each call, so successes are remembered until the user's
 //!   credentials change.
+//! * Logins that wait for a thread take turns by address. If too many wait, the address with most is refused.
 //! * A wrong password and an unknown user take the same time and have the same answer. Before it is refused,
 //!   a login is compared with the newest metadata: the user may have been added at another node just now.
 //!   SCRAM needs the newest metadata from the start.
@@ -22,10 +23,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 use strandline_core::access::scram;
+use strandline_limits::{
+    Affected, Bottleneck, Bottlenecks, ClientName, FairPermit, FairSemaphore, Limit, Owner, QueueFull,
+};
 use strandline_metadata::access::{CLUSTER_SECRET, MAX_ACCESS_NAME_BYTES, is_reserved};
 use strandline_metadata::{Image, ScramCredential, ScramMechanism, UserCredentials};
 use strandline_storage::disk::Disk;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 /// Passwords verified at the same time. Each occupies a thread for milliseconds.
@@ -65,8 +68,9 @@ pub struct Logins {
     key: hmac::Key,
     /// The credentials that proved the passwords of successful logins.
     remembered: Mutex<BTreeMap<Digest, Proven>>,
-    turns: Arc<Semaphore>,
-    waiting: Semaphore,
+    /// The turns to verify a password, by address.
+    turns: FairSemaphore<Arc<str>>,
+    bottlenecks: Bottlenecks,
     /// When the last successful look for the newest metadata began.
     looked_at: tokio::sync::Mutex<Option<Instant>>,
     failures: Mutex<BTreeMap<Arc<str>, Failures>>,
@@ -117,7 +121,7 @@ fn not_newest() -> LoginError {
 }
 
 impl Logins {
-    pub fn new(rng: &mut StdRng) -> Self {
+    pub fn new(rng: &mut StdRng, bottlenecks: Bottlenecks) -> Self {
         let mut key = [0; 32];
         let mut own_secret = [0; 32];
         rng.fill_bytes(&mut key);
@@ -125,8 +129,8 @@ impl Logins {
         Logins {
             key: hmac::Key::new(hmac::HMAC_SHA256, &key),
             remembered: Mutex::default(),
-            turns: Arc::new(Semaphore::new(VERIFIERS)),
-            waiting: Semaphore::new(MAX_WAITING),
+            turns: FairSemaphore::new(VERIFIERS),
+            bottlenecks,
             looked_at: tokio::sync::Mutex::default(),
             failures: Mutex::default(),
             first_password: Mutex::default(),
@@ -155,6 +159,26 @@ impl Logins {
             remembered.pop_first();
         }
         remembered.insert(digest, proven);
+    }
+
+    /// Waits until a login from `host` may verify its password.
+    async fn turn(&self, host: &Arc<str>) -> Result<FairPermit<Arc<str>>, LoginError> {
+        let wait = self.turns.acquire_bounded(host, MAX_WAITING);
+        // Boxed, so that a call with a remembered password needs no memory for this wait.
+        match Box::pin(self.bottlenecks.during(|| self.bottleneck(), wait)).await {
+            Ok(turn) => Ok(turn),
+            Err(QueueFull) => {
+                self.bottlenecks.refused(self.bottleneck());
+                Err(LoginError::Busy(FIRST_DELAY))
+            }
+        }
+    }
+
+    /// Names the address with most logins in progress.
+    fn bottleneck(&self) -> Bottleneck {
+        let largest = self.turns.largest_owner().map(ClientName::of_address);
+        let owner = largest.map_or(Owner::Unknown, Owner::Client);
+        Bottleneck { limit: Limit::Logins, owner, affected: Affected::Node }
     }
 
     /// Notes a failure, and returns the delay of its answer.
@@ -279,7 +303,12 @@ impl Access {
     }
 
     /// Returns the credential that the password belongs to.
-    async fn verify_password(&self, host: &str, user: &str, password: Secret) -> Result<Proven, LoginError> {
+    async fn verify_password(
+        &self,
+        host: &Arc<str>,
+        user: &str,
+        password: Secret,
+    ) -> Result<Proven, LoginError> {
         if user.len() > MAX_ACCESS_NAME_BYTES || password.expose().len() > MAX_PASSWORD_BYTES {
             return Err(LoginError::Failed);
         }
@@ -288,9 +317,6 @@ impl Access {
         if let Some(proven) = known.as_ref().and_then(|known| self.logins.remembered(&digest, known)) {
             return Ok(proven);
         }
-        let Ok(_waiting) = self.logins.waiting.try_acquire() else {
-            return Err(LoginError::Busy(FIRST_DELAY));
-        };
         let mut proven = self.compare(host, user, &password, known.as_deref()).await?;
         if proven.is_none() {
             if !self.read_newest().await {
@@ -330,7 +356,7 @@ impl Access {
     /// made up: an unknown user takes as long.
     async fn compare(
         &self,
-        host: &str,
+        host: &Arc<str>,
         user: &str,
         password: &Secret,
         known: Option<&UserCredentials>,
@@ -341,7 +367,7 @@ impl Access {
             let credential = credential.unwrap_or_else(|| self.made_up(&image, mechanism, user));
             Proven { mechanism, credential }
         });
-        let turn = self.logins.turns.clone().acquire_owned().await;
+        let turn = self.logins.turn(host).await?;
         self.admit(host)?;
         let password = password.clone();
         let verify = move || {
@@ -429,11 +455,12 @@ pub fn cluster_secret(image: &Image) -> Option<Arc<[u8]>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt;
     use rand::SeedableRng;
 
     #[test]
     fn failures_of_an_address_are_delayed_longer_each_time_and_forgiven() {
-        let logins = Logins::new(&mut StdRng::seed_from_u64(1));
+        let logins = Logins::new(&mut StdRng::seed_from_u64(1), Bottlenecks::default());
         let one: Arc<str> = "10.0.0.1".into();
         let other: Arc<str> = "10.0.0.2".into();
         let delays: Vec<u128> = (0..7).map(|n| logins.failed(&one, n).as_millis()).collect();
@@ -444,7 +471,7 @@ mod tests {
 
     #[test]
     fn an_address_that_fails_too_often_in_a_second_waits_for_the_next_one() {
-        let logins = Logins::new(&mut StdRng::seed_from_u64(1));
+        let logins = Logins::new(&mut StdRng::seed_from_u64(1), Bottlenecks::default());
         let host: Arc<str> = "10.0.0.1".into();
         for _ in 0..MAX_FAILURES_PER_SECOND {
             assert_eq!(logins.admit(&host, 1300), Ok(()));
@@ -459,7 +486,7 @@ mod tests {
 
     #[test]
     fn a_login_is_remembered_until_its_credential_changes() {
-        let logins = Logins::new(&mut StdRng::seed_from_u64(1));
+        let logins = Logins::new(&mut StdRng::seed_from_u64(1), Bottlenecks::default());
         let of = |mechanism, salt: &[u8]| Proven {
             mechanism,
             credential: scram::credential(mechanism, "secret", salt, 1),
@@ -476,5 +503,26 @@ mod tests {
         logins.remember(digest, proven.clone());
         assert_eq!(logins.remembered(&digest, &user([of(one, b"2"), proven.clone()])), Some(proven));
         assert_eq!(logins.remembered(&digest, &user([of(one, b"1"), of(other, b"2")])), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_address_that_fills_the_queue_is_refused_and_named_while_another_logs_in() {
+        let bottlenecks = Bottlenecks::default();
+        let logins = Logins::new(&mut StdRng::seed_from_u64(1), bottlenecks.clone());
+        let greedy: Arc<str> = "10.0.0.1".into();
+        let modest: Arc<str> = "10.0.0.2".into();
+        let verifying: Vec<_> = (0..VERIFIERS).map(|_| logins.turn(&greedy).now_or_never()).collect();
+        let mut flood: Vec<_> = (0..MAX_WAITING).map(|_| Box::pin(logins.turn(&greedy))).collect();
+        for login in &mut flood {
+            assert!(login.as_mut().now_or_never().is_none());
+        }
+        let mut login = Box::pin(logins.turn(&modest));
+        assert!(login.as_mut().now_or_never().is_none());
+        assert!(matches!(flood.pop().unwrap().now_or_never(), Some(Err(LoginError::Busy(_)))));
+        let owner = Owner::Client(ClientName::of_address(greedy.clone()));
+        assert_eq!(bottlenecks.recent()[0].bottleneck.owner, owner);
+
+        drop(verifying);
+        assert!(matches!(login.now_or_never(), Some(Ok(_))));
     }
 }

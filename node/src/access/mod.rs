@@ -43,6 +43,7 @@ use rand::rngs::StdRng;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use strandline_core::access::authorize::{Client, Operations, Rules};
+use strandline_limits::Bottlenecks;
 use strandline_metadata::{AclOperation, Command, ResourceType};
 
 /// Logins and rights at one node.
@@ -77,6 +78,7 @@ impl Access {
         reads: &Arc<DiskReads>,
         metadata: &Metadata,
         clock: &Arc<Clock>,
+        bottlenecks: &Bottlenecks,
         secret_seed: [u8; 32],
     ) -> Self {
         let mut rng = StdRng::from_seed(secret_seed);
@@ -91,7 +93,7 @@ impl Access {
                 || config.client_listeners().iter().any(|listener| listener.login_required),
             indexed: Mutex::default(),
             audit: Audit::new(config.audit_log),
-            logins: Logins::new(&mut rng),
+            logins: Logins::new(&mut rng, bottlenecks.clone()),
             keys: Keys::default(),
             rng: Mutex::new(rng),
         }

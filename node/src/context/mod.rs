@@ -43,7 +43,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use strandline_bucket::Bucket;
-use strandline_limits::Bottlenecks;
+use strandline_limits::{Bottlenecks, Owner};
 use strandline_metadata::tier::TIERS_SINCE;
 use strandline_metadata::version::NODE_TOPIC_DEFAULTS_SINCE;
 use strandline_metadata::{Image, TopicConfigs};
@@ -75,7 +75,7 @@ pub struct Context {
     /// Runs everything that may wait for the disk.
     pub reads: Arc<DiskReads>,
     /// Threads for topics with `compression.type`, which start with the first such batch.
-    pub compressors: std::sync::OnceLock<Pool>,
+    pub compressors: std::sync::OnceLock<Pool<Owner>>,
     /// The queue of writes while the disk is behind.
     pub journal_room: JournalRoom,
     /// The bound on batches that wait for their acknowledgement.
@@ -158,13 +158,15 @@ impl Context {
         let secret_seed = env.secret_seed();
         let reads = Arc::new(DiskReads::new(&*env.workers()));
         let clock = Arc::new(Clock::new(env.clone(), &store));
-        let access = Arc::new(Access::new(&config, &env, &reads, &metadata, &clock, secret_seed));
+        let bottlenecks = Bottlenecks::default();
+        let access =
+            Arc::new(Access::new(&config, &env, &reads, &metadata, &clock, &bottlenecks, secret_seed));
         let inflight_max_bytes = config.produce_inflight_max_bytes as usize;
         let journal = store.clone();
         Arc::new(Context {
             id: config.node_id,
             topic_defaults: [config.topic_defaults(), TopicConfigs::new()],
-            registry: Registry::new(&config, &env, &access, &metadata, &clock, &stopping),
+            registry: Registry::new(&config, &env, &access, &metadata, &clock, &bottlenecks, &stopping),
             remote: Remote::new(&config, bucket, env.tier_sizes(), &stopping),
             journal_room: JournalRoom::new(inflight_max_bytes, move || journal.journal_pending_bytes()),
             unanswered: UnansweredBatches::new(inflight_max_bytes),
@@ -186,7 +188,7 @@ impl Context {
             contacts: Contacts::default(),
             meters: Meters::default(),
             problems: Problems::default(),
-            bottlenecks: Bottlenecks::default(),
+            bottlenecks,
             wiped_nodes: WipedNodes::default(),
             identity,
             cluster_id: OnceLock::new(),

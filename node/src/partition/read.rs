@@ -412,7 +412,7 @@ impl Partition {
     pub(super) async fn read_disk(&self, request: &ReadRequest, upto: Offset) -> Result<Found, ReadError> {
         let &ReadRequest { from, max_bytes, min_one_batch, only_records, isolation, .. } = request;
         let request = *request;
-        self.on_reader(move |log| {
+        self.on_reader_for_consumer(move |log| {
             if request.may_pin
                 && let Some(found) = read_pinned(log, &request, upto)
             {
@@ -439,8 +439,22 @@ impl Partition {
         read: impl FnOnce(&Arc<PartitionLog>) -> Result<T, ReadError> + Send + 'static,
     ) -> Result<T, ReadError> {
         let log = self.log.clone();
-        let read = self.context.reads.run(move || read(&log)).await;
-        read.unwrap_or_else(|| Err(ReadError::Failed("the read was cancelled".to_owned())))
+        let read = self.context.reads.run_for(self.tp.topic, move || read(&log)).await;
+        read.unwrap_or_else(cancelled)
+    }
+
+    /// Like [`Partition::on_reader`], and records a long wait for a thread.
+    async fn on_reader_for_consumer<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(&Arc<PartitionLog>) -> Result<T, ReadError> + Send + 'static,
+    ) -> Result<T, ReadError> {
+        let log = self.log.clone();
+        let context = &self.context;
+        let read =
+            context
+                .reads
+                .run_for_consumer(self.tp.topic, &self.topic, &context.bottlenecks, move || read(&log));
+        read.await.unwrap_or_else(cancelled)
     }
 
     /// Converts an error of the local log. Locks the state.
@@ -498,6 +512,11 @@ fn retain_present(aborted: &mut Vec<AbortedTransaction>, batches: impl Iterator<
     };
     aborted.retain(|it| first_batch(it).is_some());
     aborted.sort_by_key(first_batch);
+}
+
+/// Returns the result of a read that has panicked, or whose node has stopped.
+fn cancelled<T>() -> Result<T, ReadError> {
+    Err(ReadError::Failed("the read was cancelled".to_owned()))
 }
 
 #[cfg(test)]

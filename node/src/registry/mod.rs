@@ -6,6 +6,7 @@
 //! * `compatibility`: the seven levels
 //! * `stored`: texts and references of stored schemas, and the cache of parsed ones
 //! * `settings`, `contract`: settings of scopes; metadata and rule sets
+//! * `pending`: the memory of requests, by client
 //! * `rights`, `error`
 //!
 //! Invariant: an answer comes from an image that has every change acknowledged before the request began. The
@@ -17,6 +18,7 @@ mod compatibility;
 mod contract;
 mod error;
 mod list;
+mod pending;
 mod read;
 mod register;
 mod rights;
@@ -39,14 +41,16 @@ use crate::env::clock::Clock;
 use crate::env::metadata::{Metadata, PROPOSE_DEADLINE};
 use crate::env::pool::{Pool, Threads};
 use crate::error::ServeError;
+use pending::{Admitted, PendingBytes};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, Bottlenecks, Limit, Owner};
 use strandline_metadata::registry::Subject;
 use strandline_metadata::version::SCHEMA_REGISTRY_SINCE;
 use strandline_metadata::{Command, Delta, Image, Rejection, Response, machine};
 use strandline_metrics::Counter;
-use tokio::sync::{Mutex, MutexGuard, Semaphore, SemaphorePermit};
+use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 
@@ -70,15 +74,16 @@ pub struct Registry {
     access: Arc<Access>,
     metadata: Metadata,
     clock: Arc<Clock>,
+    bottlenecks: Bottlenecks,
     stopping: CancellationToken,
     /// Number of reads of Raft's index that have begun.
     reads_begun: AtomicU64,
     /// Number of the last read that succeeded. The task that reads holds the lock.
     last_read: Mutex<u64>,
     /// Started by the first request: most clusters never need it.
-    workers: OnceLock<Pool>,
+    workers: OnceLock<Pool<Owner>>,
     parsed: Arc<stored::Cache>,
-    pending: Semaphore,
+    pending: PendingBytes,
     queues: [Mutex<()>; QUEUES],
     /// Versions that were added through this node.
     pub registered: Counter,
@@ -93,6 +98,7 @@ impl Registry {
         access: &Arc<Access>,
         metadata: &Metadata,
         clock: &Arc<Clock>,
+        bottlenecks: &Bottlenecks,
         stopping: &CancellationToken,
     ) -> Self {
         Registry {
@@ -101,12 +107,13 @@ impl Registry {
             access: access.clone(),
             metadata: metadata.clone(),
             clock: clock.clone(),
+            bottlenecks: bottlenecks.clone(),
             stopping: stopping.clone(),
             reads_begun: AtomicU64::new(0),
             last_read: Mutex::new(0),
             workers: OnceLock::new(),
             parsed: Arc::default(),
-            pending: Semaphore::new(PENDING_BYTES),
+            pending: PendingBytes::new(PENDING_BYTES),
             queues: Default::default(),
             registered: Counter::new(),
             incompatible: Counter::new(),
@@ -146,6 +153,8 @@ pub struct Call<'a> {
     pub registry: &'a Registry,
     /// `None` if everybody may do everything.
     pub identity: Option<Identity>,
+    /// The client for which the request's memory and threads count.
+    pub client: Owner,
     /// Name of the request, for the audit log.
     pub name: &'a str,
 }
@@ -173,6 +182,10 @@ impl Job {
     }
 }
 
+fn bottleneck(owner: Owner) -> Bottleneck {
+    Bottleneck { limit: Limit::Schemas, owner, affected: Affected::Node }
+}
+
 fn too_slow() -> RegistryError {
     Code::Timeout.because(format!(
         "the schema was not parsed and compared within {} s; try again, or use a level that is not transitive",
@@ -197,9 +210,14 @@ impl<'a> Call<'a> {
     }
 
     /// Reserves memory for a request with a schema of this size.
-    fn admit(&self, bytes: usize) -> Result<SemaphorePermit<'a>, RegistryError> {
-        let bytes = bytes.clamp(REQUEST_BYTES, PENDING_BYTES) as u32;
-        self.registry.pending.try_acquire_many(bytes).map_err(|_| RegistryError::Busy)
+    fn admit(&self, bytes: usize) -> Result<Admitted<'a>, RegistryError> {
+        let registry = self.registry;
+        let bytes = bytes.clamp(REQUEST_BYTES, PENDING_BYTES);
+        let Some(admitted) = registry.pending.admit(&self.client, bytes) else {
+            registry.bottlenecks.refused(bottleneck(registry.pending.largest_owner()));
+            return Err(RegistryError::Busy);
+        };
+        Ok(admitted)
     }
 
     /// Runs `work` on a thread for blocking work.
@@ -212,7 +230,9 @@ impl<'a> Call<'a> {
         let workers = registry.workers.get_or_init(|| Pool::new(&*self.registry.env.workers(), WORKERS));
         let waiting = Waiting(Arc::default());
         let job = Job { image: image.clone(), parsed: registry.parsed.clone(), abandoned: waiting.0.clone() };
-        match timeout(WORK_DEADLINE, workers.run(move || work(&job))).await {
+        let describe = |largest: Option<Owner>| bottleneck(largest.unwrap_or(Owner::Unknown));
+        let running = workers.run_recorded(&self.client, &registry.bottlenecks, describe, move || work(&job));
+        match timeout(WORK_DEADLINE, running).await {
             Ok(Some(result)) => result,
             Ok(None) if self.registry.stopping.is_cancelled() => Err(ServeError::ShuttingDown.into()),
             Ok(None) => {

@@ -27,7 +27,9 @@ impl RemotePart<'_> {
                         let mut late = batches.into_iter().filter(|(it, _)| it.max_timestamp() >= time_ms);
                         late.find_map(|(header, batch)| first_at_least(header, batch, time_ms, start))
                     };
-                    if let Some(found) = threads.run(search).await.ok_or_else(cancelled)? {
+                    if let Some(found) =
+                        threads.run_for(self.dir.tp.topic, search).await.ok_or_else(cancelled)?
+                    {
                         return Ok(Some(found));
                     }
                 }
@@ -57,7 +59,7 @@ impl RemotePart<'_> {
                         _ => header.max_timestamp(),
                     };
                     let search = move || batches.into_iter().map(of_batch).fold(largest, i64::max);
-                    largest = threads.run(search).await.ok_or_else(cancelled)?;
+                    largest = threads.run_for(self.dir.tp.topic, search).await.ok_or_else(cancelled)?;
                 }
             }
         }

@@ -57,6 +57,10 @@ limits! {
     OpenTransaction: "open-transaction", Readers, "an open transaction";
     Rebalance: "rebalance", Readers, "a member that has not joined the rebalance";
     Groups: "groups", Readers, "the cluster's limit of groups and committed offsets";
+    Logins: "logins", All, "the threads that verify passwords";
+    Compression: "compression", Writers, "the threads that compress batches";
+    DiskReads: "disk-reads", Readers, "the threads that read from the disk";
+    Schemas: "schemas", All, "the threads and the memory for requests with schemas";
     HttpWrites: "http-writes", Writers, "the limit of HTTP writes (http.max.inflight.requests)";
     HttpReads: "http-reads", Readers, "the limit of HTTP reads (http.max.inflight.reads)";
     HttpBytes: "http-bytes", Writers, "the memory for HTTP bodies (http.max.inflight.bytes)";

@@ -3,7 +3,7 @@
 use super::access::gateway_caller;
 use super::login::Login;
 use super::{Answer, convert};
-use crate::access::Resource;
+use crate::access::{Identity, Resource};
 use crate::context::Context;
 use crate::error::ServeError;
 use crate::registry::{
@@ -11,6 +11,7 @@ use crate::registry::{
     Rows, ScopeEdit, ScopeView, Selection, Selector, key,
 };
 use std::sync::Arc;
+use strandline_limits::{ClientName, Owner};
 use strandline_metadata::AclOperation;
 use strandline_metadata::registry::Settings;
 use strandline_wire::v1::registry_server::Registry;
@@ -80,6 +81,14 @@ impl Registry for RegistryFront {
     }
 }
 
+/// Names the caller of a gateway, which has no client id.
+fn client_behind_gateway(identity: &Identity) -> Owner {
+    Owner::Client(ClientName {
+        user: identity.principal.clone(),
+        ..ClientName::of_address(identity.host.clone())
+    })
+}
+
 impl RegistryFront {
     /// Establishes whose rights count: those of the client, or those of the caller `behind` a gateway.
     async fn call<'a>(
@@ -91,7 +100,13 @@ impl RegistryFront {
         let context = &*self.context;
         let access = &self.context.access;
         let Some(behind) = behind else {
-            return Ok(Call { registry: &context.registry, identity: login.identity().cloned(), name });
+            let client = Owner::Client(login.caller.name());
+            return Ok(Call {
+                registry: &context.registry,
+                identity: login.identity().cloned(),
+                client,
+                name,
+            });
         };
         let of_gateway = |error| Failure { error: convert::error(context, &error), registry_code: 0 };
         login.caller.may(AclOperation::ClusterAction, Resource::Cluster).map_err(of_gateway)?;
@@ -103,10 +118,14 @@ impl RegistryFront {
         let name = if behind.request.is_empty() { name } else { &behind.request };
         let service = &login.caller.service;
         if service.is_open() && !behind.login_required {
-            return Ok(Call { registry: &context.registry, identity: None, name });
+            let client = client_behind_gateway(&Identity::anonymous(&behind.host));
+            return Ok(Call { registry: &context.registry, identity: None, client, name });
         }
         match gateway_caller(service, &behind.authorization, &behind.host, behind.login_required).await {
-            Ok(Ok(identity)) => Ok(Call { registry: &context.registry, identity: Some(identity), name }),
+            Ok(Ok(identity)) => {
+                let client = client_behind_gateway(&identity);
+                Ok(Call { registry: &context.registry, identity: Some(identity), client, name })
+            }
             Ok(Err(why)) => Err(self.refusal(ErrorCode::AccessDenied, UNAUTHENTICATED, why)),
             Err(error) => Err(self.failure(error.into())),
         }

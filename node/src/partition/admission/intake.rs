@@ -1,7 +1,8 @@
 //! Applies a topic's `compression.type` and limits of records to new batches, outside the partition's lock.
 
-use super::{BatchCheck, Verdict};
+use super::{BatchCheck, ProduceScope, Verdict};
 use crate::env::pool::{Pool, Threads};
+use strandline_limits::{Affected, Bottleneck, Limit, Owner};
 use strandline_metadata::configs::INTAKE_SINCE;
 use strandline_storage::{AppendError, CheckedBatches};
 
@@ -9,10 +10,10 @@ use strandline_storage::{AppendError, CheckedBatches};
 const COMPRESSORS: Threads = Threads { name: "compressor", count: 4, stack_bytes: 2 << 20 };
 
 impl BatchCheck<'_> {
-    pub(super) async fn apply_intake_rules(&self, verdict: Verdict, has_limits: bool) -> Verdict {
+    pub(super) async fn apply_intake_rules(&self, verdict: Verdict, scope: &ProduceScope) -> Verdict {
         match verdict {
-            Verdict::Checked(batches) => Verdict::of(self.limit_and_recode(batches, has_limits).await),
-            Verdict::Doubtful(batches, retry) => match self.limit_and_recode(batches, has_limits).await {
+            Verdict::Checked(batches) => Verdict::of(self.limit_and_recode(batches, scope).await),
+            Verdict::Doubtful(batches, retry) => match self.limit_and_recode(batches, scope).await {
                 Ok(batches) => Verdict::Doubtful(batches, retry),
                 Err(error) => Verdict::Refused(error),
             },
@@ -23,14 +24,14 @@ impl BatchCheck<'_> {
     async fn limit_and_recode(
         &self,
         mut batches: CheckedBatches,
-        has_limits: bool,
+        scope: &ProduceScope,
     ) -> Result<CheckedBatches, AppendError> {
         let context = &self.partition.context;
         if context.image().metadata_version < INTAKE_SINCE {
             return Ok(batches);
         }
         let (rules, max_bytes) = self.partition.intake_rules();
-        if has_limits {
+        if !scope.was_accepted {
             batches.limit_record_bytes(&rules);
             batches.limit_timestamps(&rules, context.clock.wall_ms())?;
         }
@@ -39,7 +40,14 @@ impl BatchCheck<'_> {
         }
         let pool = context.compressors.get_or_init(|| Pool::new(&*context.env.workers(), COMPRESSORS));
         let sent = batches.clone();
-        let recoded = pool.run(move || batches.recoded(&rules, max_bytes)).await;
+        let writer = scope.client.clone().map_or(Owner::Node(context.id.0), Owner::Client);
+        let describe = |largest: Option<Owner>| Bottleneck {
+            limit: Limit::Compression,
+            owner: largest.unwrap_or(Owner::Unknown),
+            affected: Affected::Topic(self.partition.topic.clone()),
+        };
+        let recode = move || batches.recoded(&rules, max_bytes);
+        let recoded = pool.run_recorded(&writer, &context.bottlenecks, describe, recode).await;
         // Without a result the node is stopping, and the batch is still valid as it was sent.
         recoded.unwrap_or(Ok(sent))
     }

@@ -162,13 +162,12 @@ impl<'a> BatchCheck<'a> {
             verdict = self.attempt(Effort::Full, scope).await;
         }
         let Some(batches) = verdict.batches() else { return verdict };
-        let has_limits = !scope.was_accepted;
-        if has_limits {
+        if !scope.was_accepted {
             batches.limit_headers();
         }
         if self.partition.admission.has_intake_rules() {
             // Boxed, so that the usual request does not carry this future.
-            return Box::pin(self.apply_intake_rules(verdict, has_limits)).await;
+            return Box::pin(self.apply_intake_rules(verdict, scope)).await;
         }
         verdict
     }
