@@ -131,6 +131,13 @@ fn cure(bottleneck: &Bottleneck) -> String {
             "let fewer consumers read old records at once, or limit them with `strandline quota set`".to_owned()
         }
         ("schemas", _) => "let that client send fewer schemas at once".to_owned(),
+        ("fetch-sessions" | "share-sessions", _) => {
+            "let that application reuse its consumers, and close those that it no longer needs".to_owned()
+        }
+        ("unauthenticated-connections", _) => {
+            "find the program on that host that connects without logging in, or raise max.connections"
+                .to_owned()
+        }
         ("rebalance", _) => "stop that member, or let it poll more often".to_owned(),
         ("groups", _) => {
             "delete the groups that are no longer used; `strandline group list` shows all".to_owned()

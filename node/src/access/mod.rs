@@ -14,6 +14,7 @@ mod identity;
 mod keeper;
 mod keys;
 mod login;
+mod owner;
 pub mod quota;
 mod rights;
 mod token;
@@ -26,6 +27,7 @@ pub use identity::{
 pub use keeper::keep;
 pub use keys::check_keys;
 pub use login::{Proven, ScramLogin, read_password_file};
+pub use owner::owner_of;
 pub use rights::Rights;
 
 use crate::config::{ClientAuthentication, NodeConfig};

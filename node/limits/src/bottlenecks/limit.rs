@@ -54,6 +54,9 @@ limits! {
     ResponseMemory: "response-memory", Readers, "the memory for responses (fetch.inflight.max.bytes)";
     Connections: "connections", All, "the limit of connections (max.connections)";
     AddressConnections: "address-connections", All, "the limit of connections from one address (connections.max.per.ip)";
+    UnauthenticatedConnections: "unauthenticated-connections", All, "the limit of Kafka connections that have not logged in";
+    FetchSessions: "fetch-sessions", Readers, "the table of Kafka fetch sessions";
+    ShareSessions: "share-sessions", Readers, "the table of Kafka share sessions";
     OpenTransaction: "open-transaction", Readers, "an open transaction";
     Rebalance: "rebalance", Readers, "a member that has not joined the rebalance";
     Groups: "groups", Readers, "the cluster's limit of groups and committed offsets";
