@@ -2,7 +2,7 @@
 
 use crate::common::strangers::request_frame;
 use crate::common::wire::{Wire, batch};
-use crate::common::{client, on_one_node, steady_cluster};
+use crate::common::{client, on_one_node, sdk, steady_cluster};
 use crate::kafka_share_groups::{beat, configure, coordinator, group, start_and_lag};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
 use bytes::Bytes;
@@ -291,17 +291,25 @@ fn a_fetch_does_not_hold_back_the_acknowledgements_that_are_due() {
 }
 
 #[test]
-fn a_node_has_at_most_2000_sessions() {
+fn an_application_that_leaks_sessions_leaves_room_to_others_and_is_named() {
     on_one_node(async |node| {
         let mut wire = Wire::introduced(node).await;
         let topic = queue(&mut wire, &["0"]).await;
         let mut late = Worker::new(Wire::introduced(node).await, "late", topic);
         let open = late.fetch_request(0, &[]);
-        for number in (0..2000).chain([0]) {
+        for number in (0..1800).chain([0]) {
             let open = open.clone().with_member_id(Some(text(&number.to_string())));
             assert_eq!(wire.ask(1, &open).await.error_code, 0);
         }
         assert_eq!(late.wire.ask(1, &open).await.error_code, ShareSessionLimitReached.code());
+
+        let mut other = Wire::named(node, "other").await;
+        let of_other = open.clone().with_member_id(Some(text("other")));
+        assert_eq!(other.ask(1, &of_other).await.error_code, 0);
+        let report = sdk(&node.grpc()).admin().bottlenecks().await.unwrap();
+        let refusal = report.bottlenecks.iter().find(|it| it.limit == "share-sessions").expect("a refusal");
+        assert!(refusal.owner.to_string().contains("127.0.0.1"), "{refusal:?}");
+
         drop(wire);
         sleep(Duration::from_millis(100)).await;
         assert_eq!(late.wire.ask(1, &open).await.error_code, 0);

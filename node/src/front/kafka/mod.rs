@@ -64,9 +64,10 @@ pub struct KafkaFront {
 impl KafkaFront {
     /// Creates the state that all listeners share.
     pub fn start(service: Arc<Service>) -> Self {
+        let bottlenecks = &service.context().bottlenecks;
         let front = KafkaFront {
-            sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default()))),
-            share_sessions: Arc::default(),
+            sessions: Arc::new(Mutex::new(Sessions::new(session::Limits::default(), bottlenecks.clone()))),
+            share_sessions: Arc::new(ShareSessions::new(bottlenecks.clone())),
             receiving: Budget::of_node(service.context()),
             building: Budget::of_node(service.context()),
             notices: Arc::new(Notices::of_ended("Kafka")),

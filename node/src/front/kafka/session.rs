@@ -9,16 +9,22 @@
 //!                 without the forgotten ones
 //! ```
 //!
+//! Owners share the sessions and their partitions by the rule of [`FairTable`]. A consumer that gets no session is still
+//! served, but must send full requests.
+//!
 //! Invariants: a session's epoch is the one that its next request must name; the numbers of sessions and of
 //! their partitions are bounded; a session in use is never dropped for another one. A request borrows the partitions of
 //! its session. If it is abandoned with its connection they are gone, and the client must begin a new session.
 
 use super::api::Code;
 use super::fetch_set::{FetchPosition, FetchSet, Key};
+use crate::access::owner_of;
 use kafka_protocol::error::ResponseError::{
     FetchSessionIdNotFound, FetchSessionTopicIdError, InvalidFetchSessionEpoch,
 };
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
 
 /// `session_epoch` of a request that ends its session.
 pub const FINAL_EPOCH: i32 = -1;
@@ -59,16 +65,19 @@ struct Session {
     by_id: bool,
     /// `None` while a request has them.
     partitions: Option<Box<FetchSet>>,
-    partition_count: usize,
+    _slot: Holding,
+    partition_slots: Holding,
     used_ms: u64,
 }
 
 /// The sessions of this node.
 #[derive(Debug)]
 pub struct Sessions {
-    limits: Limits,
+    idle_ms: u64,
     sessions: BTreeMap<i32, Session>,
-    partitions: usize,
+    slots: FairTable,
+    partition_slots: FairTable,
+    bottlenecks: Bottlenecks,
     /// Time before which no session can have been idle long enough. A full cache is not searched until then.
     none_idle_before_ms: u64,
 }
@@ -86,22 +95,31 @@ pub struct Ask {
 }
 
 impl Sessions {
-    pub fn new(limits: Limits) -> Self {
-        Sessions { limits, sessions: BTreeMap::new(), partitions: 0, none_idle_before_ms: 0 }
+    /// Creates an empty cache, which records in `bottlenecks` when it has no room for a session.
+    pub fn new(limits: Limits, bottlenecks: Bottlenecks) -> Self {
+        Sessions {
+            idle_ms: limits.idle_ms,
+            sessions: BTreeMap::new(),
+            slots: FairTable::new(limits.sessions),
+            partition_slots: FairTable::new(limits.partitions),
+            bottlenecks,
+            none_idle_before_ms: 0,
+        }
     }
 
     /// Applies a request to its session, and lends out the partitions until [`Sessions::finish`].
     pub fn begin(
         &mut self,
+        client: &ClientName,
         ask: Ask,
         wanted: Vec<(Key, FetchPosition)>,
         forgotten: &[Key],
     ) -> Result<SessionFetch, Code> {
         if matches!(ask.epoch, FINAL_EPOCH | INITIAL_EPOCH) {
             if ask.session != NO_SESSION {
-                self.remove(ask.session);
+                self.sessions.remove(&ask.session);
             }
-            return Ok(self.begin_full(ask, wanted));
+            return Ok(self.begin_full(client, ask, wanted));
         }
         let Some(session) = self.sessions.get_mut(&ask.session) else {
             return Err(FetchSessionIdNotFound.code());
@@ -120,56 +138,78 @@ impl Sessions {
         }
         session.used_ms = ask.now_ms;
         session.epoch = if session.epoch == i32::MAX { 1 } else { session.epoch + 1 };
-        self.partitions = self.partitions + partitions.len() - session.partition_count;
-        session.partition_count = partitions.len();
-        if partitions.is_empty() || self.partitions > self.limits.partitions {
-            self.remove(ask.session);
+        let added = partitions.len().saturating_sub(session.partition_slots.amount());
+        let has_room = added == 0 || self.partition_slots.has_room(session.partition_slots.owner(), added);
+        session.partition_slots.resize(partitions.len());
+        if !has_room {
+            self.report_refusal(&self.partition_slots);
+        }
+        if partitions.is_empty() || !has_room {
+            self.sessions.remove(&ask.session);
             partitions.unsettle();
             return Ok(SessionFetch { session: NO_SESSION, incremental: false, partitions });
         }
         Ok(SessionFetch { session: ask.session, incremental: true, partitions })
     }
 
-    fn begin_full(&mut self, ask: Ask, wanted: Vec<(Key, FetchPosition)>) -> SessionFetch {
+    fn begin_full(
+        &mut self,
+        client: &ClientName,
+        ask: Ask,
+        wanted: Vec<(Key, FetchPosition)>,
+    ) -> SessionFetch {
         let mut partitions = Box::new(FetchSet::new(wanted));
-        let partition_count = partitions.len();
-        let keeps = ask.epoch == INITIAL_EPOCH
-            && partition_count > 0
+        let is_possible = ask.epoch == INITIAL_EPOCH
+            && !partitions.is_empty()
             && !self.sessions.contains_key(&ask.fresh_id)
-            && partitions.index()
-            && self.has_room(partition_count, ask.now_ms);
-        if !keeps {
+            && partitions.index();
+        if !is_possible {
             return SessionFetch { session: NO_SESSION, incremental: false, partitions };
         }
-        let session =
-            Session { epoch: 1, by_id: ask.by_id, partitions: None, partition_count, used_ms: ask.now_ms };
-        self.partitions += partition_count;
+        let owner = Arc::new(owner_of(client));
+        while let Some(table) = self.table_without_room(&owner, partitions.len()) {
+            if ask.now_ms < self.none_idle_before_ms || self.sessions.is_empty() {
+                self.report_refusal(table);
+                return SessionFetch { session: NO_SESSION, incremental: false, partitions };
+            }
+            self.drop_oldest_if_idle(ask.now_ms);
+        }
+        let session = Session {
+            epoch: 1,
+            by_id: ask.by_id,
+            partitions: None,
+            _slot: self.slots.hold(&owner, 1),
+            partition_slots: self.partition_slots.hold(&owner, partitions.len()),
+            used_ms: ask.now_ms,
+        };
         self.sessions.insert(ask.fresh_id, session);
         SessionFetch { session: ask.fresh_id, incremental: false, partitions }
     }
 
-    /// Makes room for a session, if necessary by dropping the one that has been idle longest.
-    fn has_room(&mut self, partitions: usize, now_ms: u64) -> bool {
-        while self.sessions.len() >= self.limits.sessions
-            || self.partitions + partitions > self.limits.partitions
-        {
-            if now_ms < self.none_idle_before_ms {
-                return false;
-            }
-            let oldest = self.sessions.iter().map(|(id, session)| (session.used_ms, *id)).min();
-            let Some((used_ms, id)) = oldest else { return false };
-            self.none_idle_before_ms = used_ms + self.limits.idle_ms;
-            if now_ms >= self.none_idle_before_ms {
-                self.remove(id);
-            }
+    /// Returns the table that keeps `owner` from beginning a session with so many partitions.
+    fn table_without_room(&self, owner: &ClientName, partitions: usize) -> Option<&FairTable> {
+        if !self.slots.has_room(owner, 1) {
+            return Some(&self.slots);
         }
-        true
+        if !self.partition_slots.has_room(owner, partitions) {
+            return Some(&self.partition_slots);
+        }
+        None
     }
 
-    fn remove(&mut self, id: i32) {
-        if let Some(session) = self.sessions.remove(&id) {
-            self.partitions -= session.partition_count;
+    /// Notes when the session that has been unused longest becomes idle, and drops it if that time has come.
+    fn drop_oldest_if_idle(&mut self, now_ms: u64) {
+        let oldest = self.sessions.iter().map(|(id, session)| (session.used_ms, *id)).min();
+        let Some((used_ms, id)) = oldest else { return };
+        self.none_idle_before_ms = used_ms + self.idle_ms;
+        if now_ms >= self.none_idle_before_ms {
+            self.sessions.remove(&id);
         }
+    }
+
+    fn report_refusal(&self, table: &FairTable) {
+        let owner = table.largest_owner();
+        self.bottlenecks.refused(Bottleneck { limit: Limit::FetchSessions, owner, affected: Affected::Node });
     }
 
     /// Takes the partitions of an answered request back, unless its session has ended.
@@ -184,6 +224,15 @@ impl Sessions {
 mod tests {
     use super::super::fetch_set::tests::{at, due, key};
     use super::*;
+    use strandline_limits::Owner;
+
+    fn cache(limits: Limits) -> Sessions {
+        Sessions::new(limits, Bottlenecks::default())
+    }
+
+    fn user(name: &str) -> ClientName {
+        ClientName { user: format!("User:{name}").into(), ..ClientName::default() }
+    }
 
     fn ask(session: i32, epoch: i32, now_ms: u64) -> Ask {
         Ask { session, epoch, by_id: false, fresh_id: 100 + now_ms as i32, now_ms }
@@ -191,7 +240,8 @@ mod tests {
 
     /// Begins and finishes a request that names these partitions. Returns the session of the response.
     fn fetch(sessions: &mut Sessions, ask: Ask, partitions: &[i32]) -> Result<i32, Code> {
-        let begun = sessions.begin(ask, partitions.iter().map(|n| (key(*n), at(0))).collect(), &[])?;
+        let begun =
+            sessions.begin(&user("a"), ask, partitions.iter().map(|n| (key(*n), at(0))).collect(), &[])?;
         let session = begun.session;
         sessions.finish(begun);
         Ok(session)
@@ -199,21 +249,24 @@ mod tests {
 
     #[test]
     fn a_session_keeps_unchanged_partitions_and_drops_forgotten_ones() {
-        let mut sessions = Sessions::new(Limits::default());
-        let full = sessions.begin(ask(0, 0, 1), (0..3).map(|n| (key(n), at(0))).collect(), &[]).unwrap();
+        let mut sessions = cache(Limits::default());
+        let full =
+            sessions.begin(&user("a"), ask(0, 0, 1), (0..3).map(|n| (key(n), at(0))).collect(), &[]).unwrap();
         assert_eq!((full.session, full.incremental, due(&full.partitions)), (101, false, vec![0, 1, 2]));
         sessions.finish(full);
 
-        let next = sessions.begin(ask(101, 1, 2), vec![(key(3), at(0)), (key(0), at(5))], &[key(1)]).unwrap();
+        let next = sessions
+            .begin(&user("a"), ask(101, 1, 2), vec![(key(3), at(0)), (key(0), at(5))], &[key(1)])
+            .unwrap();
         assert!(next.incremental);
         assert_eq!(due(&next.partitions), [0, 2, 3], "a new partition comes last");
         assert_eq!(next.partitions.due()[0].wanted, at(5));
-        assert_eq!(sessions.partitions, 3);
+        assert_eq!(sessions.partition_slots.total(), 3);
     }
 
     #[test]
     fn unknown_sessions_and_wrong_epochs_are_refused_with_their_own_codes() {
-        let sessions = &mut Sessions::new(Limits::default());
+        let sessions = &mut cache(Limits::default());
         assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
         assert_eq!(fetch(sessions, ask(7, 1, 2), &[]), Err(FetchSessionIdNotFound.code()));
         assert_eq!(fetch(sessions, ask(101, 2, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
@@ -225,27 +278,27 @@ mod tests {
 
     #[test]
     fn a_session_does_not_continue_before_its_last_request_is_answered() {
-        let sessions = &mut Sessions::new(Limits::default());
-        let unanswered = sessions.begin(ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
+        let sessions = &mut cache(Limits::default());
+        let unanswered = sessions.begin(&user("a"), ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
         assert_eq!(fetch(sessions, ask(101, 1, 2), &[]), Err(InvalidFetchSessionEpoch.code()));
         assert_eq!(fetch(sessions, ask(101, 0, 3), &[0, 1]), Ok(103));
         sessions.finish(unanswered);
-        assert_eq!((sessions.sessions.len(), sessions.partitions), (1, 2));
+        assert_eq!((sessions.sessions.len(), sessions.partition_slots.total()), (1, 2));
     }
 
     #[test]
     fn a_final_epoch_ends_a_session_and_an_initial_epoch_begins_one() {
-        let sessions = &mut Sessions::new(Limits::default());
+        let sessions = &mut cache(Limits::default());
         assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
         assert_eq!(fetch(sessions, ask(101, 0, 2), &[0]), Ok(102));
         assert_eq!(fetch(sessions, ask(102, -1, 3), &[0]), Ok(NO_SESSION));
         assert_eq!(fetch(sessions, ask(0, 0, 4), &[0, 0]), Ok(NO_SESSION), "a partition is named twice");
-        assert_eq!((sessions.sessions.len(), sessions.partitions), (0, 0));
+        assert_eq!((sessions.sessions.len(), sessions.partition_slots.total()), (0, 0));
     }
 
     #[test]
     fn a_full_cache_drops_only_idle_sessions() {
-        let sessions = &mut Sessions::new(Limits { sessions: 1, partitions: 10, idle_ms: 100 });
+        let sessions = &mut cache(Limits { sessions: 1, partitions: 10, idle_ms: 100 });
         assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
         assert_eq!(fetch(sessions, ask(0, 0, 50), &[0]), Ok(NO_SESSION));
         assert_eq!(fetch(sessions, ask(0, 0, 101), &[0]), Ok(201));
@@ -255,18 +308,35 @@ mod tests {
 
     #[test]
     fn a_session_that_outgrows_the_cache_ends_with_all_its_partitions_due() {
-        let mut sessions = Sessions::new(Limits { sessions: 1, partitions: 1, idle_ms: 100 });
-        let mut full = sessions.begin(ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
+        let mut sessions = cache(Limits { sessions: 1, partitions: 1, idle_ms: 100 });
+        let mut full = sessions.begin(&user("a"), ask(0, 0, 1), vec![(key(0), at(0))], &[]).unwrap();
         full.partitions.settle(0);
         sessions.finish(full);
-        let last = sessions.begin(ask(101, 1, 2), vec![(key(1), at(0))], &[]).unwrap();
+        let last = sessions.begin(&user("a"), ask(101, 1, 2), vec![(key(1), at(0))], &[]).unwrap();
         assert_eq!((last.session, last.incremental, due(&last.partitions)), (NO_SESSION, false, vec![0, 1]));
-        assert_eq!(sessions.partitions, 0);
+        assert_eq!(sessions.partition_slots.total(), 0);
+    }
+
+    #[test]
+    fn a_user_that_abandons_sessions_leaves_room_to_others_and_is_named() {
+        let few_sessions = Limits { sessions: 20, ..Limits::default() };
+        let few_partitions = Limits { partitions: 20, ..Limits::default() };
+        for limits in [few_sessions, few_partitions] {
+            let sessions = &mut cache(limits);
+            for now_ms in 0..18 {
+                assert_ne!(fetch(sessions, ask(0, 0, now_ms), &[0]), Ok(NO_SESSION));
+            }
+            assert_eq!(fetch(sessions, ask(0, 0, 18), &[0]), Ok(NO_SESSION));
+            let other = sessions.begin(&user("b"), ask(0, 0, 19), vec![(key(0), at(0))], &[]).unwrap();
+            assert_eq!(other.session, 119);
+            assert_eq!(fetch(sessions, ask(100, 1, 20), &[]), Ok(100), "its sessions go on");
+            assert_eq!(sessions.bottlenecks.recent()[0].bottleneck.owner, Owner::Client(user("a")));
+        }
     }
 
     #[test]
     fn epochs_wrap_to_one() {
-        let sessions = &mut Sessions::new(Limits::default());
+        let sessions = &mut cache(Limits::default());
         assert_eq!(fetch(sessions, ask(0, 0, 1), &[0]), Ok(101));
         sessions.sessions.get_mut(&101).unwrap().epoch = i32::MAX;
         assert_eq!(fetch(sessions, ask(101, i32::MAX, 2), &[]), Ok(101));

@@ -114,7 +114,7 @@ pub async fn fetch(call: &Call, memory_wanted: BoxFuture<'_, ()>) -> Result<(Ans
         fresh_id: ((context.random_u64() & 0x7fff_ffff) as i32).max(1),
         now_ms: context.now_ms(),
     };
-    let begun = call.front.sessions.lock().begin(ask, wanted, &forgotten(call, &request));
+    let begun = call.front.sessions.lock().begin(&call.name(), ask, wanted, &forgotten(call, &request));
     let mut begun = match begun {
         Ok(begun) => begun,
         Err(code) => {

@@ -109,7 +109,8 @@ async fn begin(call: &Call, request: &SessionRequest) -> Result<Turn, Status> {
             "a ShareFetch that renews locks must have 0 for its wait and limits",
         ));
     }
-    let begun = call.front.share_sessions.begin(request, call.connection.number, &call.service.shares);
+    let begun =
+        call.front.share_sessions.begin(&call.name(), request, call.connection.number, &call.service.shares);
     if begun.as_ref().is_err_and(|(code, _)| *code == ShareSessionLimitReached.code()) {
         pause().await;
     }

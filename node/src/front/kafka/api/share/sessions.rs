@@ -3,11 +3,14 @@
 //! A session and its locks outlast the connection, because clients close one that is idle during a long job.
 //! Closing the session releases the locks, and a new session of the member takes them over (KAFKA-19950).
 //!
+//! Owners share the sessions and their partitions by the rule of [`FairTable`].
+//!
 //! Clients fetch ahead, and send one request at a time. So a waiting fetch holds back acknowledgements, and
 //! with them the next record of a key. While some are due, it waits only half the time since the delivery.
 
 use super::request::{AcknowledgementBatch, SessionRequest};
 use super::{Status, status};
+use crate::access::owner_of;
 use crate::front::kafka::late::ConnectionNumber;
 use crate::share::{Acquired, Shares};
 use kafka_protocol::error::ResponseError::{
@@ -17,6 +20,7 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit};
 use strandline_record::TopicPartition;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -34,8 +38,12 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(5);
 type Key = (Arc<str>, Arc<str>);
 
 /// The share sessions of this node. Locks are released under its mutex, so none of a newer session is.
-#[derive(Default)]
-pub struct ShareSessions(Mutex<BTreeMap<Key, Session>>);
+pub struct ShareSessions {
+    sessions: Mutex<BTreeMap<Key, Session>>,
+    slots: FairTable,
+    partition_slots: FairTable,
+    bottlenecks: Bottlenecks,
+}
 
 struct Session {
     /// The connection of the last request, while it is open.
@@ -48,20 +56,8 @@ struct Session {
     delivered_at: Option<Instant>,
     /// Whether it continues a session that this node has lost, and so may lack some of its partitions.
     is_resumed: bool,
-}
-
-impl Session {
-    fn new(connection: ConnectionNumber, next_epoch: i32, partitions: Vec<TopicPartition>) -> Self {
-        Session {
-            connection: Some(connection),
-            next_epoch,
-            partitions: partitions.into_iter().collect(),
-            ended: CancellationToken::new(),
-            undecided: 0,
-            delivered_at: None,
-            is_resumed: next_epoch != OPEN_EPOCH,
-        }
-    }
+    _slot: Holding,
+    partition_slots: Holding,
 }
 
 impl Drop for Session {
@@ -81,15 +77,26 @@ pub(super) struct Turn {
 }
 
 impl ShareSessions {
+    /// Creates an empty table, which records its refusals in `bottlenecks`.
+    pub fn new(bottlenecks: Bottlenecks) -> Self {
+        ShareSessions {
+            sessions: Mutex::default(),
+            slots: FairTable::new(MAX_SESSIONS),
+            partition_slots: FairTable::new(MAX_PARTITIONS),
+            bottlenecks,
+        }
+    }
+
     /// Opens or continues the session of a request. After an error, the client opens a new one.
     pub(super) fn begin(
         &self,
+        client: &ClientName,
         request: &SessionRequest,
         connection: ConnectionNumber,
         shares: &Shares,
     ) -> Result<Turn, Status> {
         let key = (request.group.clone(), request.member.clone());
-        let mut sessions = self.0.lock();
+        let mut sessions = self.sessions.lock();
         if request.epoch == OPEN_EPOCH {
             if !request.is_fetch {
                 return Err(status(InvalidShareSessionEpoch, "only ShareFetch opens a share session"));
@@ -100,17 +107,13 @@ impl ShareSessions {
                     "a request that opens a share session cannot acknowledge",
                 ));
             }
-            if sessions.len() >= MAX_SESSIONS {
-                // Their members keep their locks, and can still acknowledge.
-                sessions.retain(|_, session| session.connection.is_some());
+            let owner = Arc::new(owner_of(client));
+            if !sessions.contains_key(&key) {
+                self.make_room(&mut sessions, &owner, &request.group)?;
             }
-            if sessions.len() >= MAX_SESSIONS && !sessions.contains_key(&key) {
-                let why = format!("this node has {MAX_SESSIONS} share sessions; stop some consumers");
-                return Err(status(ShareSessionLimitReached, &why));
-            }
-            sessions.insert(key.clone(), Session::new(connection, OPEN_EPOCH, Vec::new()));
+            sessions.insert(key.clone(), self.new_session(&owner, connection, OPEN_EPOCH, Vec::new()));
         } else if request.epoch > OPEN_EPOCH && request.partitions.values().all(Vec::is_empty) {
-            resume(&mut sessions, request, connection, shares);
+            self.resume(&mut sessions, client, request, connection, shares);
         }
         let Some(session) = sessions.get(&key) else {
             // After a restart of this node, the client would drop its acknowledgements with the session.
@@ -135,10 +138,12 @@ impl ShareSessions {
         }
         let is_new = |tp: &TopicPartition| request.is_fetch && !session.partitions.contains(tp);
         let added: Vec<_> = request.partitions.keys().copied().filter(is_new).collect();
-        let total = || sessions.values().map(|session| session.partitions.len()).sum::<usize>();
-        if !added.is_empty() && total() + added.len() > MAX_PARTITIONS {
-            let why = format!("the share sessions of a node have at most {MAX_PARTITIONS} partitions");
-            return Err(status(ShareSessionLimitReached, &why));
+        if !added.is_empty() && !self.partition_slots.has_room(session.partition_slots.owner(), added.len()) {
+            let why = format!(
+                "the share sessions of a node have at most {MAX_PARTITIONS} partitions, and this client has its share \
+                 of them; stop some consumers"
+            );
+            return Err(self.refuse(&self.partition_slots, &request.group, &why));
         }
         let session = sessions.get_mut(&key).expect("found above");
         session.connection = Some(connection);
@@ -148,6 +153,7 @@ impl ShareSessions {
         for tp in &request.forgotten {
             session.partitions.remove(tp);
         }
+        session.partition_slots.resize(session.partitions.len());
         if request.max_records > 0 {
             turn.partitions.extend(&session.partitions);
         }
@@ -159,9 +165,60 @@ impl ShareSessions {
         Ok(turn)
     }
 
+    /// Checks that `owner` may open another session. If necessary, it drops the sessions without a connection.
+    fn make_room(
+        &self,
+        sessions: &mut BTreeMap<Key, Session>,
+        owner: &ClientName,
+        group: &Arc<str>,
+    ) -> Result<(), Status> {
+        if !self.slots.has_room(owner, 1) {
+            // Their members keep their locks, and can still acknowledge.
+            sessions.retain(|_, session| session.connection.is_some());
+        }
+        if self.slots.has_room(owner, 1) {
+            return Ok(());
+        }
+        let why = format!(
+            "a node has at most {MAX_SESSIONS} share sessions, and this client has its share of them; stop some \
+             consumers"
+        );
+        Err(self.refuse(&self.slots, group, &why))
+    }
+
+    /// Records a refusal with the owner that holds most of `table`, and returns the status for the client.
+    fn refuse(&self, table: &FairTable, group: &Arc<str>, why: &str) -> Status {
+        let owner = table.largest_owner();
+        let affected = Affected::Group(group.clone());
+        self.bottlenecks.refused(Bottleneck { limit: Limit::ShareSessions, owner, affected });
+        status(ShareSessionLimitReached, why)
+    }
+
+    fn new_session(
+        &self,
+        owner: &Arc<ClientName>,
+        connection: ConnectionNumber,
+        next_epoch: i32,
+        partitions: Vec<TopicPartition>,
+    ) -> Session {
+        let partitions = BTreeSet::from_iter(partitions);
+        Session {
+            connection: Some(connection),
+            next_epoch,
+            ended: CancellationToken::new(),
+            undecided: 0,
+            delivered_at: None,
+            is_resumed: next_epoch != OPEN_EPOCH,
+            _slot: self.slots.hold(owner, 1),
+            partition_slots: self.partition_slots.hold(owner, partitions.len()),
+            partitions,
+        }
+    }
+
     /// Notes the records in the response to a request.
     pub(super) fn delivered(&self, request: &SessionRequest, acquired: &[Acquired]) {
-        if let Some(session) = self.0.lock().get_mut(&(request.group.clone(), request.member.clone())) {
+        if let Some(session) = self.sessions.lock().get_mut(&(request.group.clone(), request.member.clone()))
+        {
             session.undecided += acquired.iter().map(|run| run.last.0.abs_diff(run.first.0) + 1).sum::<u64>();
             session.delivered_at = Some(Instant::now());
         }
@@ -169,7 +226,7 @@ impl ShareSessions {
 
     /// Ends the session of `turn`, unless it has ended already.
     pub(super) fn close(&self, request: &SessionRequest, turn: &Turn, shares: &Arc<Shares>) {
-        let mut sessions = self.0.lock();
+        let mut sessions = self.sessions.lock();
         if !turn.ended.is_cancelled() {
             sessions.remove(&(request.group.clone(), request.member.clone()));
             shares.release_member(&request.group, &request.member);
@@ -179,7 +236,7 @@ impl ShareSessions {
     /// Handles the end of a connection. A client that is no member of its group has no other sign of life, so
     /// it loses its session and its locks.
     pub fn disconnect(&self, connection: ConnectionNumber, shares: &Arc<Shares>) {
-        self.0.lock().retain(|(group, member), session| {
+        self.sessions.lock().retain(|(group, member), session| {
             let has_ended = session.connection.take_if(|own| *own == connection).is_some();
             if has_ended {
                 std::mem::take(&mut session.ended).cancel();
@@ -191,33 +248,39 @@ impl ShareSessions {
             stays
         });
     }
-}
 
-/// Continues a session from before a restart while the member holds records of it, because franz-go does not
-/// acknowledge those in a new session. Afterwards, a session that lacks partitions ends.
-fn resume(
-    sessions: &mut BTreeMap<Key, Session>,
-    request: &SessionRequest,
-    connection: ConnectionNumber,
-    shares: &Shares,
-) {
-    let group = &request.group;
-    let member = &request.member;
-    let key = (group.clone(), member.clone());
-    let is_incomplete = |session: &Session| {
-        session.is_resumed && shares.led_for(group, member).iter().any(|tp| !session.partitions.contains(tp))
-    };
-    if sessions.get(&key).is_none_or(is_incomplete) {
-        // The client may come for another partition first, or know of the return before this node does.
-        let has_partitions =
-            !request.partitions.is_empty() || sessions.get(&key).is_some_and(|it| !it.partitions.is_empty());
-        let held = shares.returned_partitions(group, member);
-        let Some(held) = held.filter(|held| has_partitions || !held.is_empty()) else {
-            sessions.remove(&key);
-            return;
+    /// Continues a session from before a restart while the member holds records of it, because franz-go does not
+    /// acknowledge those in a new session. Afterwards, a session that lacks partitions ends.
+    fn resume(
+        &self,
+        sessions: &mut BTreeMap<Key, Session>,
+        client: &ClientName,
+        request: &SessionRequest,
+        connection: ConnectionNumber,
+        shares: &Shares,
+    ) {
+        let group = &request.group;
+        let member = &request.member;
+        let key = (group.clone(), member.clone());
+        let is_incomplete = |session: &Session| {
+            session.is_resumed
+                && shares.led_for(group, member).iter().any(|tp| !session.partitions.contains(tp))
         };
-        if sessions.len() < MAX_SESSIONS {
-            sessions.entry(key).or_insert_with(|| Session::new(connection, request.epoch, held));
+        if sessions.get(&key).is_none_or(is_incomplete) {
+            // The client may come for another partition first, or know of the return before this node does.
+            let has_partitions = !request.partitions.is_empty()
+                || sessions.get(&key).is_some_and(|it| !it.partitions.is_empty());
+            let held = shares.returned_partitions(group, member);
+            let Some(held) = held.filter(|held| has_partitions || !held.is_empty()) else {
+                sessions.remove(&key);
+                return;
+            };
+            let owner = Arc::new(owner_of(client));
+            if self.slots.has_room(&owner, 1) {
+                sessions
+                    .entry(key)
+                    .or_insert_with(|| self.new_session(&owner, connection, request.epoch, held));
+            }
         }
     }
 }
