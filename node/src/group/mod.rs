@@ -18,6 +18,7 @@ mod consumer;
 mod expiry;
 mod migration;
 mod offsets;
+mod owners;
 mod share;
 
 pub use offsets::check_commit_size;
@@ -27,6 +28,7 @@ use crate::context::Context;
 use crate::context::clock_watch::ClockWatch;
 use crate::error::ServeError;
 use cell::{Cell, CellState, Coordinated, Effects, Limits, Waiter, with_members};
+use owners::GroupOwners;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -40,8 +42,8 @@ use strandline_core::group::consumer::{ConsumerGroupLimits, phase_of};
 use strandline_core::group::{Effect, GroupError, GroupPhase, Now, ReplyId, coordinator_for};
 use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
 use strandline_metadata::machine::check_group_id;
-use strandline_metadata::{Delta, Group, Image};
-use strandline_record::{BrokerId, Generation};
+use strandline_metadata::{CommittedOffset, Delta, Group, Image};
+use strandline_record::{BrokerId, Generation, TopicPartition};
 use tokio::sync::oneshot;
 
 /// Maximum groups held at once. Further ones are refused until some end.
@@ -55,6 +57,7 @@ const GRACE: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub struct Groups {
     pub share_members: ShareMembers,
+    owners: GroupOwners,
     context: Arc<Context>,
     limits: Limits,
     shared: Mutex<Shared>,
@@ -93,6 +96,7 @@ impl Groups {
         let share_members = ShareMembers::new(context.clone());
         Arc::new(Groups {
             share_members,
+            owners: GroupOwners::default(),
             context,
             limits,
             shared: Mutex::default(),
@@ -192,6 +196,7 @@ impl Groups {
     /// Applies a metadata change: committed generations, and groups that another node coordinates now.
     pub fn apply(self: &Arc<Self>, image: &Arc<Image>, delta: &Delta) {
         self.share_members.apply(image, delta);
+        self.owners.apply(image, delta);
         self.shared.lock().image = Some(image.clone());
         if delta.full || !delta.brokers.is_empty() {
             self.redistribute();
@@ -334,14 +339,32 @@ impl Groups {
         self.with(group, |state, _| (state.awaited_member().map(client_of), Vec::new())).ok()?
     }
 
-    /// Records the outcome of a group's command, if the limit of all groups or of all offsets has refused it. The
-    /// metadata does not know the users of groups.
+    /// Refuses a new group if the client has its share of the cluster's groups.
+    pub fn admit_group(&self, client: &ClientName, group: &str) -> Result<(), ServeError> {
+        let outcome = self.owners.admit_group(client, group);
+        self.report_if_full(group, &outcome);
+        outcome
+    }
+
+    /// Refuses offsets of further partitions if the client has its share of the memory for committed offsets.
+    pub fn admit_offsets(
+        &self,
+        client: &ClientName,
+        group: &str,
+        offsets: &[(TopicPartition, CommittedOffset)],
+    ) -> Result<(), ServeError> {
+        let outcome = self.owners.admit_offsets(client, group, offsets);
+        self.report_if_full(group, &outcome);
+        outcome
+    }
+
+    /// Records the outcome of a group's request, if the limit of all groups or of all offsets has refused it.
     pub fn report_if_full<T>(&self, group: &str, outcome: &Result<T, ServeError>) {
         if let Err(ServeError::Rejected(strandline_metadata::Rejection::TooManyGroups(_))) = outcome {
             let affected = Affected::Group(group.into());
             self.context.bottlenecks.refused(Bottleneck {
                 limit: Limit::Groups,
-                owner: Owner::Unknown,
+                owner: self.owners.largest(),
                 affected,
             });
         }

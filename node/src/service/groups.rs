@@ -27,8 +27,9 @@ impl Caller {
         self.service.groups.join(group, request).await
     }
 
-    /// Like [`Self::take_group`], before a new member joins.
+    /// Like [`Self::take_group`], before a new member joins. It also checks that there is room for a new group.
     pub async fn admit_member(&self, group: &str) -> Result<(), ServeError> {
+        self.service.groups.admit_group(&self.name(), group)?;
         let image = self.context().image();
         if image.links.is_empty() || image.coordinator(group) != Some(self.context().id) {
             return Ok(());
@@ -185,6 +186,7 @@ impl OffsetChange<'_> {
         let committed = self.stamped(offsets);
         let generation = (generation >= 0).then_some(Generation(generation));
         let groups = &self.caller.service.groups;
+        groups.admit_offsets(&self.caller.name(), self.group, &committed)?;
         let outcome =
             groups.commit(self.group, &member.into(), instance, generation, sequence, committed).await;
         groups.report_if_full(self.group, &outcome);

@@ -139,6 +139,7 @@ impl Caller {
             self.may(AlterConfigs, Resource::Group(group))?;
         }
         let image = self.image_for(Read, group).await?;
+        self.service.groups.admit_group(&self.name(), group)?;
         let own = own_configs(&image, group);
         let mut defaults = shared(defaults);
         defaults.retain(|key, _| !own.contains_key(key));

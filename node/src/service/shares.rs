@@ -115,6 +115,7 @@ impl Caller {
         if context.image().share_group(group).is_some() {
             return Ok(());
         }
+        self.service.groups.admit_group(&self.name(), group)?;
         let create = Command::create_share_group(group.clone(), queue_defaults(), context.clock.wall_ms());
         let created = context.metadata.propose(create, PROPOSE_DEADLINE).await;
         // Another worker may have been faster.

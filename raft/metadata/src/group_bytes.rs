@@ -42,7 +42,7 @@ impl Image {
     }
 
     /// Approximate memory used by one group; 0 if there is none.
-    pub(crate) fn group_cost(&self, id: &Arc<str>) -> u64 {
+    pub fn group_cost(&self, id: &Arc<str>) -> u64 {
         let classic = self.groups.get(id).map(|group| classic_cost(id, group));
         let consumer = self.consumer_groups.get(id).map(|group| consumer_cost(id, group));
         classic.or(consumer).or_else(|| Some(share_cost(id, self.share_group(id)?))).unwrap_or(0)

@@ -206,7 +206,7 @@ pub struct BrokerProcess {
 }
 
 /// Approximate memory used by a committed offset, in bytes; it takes less in a snapshot.
-pub(crate) fn offset_cost(group: &str, offset: &CommittedOffset) -> u64 {
+pub fn offset_cost(group: &str, offset: &CommittedOffset) -> u64 {
     256 + group.len() as u64 + offset.metadata.as_ref().map_or(0, |text| text.len() as u64)
 }
 

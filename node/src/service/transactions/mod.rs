@@ -173,6 +173,7 @@ impl Caller {
         group::check_commit_size(&offsets)?;
         let image = self.service.image_with_transactions().await?;
         self.service.links.take_group(&image, group).await?;
+        self.service.groups.admit_offsets(&self.name(), group, &offsets)?;
         let member = owner.member_in(&image, group);
         let now_ms = self.context().clock.wall_ms();
         let add = Command::AddTransactionOffsets {

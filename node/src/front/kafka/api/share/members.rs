@@ -80,6 +80,7 @@ async fn beat(call: &Call, request: &ShareGroupHeartbeatRequest) -> Result<Optio
     topics.into_iter().flatten().try_for_each(|topic| call.may(Describe, Resource::Topic(topic)))?;
     call.service.queues_ready()?;
     if request.member_epoch == JOIN_EPOCH {
+        call.service.groups.admit_group(&call.name(), &request.group_id)?;
         call.service.links.admit_worker(&call.context().image(), &request.group_id).await?;
     }
     let beat = ShareHeartbeat {
