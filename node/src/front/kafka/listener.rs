@@ -14,8 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use strandline_core::access::authorize::canonical_host;
-use strandline_limits::{Affected, Bottleneck, ClientName, Limit, Owner};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use strandline_limits::{Affected, Bottleneck, Bottlenecks, ClientName, FairTable, Holding, Limit, Owner};
 
 const NOT_REGISTERED_YET: Duration = Duration::from_millis(20);
 
@@ -29,7 +28,7 @@ pub async fn run(front: Arc<KafkaFront>, listener: Box<dyn Listener>) {
         let mut acceptor = front.service.acceptor(listener);
         let connections = acceptor.connections();
         let addresses = Arc::new(Addresses::new(context.config.connections_max_per_ip));
-        let strangers = Strangers::new(front.service.listener.max_connections);
+        let strangers = Strangers::new(front.service.listener.max_connections, context.bottlenecks.clone());
         loop {
             let mut io = acceptor.next().await;
             // The connection itself waits for the first Kafka request.
@@ -82,32 +81,41 @@ fn too_many_from(address: &str) -> Bottleneck {
 }
 
 /// Connections whose clients have not logged in yet. They get half of all connections, and an address a
-/// quarter of that, so that strangers cannot keep out those who log in.
+/// quarter of that, so that strangers cannot keep out those who log in. When several addresses together come near the
+/// limit, those with most connections are refused first.
 struct Strangers {
-    all: Arc<Semaphore>,
-    by_address: Arc<Addresses>,
+    slots: FairTable,
+    max_of_address: usize,
+    bottlenecks: Bottlenecks,
 }
 
 /// A counted connection without a login, until this is dropped.
 pub struct Stranger {
-    _one: OwnedSemaphorePermit,
-    _of_address: Counted,
+    _slot: Holding,
 }
 
 /// An address may always have this many connections that are logging in, if all together may.
 const LOGINS_OF_ADDRESS: usize = 64;
 
 impl Strangers {
-    fn new(max_connections: usize) -> Self {
+    fn new(max_connections: usize, bottlenecks: Bottlenecks) -> Self {
         let all = (max_connections / 2).max(1);
-        let by_address = Arc::new(Addresses::new((all / 4).max(LOGINS_OF_ADDRESS)));
-        Strangers { all: Arc::new(Semaphore::new(all)), by_address }
+        let max_of_address = (all / 4).max(LOGINS_OF_ADDRESS);
+        Strangers { slots: FairTable::new(all), max_of_address, bottlenecks }
     }
 
+    /// Counts a connection from `host`, or records its refusal.
     fn enter(&self, host: &str) -> Option<Stranger> {
-        let one = self.all.clone().try_acquire_owned().ok()?;
-        let of_address = self.by_address.clone().enter(host)?;
-        Some(Stranger { _one: one, _of_address: of_address })
+        let address = Arc::new(ClientName::of_address(canonical_host(host).into()));
+        if self.slots.held_by(&address) < self.max_of_address && self.slots.has_room(&address, 1) {
+            return Some(Stranger { _slot: self.slots.hold(&address, 1) });
+        }
+        self.bottlenecks.refused(Bottleneck {
+            limit: Limit::UnauthenticatedConnections,
+            owner: self.slots.largest_owner(),
+            affected: Affected::Node,
+        });
+        None
     }
 }
 
@@ -171,11 +179,23 @@ mod tests {
         assert!(enter("a").is_some());
         drop(other);
         assert_eq!(addresses.open.lock().len(), 1, "an address without connections is forgotten");
-        let strangers = Strangers::new(200);
+        let strangers = Strangers::new(200, Bottlenecks::default());
         let held: Vec<_> = (0..LOGINS_OF_ADDRESS).map(|_| strangers.enter("a").unwrap()).collect();
         assert!(strangers.enter("a").is_none() && strangers.enter("b").is_some());
         drop(held);
         assert!(strangers.enter("a").is_some());
         assert_eq!((host_of("10.0.0.1:5000"), host_of("[::1]:5000")), ("10.0.0.1", "[::1]"));
+    }
+
+    #[test]
+    fn hosts_that_do_not_log_in_leave_room_to_others_and_are_named() {
+        let bottlenecks = Bottlenecks::default();
+        let strangers = Strangers::new(2000, bottlenecks.clone());
+        let hosts = ["10.0.0.1", "10.0.0.2", "10.0.0.3", "10.0.0.4"];
+        let held = hosts.map(|host| Vec::from_iter(std::iter::from_fn(|| strangers.enter(host))));
+        assert_eq!(held.each_ref().map(Vec::len), [250, 250, 250, 150]);
+        assert!(strangers.enter("10.0.0.5").is_some());
+        let owner = Owner::Client(ClientName::of_address("10.0.0.1".into()));
+        assert_eq!(bottlenecks.recent()[0].bottleneck.owner, owner);
     }
 }
