@@ -19,7 +19,7 @@ use futures::future::{BoxFuture, join_all};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Producer, Record};
 
@@ -165,17 +165,19 @@ impl<T: Send + 'static> Future for Uncancellable<T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        let work = self.0.as_mut().expect("a future is not polled after its end");
-        let output = ready!(work.as_mut().poll(cx));
-        self.0 = None;
-        Poll::Ready(output)
+        // Work that ends or panics is not put back, and so is not continued.
+        let mut work = self.0.take().expect("a future is not polled after its end");
+        let polled = work.as_mut().poll(cx);
+        if polled.is_pending() {
+            self.0 = Some(work);
+        }
+        polled
     }
 }
 
 impl<T: Send + 'static> Drop for Uncancellable<T> {
     fn drop(&mut self) {
         if let Some(work) = self.0.take()
-            && !std::thread::panicking()
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             runtime.spawn(work);

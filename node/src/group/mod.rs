@@ -535,7 +535,11 @@ fn coordinator(context: &Context, image: &Image, group: &str) -> Option<BrokerId
 
 /// Names the client of a member. Its user is not known.
 fn client_of(member: &strandline_metadata::GroupMember) -> ClientName {
-    let address = member.client_host.trim_start_matches('/').into();
+    // Kafka's members have the host `/ADDRESS`, and those of the SDK `ADDRESS:PORT`.
+    let address = match member.client_host.parse::<SocketAddr>() {
+        Ok(socket) => socket.ip().to_string().into(),
+        Err(_) => member.client_host.trim_start_matches('/').into(),
+    };
     ClientName { client_id: member.client_id.clone(), ..ClientName::of_address(address) }
 }
 

@@ -14,7 +14,7 @@ mod usage;
 pub use queue::Lane;
 
 use parking_lot::Mutex;
-use queue::{Queue, Write};
+use queue::{Queue, Turn, Write};
 use std::sync::Arc;
 use strandline_limits::Owner;
 use tokio::sync::oneshot;
@@ -35,17 +35,11 @@ struct Shared {
 }
 
 struct State {
-    queue: Queue<Ticket>,
-    next_ticket: u64,
+    /// Each write has the sender that tells its [`Room`] of the grant.
+    queue: Queue<oneshot::Sender<()>>,
     reserved_bytes: usize,
     /// Counted only under load, so that other writes do not pay for it.
     usage: RecentUsage,
-}
-
-/// The queue's end of a waiting [`Room`].
-struct Ticket {
-    number: u64,
-    granted: oneshot::Sender<()>,
 }
 
 /// A write's place in the queue, and then its part of the backlog. Drop it as soon as the batches are appended.
@@ -58,8 +52,7 @@ pub struct Room {
 
 struct Wait {
     lane: Lane,
-    owner: Owner,
-    ticket: u64,
+    turn: Turn,
     granted: oneshot::Receiver<()>,
 }
 
@@ -67,7 +60,7 @@ impl JournalRoom {
     /// Call [`JournalRoom::flushed`] whenever `pending_bytes` has fallen.
     pub fn new(capacity_bytes: usize, pending_bytes: impl Fn() -> usize + Send + Sync + 'static) -> Self {
         let usage = RecentUsage::new(capacity_bytes);
-        let state = State { queue: Queue::new(), next_ticket: 0, reserved_bytes: 0, usage };
+        let state = State { queue: Queue::new(), reserved_bytes: 0, usage };
         let pending_bytes = Box::new(pending_bytes);
         JournalRoom(Arc::new(Shared { capacity_bytes, pending_bytes, state: Mutex::new(state) }))
     }
@@ -86,11 +79,9 @@ impl JournalRoom {
             return room;
         }
         let (sender, granted) = oneshot::channel();
-        let ticket = state.next_ticket;
-        state.next_ticket += 1;
-        state.queue.push(lane, &owner, Write { bytes, value: Ticket { number: ticket, granted: sender } });
+        let turn = state.queue.push(lane, owner, Write { bytes, value: sender });
         shared.grant(&mut state);
-        room.wait = Some(Wait { lane, owner, ticket, granted });
+        room.wait = Some(Wait { lane, turn, granted });
         room
     }
 
@@ -150,7 +141,7 @@ impl Shared {
             };
             self.reserve(state, &owner, write.bytes, backlog_bytes);
             // A `Room` leaves the queue before it drops its receiver.
-            let _ = write.value.granted.send(());
+            let _ = write.value.send(());
         }
     }
 }
@@ -159,7 +150,7 @@ impl Room {
     /// Waits until the bytes may be appended. Cancel safe: the place in the queue is kept.
     pub async fn granted(&mut self) {
         if let Some(wait) = &mut self.wait {
-            (&mut wait.granted).await.expect("only its `Room` removes a ticket without granting it");
+            (&mut wait.granted).await.expect("only its `Room` removes a write without granting it");
             self.wait = None;
         }
     }
@@ -172,7 +163,7 @@ impl Drop for Room {
         }
         let mut state = self.shared.state.lock();
         let was_waiting = match &self.wait {
-            Some(wait) => state.queue.remove(wait.lane, &wait.owner, |ticket| ticket.number == wait.ticket),
+            Some(wait) => state.queue.remove(wait.lane, wait.turn),
             None => false,
         };
         if !was_waiting {
@@ -235,7 +226,7 @@ mod tests {
     fn a_write_that_gives_up_frees_its_turn_and_its_bytes() {
         let (journal, pending) = journal(60 * MIB);
         let first = ask(&journal, 1, 10 * MIB);
-        let mut second = ask(&journal, 2, MIB);
+        let mut second = ask(&journal, 1, MIB);
         assert!(!is_granted(&mut second));
         drop(first);
         assert!(is_granted(&mut second));

@@ -1,11 +1,12 @@
 //! The order in which writes get room in the journal. It knows neither the store nor the time.
 //!
 //! Three lanes share the bytes equally, by fair queueing: the next write is the one whose lane has had the fewest bytes
-//! after it. Within a lane the owners take turns, however many connections each of them has.
+//! after it. The owners within a lane share its bytes in the same way, however many connections each of them has. So a
+//! tiny write goes ahead of a flood's next one.
 //!
 //! Invariant: a write that is next is never passed because it does not fit. So no size starves.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use strandline_limits::Owner;
 use strandline_storage::LARGE_WRITE_BYTES;
 
@@ -39,10 +40,29 @@ pub(super) struct Queue<T> {
 struct LaneQueue<T> {
     /// The position at which the lane's next turn begins. Each turn adds its bytes.
     position: u64,
-    /// The keys of `waiting`, in the order of their turns.
-    owners: VecDeque<Owner>,
-    /// No list is empty.
-    waiting: BTreeMap<Owner, VecDeque<Write<T>>>,
+    /// The writes in the order of their turns.
+    waiting: BTreeMap<Turn, (Owner, Write<T>)>,
+    /// The owners of the waiting writes.
+    owners: BTreeMap<Owner, OwnerWrites>,
+    /// The end of the latest turn. An owner that was idle continues here.
+    served_bytes: u64,
+    arrivals: u64,
+}
+
+/// The rank of a write within its lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Turn {
+    /// The bytes that its owner has had after this write, on the scale of [`LaneQueue::served_bytes`].
+    end_bytes: u64,
+    arrival: u64,
+}
+
+/// The waiting writes of one owner in one lane.
+#[derive(Debug, Default)]
+struct OwnerWrites {
+    count: usize,
+    /// The end of the last one's turn.
+    end_bytes: u64,
 }
 
 /// A write that waits for its turn.
@@ -54,25 +74,20 @@ pub(super) struct Write<T> {
 
 impl<T> Queue<T> {
     pub fn new() -> Self {
-        let lane = |_| LaneQueue { position: 0, owners: VecDeque::new(), waiting: BTreeMap::new() };
-        Queue { lanes: std::array::from_fn(lane), position: 0 }
+        Queue { lanes: std::array::from_fn(|_| LaneQueue::new()), position: 0 }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.lanes.iter().all(|lane| lane.owners.is_empty())
+        self.lanes.iter().all(|lane| lane.waiting.is_empty())
     }
 
     /// Adds a write behind the others of its owner.
-    pub fn push(&mut self, lane: Lane, owner: &Owner, write: Write<T>) {
+    pub fn push(&mut self, lane: Lane, owner: Owner, write: Write<T>) -> Turn {
         let lane = &mut self.lanes[lane as usize];
-        if lane.owners.is_empty() {
+        if lane.waiting.is_empty() {
             lane.position = lane.position.max(self.position);
         }
-        let writes = lane.waiting.entry(owner.clone()).or_default();
-        if writes.is_empty() {
-            lane.owners.push_back(owner.clone());
-        }
-        writes.push_back(write);
+        lane.push(owner, write)
     }
 
     /// Removes the write whose turn it is, if it `fits`.
@@ -88,33 +103,49 @@ impl<T> Queue<T> {
     }
 
     /// Removes a write that no longer waits. Returns whether it was there.
-    pub fn remove(&mut self, lane: Lane, owner: &Owner, is_meant: impl Fn(&T) -> bool) -> bool {
-        let lane = &mut self.lanes[lane as usize];
-        let Some(writes) = lane.waiting.get_mut(owner) else { return false };
-        let Some(index) = writes.iter().position(|write| is_meant(&write.value)) else { return false };
-        writes.remove(index);
-        if writes.is_empty() {
-            lane.waiting.remove(owner);
-            lane.owners.retain(|other| other != owner);
-        }
-        true
+    pub fn remove(&mut self, lane: Lane, turn: Turn) -> bool {
+        self.lanes[lane as usize].remove(turn).is_some()
     }
 }
 
 impl<T> LaneQueue<T> {
+    fn new() -> Self {
+        LaneQueue {
+            position: 0,
+            waiting: BTreeMap::new(),
+            owners: BTreeMap::new(),
+            served_bytes: 0,
+            arrivals: 0,
+        }
+    }
+
+    fn push(&mut self, owner: Owner, write: Write<T>) -> Turn {
+        let own = self.owners.entry(owner.clone()).or_default();
+        own.count += 1;
+        own.end_bytes = own.end_bytes.max(self.served_bytes) + write.bytes as u64;
+        self.arrivals += 1;
+        let turn = Turn { end_bytes: own.end_bytes, arrival: self.arrivals };
+        self.waiting.insert(turn, (owner, write));
+        turn
+    }
+
     fn next_bytes(&self) -> Option<usize> {
-        let writes = self.waiting.get(self.owners.front()?)?;
-        Some(writes.front()?.bytes)
+        let (_, (_, write)) = self.waiting.first_key_value()?;
+        Some(write.bytes)
     }
 
     fn pop(&mut self) -> Option<(Owner, Write<T>)> {
-        let owner = self.owners.pop_front()?;
-        let writes = self.waiting.get_mut(&owner)?;
-        let write = writes.pop_front()?;
-        if writes.is_empty() {
-            self.waiting.remove(&owner);
-        } else {
-            self.owners.push_back(owner.clone());
+        let turn = *self.waiting.first_key_value()?.0;
+        self.served_bytes = turn.end_bytes;
+        self.remove(turn)
+    }
+
+    fn remove(&mut self, turn: Turn) -> Option<(Owner, Write<T>)> {
+        let (owner, write) = self.waiting.remove(&turn)?;
+        let own = self.owners.get_mut(&owner).expect("the owner of a waiting write is listed");
+        own.count -= 1;
+        if own.count == 0 {
+            self.owners.remove(&owner);
         }
         Some((owner, write))
     }
@@ -127,7 +158,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     fn push(queue: &mut Queue<Lane>, lane: Lane, owner: u64, bytes: usize) {
-        queue.push(lane, &Owner::Node(owner), Write { bytes, value: lane });
+        queue.push(lane, Owner::Node(owner), Write { bytes, value: lane });
     }
 
     #[test]
@@ -170,6 +201,21 @@ mod tests {
         push(&mut queue, Lane::Large, 2, MIB);
         let owners = [(); 3].map(|()| queue.pop_if(|_| true).unwrap().0);
         assert_eq!(owners, [1, 2, 1].map(Owner::Node));
+    }
+
+    #[test]
+    fn tiny_writes_pass_the_next_of_a_flood_in_their_lane_only_until_they_have_had_its_bytes() {
+        let mut queue = Queue::new();
+        push(&mut queue, Lane::Small, 1, 50_050);
+        let mut passed = 0;
+        loop {
+            push(&mut queue, Lane::Small, 2, 100);
+            if queue.pop_if(|bytes| bytes == 100).is_none() {
+                break;
+            }
+            passed += 1;
+        }
+        assert_eq!(passed, 500);
     }
 
     #[test]
