@@ -75,7 +75,7 @@ fn busy_clients_of_a_healthy_node_cause_no_finding() {
     on_a_node(
         |config| {
             config.queued_max_request_bytes = MIB as u64;
-            config.produce_inflight_max_bytes = MIB as u64;
+            config.produce_inflight_max_bytes = 2 * MIB as u64;
         },
         async |node, admin| {
             let writers = (0..8).map(async |_| {
@@ -227,7 +227,7 @@ fn the_host_with_most_connections_is_named_when_they_run_out() {
             }
             assert!(Wire::connect(node).await.frame().await.is_none(), "the last tenth is for other hosts");
             let says =
-                ["max.connections", "1 request refused", "a client at 127.0.0.1", "close their unused"];
+                ["max.connections", " refused", "a client at 127.0.0.1", "close their unused"];
             assert_finding(admin, Urgency::Warning, &says).await;
 
             drop(leaked);

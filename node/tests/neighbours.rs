@@ -82,7 +82,9 @@ impl Shared {
 
     /// The owners of a limit that the node reports for partition 0 of a topic.
     fn owners(&self, id: usize, limit: Limit, topic: &str) -> Vec<Owner> {
-        let recent = self.view(id).bottlenecks().recent().into_iter().map(|recent| recent.bottleneck);
+        let recent = block_on(async { self.view(id).bottlenecks().recent() });
+        eprintln!("DBG {recent:?}");
+        let recent = recent.into_iter().map(|recent| recent.bottleneck);
         let affected = [Affected::Topic(topic.into()), Affected::Partition(topic.into(), 0)];
         recent.filter(|it| it.limit == limit && affected.contains(&it.affected)).map(|it| it.owner).collect()
     }
@@ -95,9 +97,9 @@ impl Shared {
 
     /// Lets the client `neighbour` keep a node's journal full for 40 s, with requests of this size to `logs`.
     fn outrun_disk(&self, id: usize, bytes: usize) {
-        self.node(id).pace().limit_bandwidth(MIB as u64 / 2);
+        self.node(id).pace().set(SECOND, SECOND);
         for _ in 0..4 {
-            self.flood(id, &write("logs", 0, bytes), 5 * MIB / bytes);
+            self.flood(id, &write("logs", 0, bytes), 10 * MIB / bytes);
         }
         run_for(3 * SECOND);
     }
