@@ -1,15 +1,14 @@
 //! Writes beside a client whose topic is stuck, or who outruns the disk. All times are simulated.
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, client, cluster};
+use crate::common::{Node, client, cluster, sdk};
 use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::{self, ProduceRequest};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use strandline_client::BottleneckOwner;
 use strandline_kafka::frame;
 use strandline_kafka::requests::{create_topic, produce, produced, text};
-use strandline_limits::{Affected, Limit, Owner};
-use strandline_node::inspect::Inspect;
+use strandline_limits::Limit;
 use strandline_testbed::{block_on, elapsed, run_for};
 use tokio::io::AsyncWriteExt;
 
@@ -21,7 +20,6 @@ const LARGE: usize = 100_000;
 /// Three nodes with 1 MiB of room in each journal.
 struct Shared {
     nodes: Vec<Node>,
-    views: Vec<Arc<OnceLock<Inspect>>>,
 }
 
 impl Shared {
@@ -32,7 +30,7 @@ impl Shared {
             node.config.message_max_bytes = MIB as _;
             node.config.produce_inflight_max_bytes = MIB as u64;
         }
-        let views = nodes.iter_mut().map(Node::start_observed).collect();
+        nodes.iter_mut().for_each(Node::start);
         block_on(client(&nodes[0], 3));
         for (name, replicas) in topics {
             let minimum = replicas.len().to_string();
@@ -43,15 +41,11 @@ impl Shared {
             assert_eq!(response.topics[0].error_code, 0);
         }
         run_for(SECOND);
-        Shared { nodes, views }
+        Shared { nodes }
     }
 
     fn node(&self, id: usize) -> &Node {
         &self.nodes[id - 1]
-    }
-
-    fn view(&self, id: usize) -> &Inspect {
-        self.views[id - 1].get().unwrap()
     }
 
     /// Sends a request so many times as the client `neighbour`, in the background, and reads no response.
@@ -80,13 +74,11 @@ impl Shared {
         assert!(code == 0 && took < limit, "{bytes} bytes to {topic}: code {code} after {took:?}");
     }
 
-    /// The owners of a limit that the node reports for partition 0 of a topic.
-    fn owners(&self, id: usize, limit: Limit, topic: &str) -> Vec<Owner> {
-        let recent = block_on(async { self.view(id).bottlenecks().recent() });
-        eprintln!("DBG {recent:?}");
-        let recent = recent.into_iter().map(|recent| recent.bottleneck);
-        let affected = [Affected::Topic(topic.into()), Affected::Partition(topic.into(), 0)];
-        recent.filter(|it| it.limit == limit && affected.contains(&it.affected)).map(|it| it.owner).collect()
+    /// The owners of a limit that the node reports for a topic.
+    fn owners(&self, id: usize, limit: Limit, topic: &str) -> Vec<BottleneckOwner> {
+        let report = block_on(async { sdk(&self.node(id).grpc()).admin().topic_bottlenecks(topic).await });
+        let of_topic = report.unwrap().bottlenecks.into_iter().filter(|it| it.topic.is_some());
+        of_topic.filter(|it| it.limit == limit.name()).map(|it| it.owner).collect()
     }
 
     fn log_end(&self, id: usize, topic: &str) -> i64 {
@@ -109,8 +101,8 @@ fn write(topic: &str, acks: i16, bytes: usize) -> ProduceRequest {
     produce(topic, 0, acks, batch(&[&"x".repeat(bytes)])).with_timeout_ms(60_000)
 }
 
-fn is_neighbour(owner: &Owner) -> bool {
-    matches!(owner, Owner::Client(client) if &*client.client_id == "neighbour")
+fn is_neighbour(owner: &BottleneckOwner) -> bool {
+    matches!(owner, BottleneckOwner::Client { client_id: Some(id), .. } if id == "neighbour")
 }
 
 #[test]
@@ -122,7 +114,7 @@ fn a_topic_that_waits_for_a_frozen_follower_delays_no_other() {
         run_for(6 * SECOND);
         shared.assert_write_within(1, "orders", SMALL, SECOND / 10);
         shared.assert_write_within(1, "orders", LARGE, SECOND / 10);
-        assert_eq!(shared.owners(1, Limit::Followers, "backfill"), [Owner::Node(2)]);
+        assert_eq!(shared.owners(1, Limit::Followers, "backfill"), [BottleneckOwner::Node(2)]);
         assert_eq!(shared.owners(1, Limit::Followers, "orders"), []);
     }
 }
@@ -133,7 +125,7 @@ fn the_frozen_follower_is_named_and_not_the_one_that_keeps_up() {
     shared.node(2).hang(60 * SECOND);
     shared.flood(1, &write("backfill", -1, SMALL), 5);
     run_for(45 * SECOND);
-    assert_eq!(shared.owners(1, Limit::Followers, "backfill"), [Owner::Node(2)]);
+    assert_eq!(shared.owners(1, Limit::Followers, "backfill"), [BottleneckOwner::Node(2)]);
 }
 
 #[test]

@@ -80,9 +80,11 @@ fn a_first_batch_that_went_to_another_node_is_not_overtaken() {
         let leader = &mut Wire::introduced(&nodes[at]).await;
         leader.produce_until_taken(9, &produce("t", 0, -1, batch(&["earlier"]))).await;
 
-        // The first block of ids, which includes that of `numbered`, is given out after the topic's creation.
+        // The cluster gives out the id of `numbered` after the topic's creation.
         let init = InitProducerIdRequest::default().with_transactional_id(None);
-        assert_eq!(leader.ask(4, &init).await.producer_id.0, 0);
+        for id in 0..=7 {
+            assert_eq!(leader.ask(4, &init).await.producer_id.0, id);
+        }
 
         let former = &mut Wire::introduced(&nodes[(at + 1) % 3]).await;
         assert_eq!(send(former, numbered(0..1)).await, Err(NotLeaderOrFollower.code()));
