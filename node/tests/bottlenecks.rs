@@ -226,8 +226,7 @@ fn the_host_with_most_connections_is_named_when_they_run_out() {
                 leaked.push(Wire::introduced(node).await);
             }
             assert!(Wire::connect(node).await.frame().await.is_none(), "the last tenth is for other hosts");
-            let says =
-                ["max.connections", " refused", "a client at 127.0.0.1", "close their unused"];
+            let says = ["max.connections", " refused", "a client at 127.0.0.1", "close their unused"];
             assert_finding(admin, Urgency::Warning, &says).await;
 
             drop(leaked);

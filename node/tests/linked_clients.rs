@@ -147,13 +147,9 @@ fn batches_that_waited_for_the_cutover_keep_their_order() {
         until("the topic is closing", async || write(&mut sides.new, 0).await.0 == NotEnoughReplicas.code())
             .await;
         sides.cut_over(0).await;
-        let plain = produce("t", 0, -1, batch(&["open"]));
-        assert_eq!(sides.new.produce_until_taken(9, &plain).await.base_offset, 5);
-        // The connection holds the second batch back once, and after that the partition does.
-        for _ in 0..2 {
-            assert_eq!(write(&mut sides.new, 1).await.0, NotEnoughReplicas.code());
-        }
-        assert_eq!((write(&mut sides.new, 0).await, write(&mut sides.new, 1).await), ((0, 6), (0, 7)));
+        let is_open = async || write(&mut sides.new, 1).await.0 == OutOfOrderSequenceNumber.code();
+        until("the second batch is refused by the open topic", is_open).await;
+        assert_eq!((write(&mut sides.new, 0).await, write(&mut sides.new, 1).await), ((0, 5), (0, 6)));
     });
 }
 

@@ -10,11 +10,13 @@ use kafka_protocol::error::ResponseError::{
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::produce_request::PartitionProduceData;
 use kafka_protocol::messages::produce_response::PartitionProduceResponse;
-use kafka_protocol::messages::{DeleteRecordsRequest, DeleteTopicsRequest, InitProducerIdRequest};
+use kafka_protocol::messages::{
+    ApiVersionsRequest, DeleteRecordsRequest, DeleteTopicsRequest, InitProducerIdRequest,
+};
 use std::ops::Range;
 use std::time::Duration;
 use strandline_client::Record;
-use strandline_kafka::requests::{metadata_of, produce, topic_name};
+use strandline_kafka::requests::{metadata_of, produce, text, topic_name};
 use strandline_node::config::ClientAuthentication;
 use strandline_record::Compression;
 use strandline_testbed::{block_on, run_for};
@@ -95,7 +97,7 @@ fn a_first_batch_that_went_to_another_node_is_not_overtaken() {
 }
 
 #[test]
-fn a_first_batch_that_went_to_a_frozen_leader_is_not_overtaken() {
+fn the_first_batch_of_an_old_java_producer_that_went_to_a_frozen_leader_is_not_overtaken() {
     let mut nodes = cluster(3, 5);
     nodes.iter_mut().for_each(Node::start);
     block_on(client(&nodes[0], 3));
@@ -112,6 +114,10 @@ fn a_first_batch_that_went_to_a_frozen_leader_is_not_overtaken() {
     let successor = leader_at(&nodes[(frozen + 1) % 3]);
     block_on(async {
         let wire = &mut Wire::introduced(&nodes[successor]).await;
+        let java = ApiVersionsRequest::default()
+            .with_client_software_name(text("apache-kafka-java"))
+            .with_client_software_version(text("4.4.0"));
+        assert_eq!(wire.ask(3, &java).await.error_code, 0);
         assert_eq!(send(wire, numbered(1..2)).await, Err(NotEnoughReplicas.code()));
         assert_eq!(send(wire, numbered(0..1)).await, Ok(0));
         assert_eq!(send(wire, numbered(1..2)).await, Ok(1));

@@ -15,7 +15,8 @@ use crate::draft::Draft;
 use crate::http::admission::Permit;
 use crate::http::problem::Problem;
 use axum::http::StatusCode;
-use futures::future::{BoxFuture, join_all};
+use futures::future::BoxFuture;
+use futures::stream::{FuturesUnordered, StreamExt};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -50,11 +51,7 @@ pub(crate) async fn write(
 ) -> Result<Vec<Written>, Problem> {
     let timeout = app.config.request_timeout + TIMEOUT_GRACE;
     let app = app.clone();
-    let work = async move {
-        let written = write_drafts(&app, drafts).await;
-        drop(permit);
-        written
-    };
+    let work = async move { write_drafts(&app, permit, drafts).await };
     let Ok(written) = tokio::time::timeout(timeout, Uncancellable(Some(Box::pin(work)))).await else {
         return Err(too_late());
     };
@@ -81,7 +78,7 @@ struct TopicRecords {
     records: Vec<Record>,
 }
 
-async fn write_drafts(app: &App, drafts: Vec<Draft>) -> Vec<Written> {
+async fn write_drafts(app: &App, mut permit: Permit, drafts: Vec<Draft>) -> Vec<Written> {
     let mut by_topic: BTreeMap<Arc<str>, TopicRecords> = BTreeMap::new();
     for (index, draft) in drafts.into_iter().enumerate() {
         let of_topic = by_topic.entry(draft.topic.clone()).or_default();
@@ -89,9 +86,17 @@ async fn write_drafts(app: &App, drafts: Vec<Draft>) -> Vec<Written> {
         of_topic.records.push(draft.into());
     }
     let writes = by_topic.into_iter().map(|(topic, TopicRecords { indexes, records })| async move {
-        indexes.into_iter().zip(write_topic(app, &topic, records).await)
+        let results = write_topic(app, &topic, records).await;
+        (topic, indexes.into_iter().zip(results))
     });
-    let mut written: Vec<(usize, Written)> = join_all(writes).await.into_iter().flatten().collect();
+    let mut writes: FuturesUnordered<_> = writes.collect();
+    let mut written: Vec<(usize, Written)> = Vec::new();
+    while let Some((topic, results)) = writes.next().await {
+        written.extend(results);
+        if !writes.is_empty() {
+            permit.finish_topic(&topic);
+        }
+    }
     written.sort_by_key(|(index, _)| *index);
     written.into_iter().map(|(_, result)| result).collect()
 }

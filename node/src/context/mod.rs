@@ -9,6 +9,7 @@ pub mod identity;
 pub mod journal_room;
 mod log_ends;
 pub mod meters;
+mod new_producers;
 mod responses;
 pub mod throttle;
 mod transaction_meters;
@@ -35,6 +36,7 @@ use identity::Identity;
 use journal_room::JournalRoom;
 use log_ends::DurableLogEnds;
 use meters::Meters;
+use new_producers::NewProducers;
 use parking_lot::Mutex;
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -80,6 +82,8 @@ pub struct Context {
     pub journal_room: JournalRoom,
     /// The bound on batches that wait for their acknowledgement.
     pub unanswered: UnansweredBatches,
+    /// The producers that no log can have forgotten for their age.
+    pub new_producers: NewProducers,
     /// Limits for copying partitions to new replicas.
     pub copying: CopyLimits,
     /// Logins and rights of clients.
@@ -170,6 +174,7 @@ impl Context {
             remote: Remote::new(&config, bucket, env.tier_sizes(), &stopping),
             journal_room: JournalRoom::new(inflight_max_bytes, move || journal.journal_pending_bytes()),
             unanswered: UnansweredBatches::new(inflight_max_bytes),
+            new_producers: NewProducers::default(),
             copying: CopyLimits::new(config.replica_copy_bytes_per_second),
             responses: strandline_limits::Budget::new(config.node_response_bytes()),
             disk: NodeDisk::new(&config, &store),

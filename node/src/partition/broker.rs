@@ -170,6 +170,7 @@ impl Broker {
         if self.context.broker_epoch().is_none() {
             return;
         }
+        self.context.new_producers.note(image.next_producer_id, self.context.now_ms());
         orphans.settle(&self.context, image, delta);
         for tp in self.affected(image, delta) {
             self.apply_one(tp, image);

@@ -4,55 +4,56 @@
 //! expiry, retention, an unclean election, or with a deleted topic of the same name. It cannot tell that from a batch
 //! that has overtaken an earlier one. The earlier one was then refused by this leader, or went to another.
 //!
-//! **A batch is the first of its producer in the log only if the leader has refused no earlier one.** While an earlier
-//! one may be on its way to another leader, a batch whose sequence is not 0 is refused once. The producer repeats its
-//! oldest batch first, which settles the question.
+//! **A batch is the first of its producer in the log only if the leader has refused no earlier one.** If an earlier one
+//! may have gone to another leader, the batch is *doubted*: it is refused once unless its sequence is 0. The producer
+//! repeats its oldest batch first, which settles the question.
 //!
-//! That refusal is kept to the time after a change of the leader, when clients get errors anyway: KafkaJS can lose or
-//! double records whenever it repeats a request of which only a part has failed.
+//! A batch is doubted if its producer is too new to have been forgotten, or is Java's, which does not wait for a former
+//! leader. No other is, because KafkaJS can lose or double records when it repeats a request of which a part has failed.
 
 use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
-use strandline_record::{ProducerId, ProducerStamp};
+use std::ops::Range;
+use strandline_record::{LeaderEpoch, ProducerId, ProducerStamp};
 use strandline_storage::AppendError;
 
 /// Most producers whose refused batch a leader remembers.
 const PRODUCERS_MAX: usize = 10_000;
 
-/// Time after the start of a leadership for which a batch may still wait at another node. It is the default delivery
-/// timeout of Java's producer.
-const HANDOVER_MS: u64 = 120_000;
-
-/// The batches that one leadership has refused, of producers that the log does not know. A later leadership begins anew,
-/// because another leader may append those batches.
+/// The batches that a replica has refused as the leader, of producers that the log does not know.
 #[derive(Debug)]
 pub(super) struct FirstBatches {
     /// The sequence of each producer's earliest refused batch, by [`series_of`].
     earliest: BTreeMap<u64, i32>,
-    began_ms: u64,
-    predecessor: Predecessor,
-}
-
-/// The time before a leadership.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Predecessor {
-    /// This replica has followed or led, so any producer may have sent a batch to the earlier leader.
-    Leadership,
-    /// This replica was just created or opened. Older producers may have been forgotten with a deleted topic or by the
-    /// restart, and are not doubted. `next_id` is the first producer id that the cluster had not given out.
-    Opening { next_id: i64 },
+    /// The epoch in which the replica last led.
+    epoch: LeaderEpoch,
+    /// The next producer id when the replica was opened. Older producers may have been forgotten with a deleted topic,
+    /// or by the restart.
+    opened_at_id: i64,
 }
 
 impl FirstBatches {
-    /// Begins the record of a leadership.
-    pub fn new(began_ms: u64, predecessor: Predecessor) -> Self {
-        FirstBatches { earliest: BTreeMap::new(), began_ms, predecessor }
+    /// Creates the record of a replica that is opened when the cluster's next producer id is `next_id`.
+    pub fn new(next_id: i64) -> Self {
+        FirstBatches { earliest: BTreeMap::new(), epoch: LeaderEpoch(0), opened_at_id: next_id }
     }
 
-    /// Checks that a batch may be the first of its producer in the log. `next_id` is the first producer id that the
-    /// cluster has not given out.
-    pub fn check(&self, stamp: ProducerStamp, next_id: i64, now_ms: u64) -> Result<(), ServeError> {
+    /// Begins a leadership. Forgets all refusals if another leader may have appended those batches meanwhile.
+    pub fn lead(&mut self, epoch: LeaderEpoch) {
+        if epoch.0 > self.epoch.0.saturating_add(1) {
+            self.earliest.clear();
+        }
+        self.epoch = epoch;
+    }
+
+    /// Whether the log would still know a producer that had written to it. `new_ids` are those of the last minutes.
+    pub fn cannot_be_forgotten(&self, producer: ProducerId, new_ids: Range<i64>) -> bool {
+        new_ids.contains(&producer.get()) && producer.get() >= self.opened_at_id
+    }
+
+    /// Checks that a batch may be the first of its producer in the log.
+    pub fn check(&self, stamp: ProducerStamp, is_doubted: bool) -> Result<(), ServeError> {
         let producer = stamp.id.get();
         let found = stamp.base_sequence;
         if found == 0 {
@@ -64,22 +65,8 @@ impl FirstBatches {
                 let gap = AppendError::OutOfOrderSequence { producer, expected: earliest, found };
                 Err(ServeError::OutOfOrderSequence(gap.to_string()))
             }
-            _ if self.may_have_written_elsewhere(stamp.id, next_id, now_ms) => {
-                Err(ServeError::SequenceUnconfirmed { producer, sequence: found })
-            }
+            _ if is_doubted => Err(ServeError::SequenceUnconfirmed { producer, sequence: found }),
             _ => Ok(()),
-        }
-    }
-
-    fn may_have_written_elsewhere(&self, producer: ProducerId, next_id: i64, now_ms: u64) -> bool {
-        if now_ms.saturating_sub(self.began_ms) >= HANDOVER_MS {
-            return false;
-        }
-        match self.predecessor {
-            Predecessor::Leadership => true,
-            Predecessor::Opening { next_id: first_new_id } => {
-                (first_new_id..next_id).contains(&producer.get())
-            }
         }
     }
 
@@ -141,7 +128,7 @@ mod tests {
     }
 
     fn offer(batches: &mut FirstBatches, stamp: ProducerStamp) -> Response {
-        let Err(error) = batches.check(stamp, 0, 0) else {
+        let Err(error) = batches.check(stamp, true) else {
             batches.appended(stamp);
             return Appended;
         };
@@ -158,7 +145,7 @@ mod tests {
             &[(6, Retry), (5, Retry), (6, OutOfOrder), (5, Appended)],
             &[(3, Retry), (i32::MAX, Retry), (3, OutOfOrder), (i32::MAX, Appended)],
         ] {
-            let mut batches = FirstBatches::new(0, Predecessor::Leadership);
+            let mut batches = FirstBatches::new(0);
             for (sequence, response) in transcript {
                 assert_eq!(offer(&mut batches, stamp(1, 0, *sequence)), *response, "{transcript:?}");
             }
@@ -167,19 +154,27 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_producer_is_doubted_only_after_a_change_of_the_leader() {
-        let changed = FirstBatches::new(0, Predecessor::Leadership);
-        assert!(changed.check(stamp(1, 0, 5), 2000, HANDOVER_MS - 1).is_err());
-        assert!(changed.check(stamp(1, 0, 5), 2000, HANDOVER_MS).is_ok());
+    fn a_producer_may_be_forgotten_if_it_is_older_than_the_replica_or_not_new() {
+        let batches = FirstBatches::new(10);
+        let is_safe = |id, new_ids| batches.cannot_be_forgotten(ProducerId(id), new_ids);
+        assert_eq!([9, 10, 19, 20].map(|id| is_safe(id, 5..20)), [false, true, true, false]);
+        assert!(!is_safe(12, 15..20));
+        assert!(batches.check(stamp(9, 0, 5), false).is_ok());
+    }
 
-        let opened = FirstBatches::new(0, Predecessor::Opening { next_id: 1000 });
-        let doubted = [999, 1000, 1999, 2000].map(|id| opened.check(stamp(id, 0, 5), 2000, 0).is_err());
-        assert_eq!(doubted, [false, true, true, false]);
+    #[test]
+    fn a_refusal_counts_until_another_replica_may_have_led() {
+        let mut batches = FirstBatches::new(0);
+        batches.refused(stamp(1, 0, 0));
+        batches.lead(LeaderEpoch(1));
+        assert!(batches.check(stamp(1, 0, 1), false).is_err());
+        batches.lead(LeaderEpoch(3));
+        assert!(batches.check(stamp(1, 0, 1), false).is_ok());
     }
 
     #[test]
     fn a_refused_batch_holds_back_only_its_own_producer_and_epoch() {
-        let mut batches = FirstBatches::new(0, Predecessor::Leadership);
+        let mut batches = FirstBatches::new(0);
         batches.refused(stamp(1, 0, 0));
         assert_eq!(offer(&mut batches, stamp(1, 0, 1)), OutOfOrder);
         assert_eq!(offer(&mut batches, stamp(2, 0, 1)), Retry);
@@ -189,7 +184,7 @@ mod tests {
 
     #[test]
     fn more_producers_than_are_remembered_all_get_through() {
-        let mut batches = FirstBatches::new(0, Predecessor::Leadership);
+        let mut batches = FirstBatches::new(0);
         let mut waiting: Vec<i64> = (0..2 * PRODUCERS_MAX as i64).collect();
         for _ in 0..10 {
             waiting.retain(|id| offer(&mut batches, stamp(*id, 0, 5)) != Appended);

@@ -2,7 +2,6 @@
 //! acknowledgement, and the followers' streams.
 
 use super::feed::Feed;
-use super::first_batches::FirstBatches;
 use super::late_writes::ObservedWait;
 use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
@@ -18,7 +17,6 @@ pub struct Leading {
     pub waiting_all: VecDeque<Waiting>,
     pub waiting_leader: VecDeque<Waiting>,
     pub feeds: BTreeMap<BrokerId, Feed>,
-    pub(super) first_batches: FirstBatches,
     pub(super) transactions: LeaderTransactions,
     pub(super) tier: Option<TierTask>,
 }
@@ -40,13 +38,12 @@ impl Waiting {
 }
 
 impl Leading {
-    pub(super) fn new(core: Leader, first_batches: FirstBatches) -> Self {
+    pub fn new(core: Leader) -> Self {
         Leading {
             core,
             waiting_all: VecDeque::new(),
             waiting_leader: VecDeque::new(),
             feeds: BTreeMap::new(),
-            first_batches,
             transactions: LeaderTransactions::default(),
             tier: None,
         }

@@ -84,7 +84,7 @@ use bytes::Bytes;
 use cut::CutState;
 use damage::PreparedCut;
 use event::DeferredActions;
-use first_batches::{FirstBatches, Predecessor};
+use first_batches::FirstBatches;
 use following::Following;
 use leading::Leading;
 use link::{AppliedLink, RewindState};
@@ -127,8 +127,7 @@ pub struct Partition {
 struct State {
     replica: Replica,
     role: RoleState,
-    /// Whether a role has ended since this replica was opened.
-    has_had_role: bool,
+    first_batches: FirstBatches,
     settings: TopicSettings,
     /// Raft index of the newest image that was applied.
     image_index: u64,
@@ -195,7 +194,7 @@ impl Partition {
                 settings,
                 image_index: 0,
                 leader_epoch: LeaderEpoch(0),
-                has_had_role: false,
+                first_batches: FirstBatches::new(image.next_producer_id),
                 retry_role_at_ms: None,
                 link: AppliedLink::default(),
                 rewind: RewindState::default(),
@@ -308,13 +307,8 @@ impl Partition {
         let config = LeaderConfig { lag_max_ms, ..LeaderConfig::default() };
         let core = state.replica.lead(image, config, self.hold_log(), now_ms);
         self.log.set_retention_bound(core.high_watermark());
-        let predecessor = if state.has_had_role {
-            Predecessor::Leadership
-        } else {
-            Predecessor::Opening { next_id: image.next_producer_id }
-        };
-        let first_batches = FirstBatches::new(now_ms, predecessor);
-        state.role = RoleState::Leader(Box::new(Leading::new(core, first_batches)));
+        state.first_batches.lead(core.epoch());
+        state.role = RoleState::Leader(Box::new(Leading::new(core)));
     }
 
     /// Returns the offsets with which a role begins, and stops retention, which runs concurrently, until the role
@@ -333,7 +327,6 @@ impl Partition {
     fn end_role(&self, state: &mut State, deferred: &mut DeferredActions) {
         self.log.set_tombstone_bound(Offset::ZERO);
         state.link.set_uncopied(&self.log, Offset::ZERO);
-        state.has_had_role |= !matches!(state.role, RoleState::Idle);
         match std::mem::replace(&mut state.role, RoleState::Idle) {
             RoleState::Idle => return,
             RoleState::Leader(leading) => {

@@ -112,12 +112,10 @@ impl Partition {
             sender.new_producer = Some(stamp);
         }
         let appended = self.append(state, offer, verdict, sender, deferred);
-        if lookup.takes_any_sequence
-            && let RoleState::Leader(leading) = &mut state.role
-        {
+        if lookup.takes_any_sequence {
             match appended {
-                Ok(_) => leading.first_batches.appended(stamp),
-                Err(_) => leading.first_batches.refused(stamp),
+                Ok(_) => state.first_batches.appended(stamp),
+                Err(_) => state.first_batches.refused(stamp),
             }
         }
         if appended.is_ok()
@@ -226,14 +224,17 @@ impl Partition {
     }
 
     /// Checks that the log has room for a new producer, and that its batch overtakes no earlier one.
-    fn admit_new_producer(&self, state: &mut State, sender: Sender<'_>) -> Result<(), ServeError> {
+    fn admit_new_producer(&self, state: &State, sender: Sender<'_>) -> Result<(), ServeError> {
         let Some(stamp) = sender.new_producer else { return Ok(()) };
         if let Some(client) = &sender.scope.client {
             let room = self.log.check_room_for_producer(stamp.id, &owner_of(client));
             room.map_err(|error| self.append_error(error))?;
         }
-        let next_id = self.context.image().next_producer_id;
-        self.leading(state, None)?.first_batches.check(stamp, next_id, self.context.now_ms())
+        let first_new_id = self.context.new_producers.first_id(self.context.now_ms());
+        let new_ids = first_new_id..self.context.image().next_producer_id;
+        let is_doubted =
+            sender.scope.may_overtake || state.first_batches.cannot_be_forgotten(stamp.id, new_ids);
+        state.first_batches.check(stamp, is_doubted)
     }
 
     /// Returns the topic's rules for new batches, and `max.message.bytes`. Locks the state.

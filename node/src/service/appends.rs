@@ -140,14 +140,20 @@ impl<'a> Appends<'a> {
 
     fn count_unanswered(&self, client: &ClientName, first: Option<TopicPartition>) -> Result<(), ServeError> {
         let context = self.service.context();
-        let Some(unanswered) = context.unanswered.add(client, self.results.batches()) else {
-            let owner = Owner::Client(client.clone());
+        let topic = first.map(|tp| tp.topic);
+        let Some(unanswered) = context.unanswered.add(client, topic, self.results.batches()) else {
+            let owner = context.unanswered.largest_owner();
             let affected = self.service.affected_topic(first);
             context.bottlenecks.refused(Bottleneck { limit: Limit::UnansweredBatches, owner, affected });
             return Err(ServeError::TooManyUnanswered);
         };
         self.results.count_as(unanswered);
         Ok(())
+    }
+
+    /// Notes that the producer may send a batch while its earlier one is still on the way to another node.
+    pub fn expect_overtaking(&mut self) {
+        self.scope.may_overtake = true;
     }
 
     /// Lets the log keep the buffer of the request's only batch, which fills it, and saves a copy.

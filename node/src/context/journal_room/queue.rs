@@ -4,7 +4,7 @@
 //! after it. The owners within a lane share its bytes in the same way, however many connections each of them has. So a
 //! tiny write goes ahead of a flood's next one.
 //!
-//! Invariant: a write that is next is never passed because it does not fit. So no size starves.
+//! Invariant: a write that does not fit is passed only by those whose turn ends earlier. So no size starves.
 
 use std::collections::BTreeMap;
 use strandline_limits::Owner;

@@ -13,6 +13,7 @@ use kafka_protocol::messages::ApiKey;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::{AtomicU64, Ordering};
 use strandline_kafka::referrals::Referrals;
 use strandline_limits::Recipient;
@@ -41,6 +42,8 @@ pub struct Connection {
     pub recipient: Recipient,
     /// Whether it has no TLS, so that batches can go from the page cache to its socket.
     pub is_plain: bool,
+    /// Whether ApiVersions has named Kafka's own library for Java.
+    pub is_java: AtomicBool,
     /// Raft index of this node's image when it accepted the connection.
     accepted_at: u64,
     changes: Mutex<BTreeMap<Box<str>, OwnChange>>,
@@ -72,6 +75,7 @@ impl Connection {
             referrals: Referrals::default(),
             recipient,
             is_plain,
+            is_java: AtomicBool::new(false),
             accepted_at,
             changes: Mutex::default(),
             used_in: Mutex::default(),

@@ -6,6 +6,7 @@ use kafka_protocol::error::ResponseError;
 use kafka_protocol::messages::api_versions_response::{ApiVersion, FinalizedFeatureKey, SupportedFeatureKey};
 use kafka_protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use kafka_protocol::protocol::{StrBytes, VersionRange};
+use std::sync::atomic::Ordering;
 use strandline_metadata::MetadataVersion as ClusterVersion;
 use strandline_metadata::share::SHARE_GROUPS_SINCE;
 use strandline_metadata::version::TRANSACTIONS_SINCE;
@@ -42,6 +43,9 @@ pub fn finalized_features(version: ClusterVersion) -> impl Iterator<Item = &'sta
     FEATURES.iter().filter(move |feature| feature.since <= version)
 }
 
+/// The software name of Kafka's own clients (KIP-511).
+const JAVA_LIBRARY: &str = "apache-kafka-java";
+
 pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse {
     // KIP-511 allows letters, digits, '-' and '.', with a letter or digit at both ends.
     let valid = |name: &str| {
@@ -55,6 +59,7 @@ pub fn answer(call: &Call, request: &ApiVersionsRequest) -> ApiVersionsResponse 
         let invalid = ResponseError::InvalidRequest.code();
         return api_versions(call).with_error_code(invalid);
     }
+    call.connection.is_java.store(&*request.client_software_name == JAVA_LIBRARY, Ordering::Relaxed);
     tracing::debug!(
         software = %request.client_software_name,
         version = %request.client_software_version,

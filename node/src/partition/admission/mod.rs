@@ -76,6 +76,8 @@ impl Verdict {
 pub struct ProduceScope {
     /// The sender of the request; `None` if the node itself writes.
     pub client: Option<ClientName>,
+    /// Whether the sender is known to write to a new leader while its earlier batches wait at the former one.
+    pub may_overtake: bool,
     /// Without it, transactional batches are refused.
     pub transaction: Option<Enlistment>,
     /// Whether the log may keep the whole buffer of a batch.

@@ -130,6 +130,12 @@ pub struct Permit {
 }
 
 impl Permit {
+    /// Stops counting the request for a topic that has responded.
+    pub(crate) fn finish_topic(&mut self, topic: &Arc<str>) {
+        self.slot_share.finish(topic);
+        self.byte_share.finish(topic);
+    }
+
     /// Releases the memory beyond `bytes`. A body of unknown length has reserved the maximum.
     pub(crate) fn shrink(&mut self, bytes: usize) {
         let surplus = self.bytes.num_permits().saturating_sub(bytes);

@@ -6,7 +6,7 @@
 
 use crate::reporter;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub(crate) fn is_fair(held: usize, free: usize) -> bool {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Holder {
     pub(super) user: User,
-    /// The topics of a write, or else its path. Reads have none.
+    /// The topics of a write in ascending order, or else its path. Reads have none.
     pub(super) destinations: Arc<[Arc<str>]>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct Shares(Arc<Mutex<Ledger>>);
 #[derive(Debug)]
 struct Ledger {
     users: BTreeMap<User, usize>,
-    /// A write counts in full for each of its destinations, because it waits for the slowest.
+    /// A write counts in full for each of its destinations that has not responded.
     destinations: BTreeMap<(User, Arc<str>), usize>,
     holders: BTreeMap<Holder, Holding>,
     request_timeout: Duration,
@@ -68,6 +68,8 @@ pub(super) struct Share {
     address: Option<IpAddr>,
     amount: usize,
     taken: Instant,
+    /// The holder's destinations for which it no longer counts.
+    finished: BTreeSet<Arc<str>>,
 }
 
 impl Shares {
@@ -97,7 +99,14 @@ impl Shares {
             }
             ledger.add(holder, address, amount, taken);
         }
-        Some(Share { shares: self.clone(), holder: holder.clone(), address, amount, taken })
+        Some(Share {
+            shares: self.clone(),
+            holder: holder.clone(),
+            address,
+            amount,
+            taken,
+            finished: BTreeSet::new(),
+        })
     }
 
     /// Names the caller that holds most.
@@ -148,9 +157,10 @@ impl Ledger {
         holding.address = address;
     }
 
-    fn remove(&mut self, holder: &Holder, amount: usize) {
+    fn remove(&mut self, share: &Share, amount: usize) {
+        let holder = &share.holder;
         subtract(&mut self.users, &holder.user, amount);
-        for key in holder.by_destination() {
+        for key in holder.by_destination().filter(|(_, destination)| !share.finished.contains(destination)) {
             subtract(&mut self.destinations, &key, amount);
         }
         if let Some(holding) = self.holders.get_mut(holder) {
@@ -190,7 +200,8 @@ impl Share {
     /// changes nothing, if `holder` has its part already.
     pub(super) fn replace(&mut self, holder: Holder, amount: usize, free: usize) -> bool {
         let mut ledger = self.shares.0.lock();
-        ledger.remove(&self.holder, self.amount);
+        ledger.remove(self, self.amount);
+        self.finished.clear();
         let is_allowed = amount == 0 || ledger.allows(&holder, amount, free + self.amount);
         if is_allowed {
             self.holder = holder;
@@ -200,9 +211,19 @@ impl Share {
         is_allowed
     }
 
+    /// Stops counting this share for one of its destinations, which has responded while others have not.
+    pub(super) fn finish(&mut self, destination: &Arc<str>) {
+        if self.holder.destinations.binary_search(destination).is_ok()
+            && self.finished.insert(destination.clone())
+        {
+            let key = (self.holder.user.clone(), destination.clone());
+            subtract(&mut self.shares.0.lock().destinations, &key, self.amount);
+        }
+    }
+
     /// Releases a part of this share.
     pub(super) fn release(&mut self, amount: usize) {
-        self.shares.0.lock().remove(&self.holder, amount);
+        self.shares.0.lock().remove(self, amount);
         self.amount -= amount;
     }
 }
@@ -214,7 +235,7 @@ impl Drop for Share {
         }
         let now = Instant::now();
         let mut ledger = self.shares.0.lock();
-        ledger.remove(&self.holder, self.amount);
+        ledger.remove(self, self.amount);
         let is_timeout = now - self.taken >= ledger.request_timeout / 2;
         if !is_timeout && let Some(holding) = ledger.holders.get_mut(&self.holder) {
             holding.responded = now;
@@ -287,6 +308,20 @@ mod tests {
         assert_eq!(fill(&shares, &writer("", "healthy"), &mut taken), 41);
         drop(taken);
         assert!(shares.0.lock().destinations.is_empty());
+    }
+
+    #[test]
+    fn a_destination_that_has_responded_does_not_pay_for_a_stalled_one_in_the_same_requests() {
+        let shares = Shares::new(TIMEOUT);
+        let mut taken = Vec::new();
+        let mixed = Holder { destinations: ["audit".into(), "stuck".into()].into(), ..writer("", "stuck") };
+        fill(&shares, &mixed, &mut taken);
+        for share in &mut taken {
+            share.finish(&"audit".into());
+        }
+        assert_eq!(fill(&shares, &writer("", "audit"), &mut taken), 41);
+        taken.drain(..205);
+        assert_eq!(Vec::from_iter(shares.0.lock().destinations.values()), [&41]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -20,6 +20,7 @@ use kafka_protocol::messages::produce_response::{
 };
 use kafka_protocol::messages::{ProduceRequest, ProduceResponse, TopicName};
 use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use strandline_record::{BatchHeader, Compression, InvalidRecord, MAGIC, PartitionId, TopicPartition};
 use tokio::sync::oneshot;
@@ -222,6 +223,7 @@ async fn begin(
     let client = call.name();
     let flow =
         if call.version >= IMPLICIT_FLOW { TransactionFlow::Implicit } else { TransactionFlow::Explicit };
+    let is_java = call.connection.is_java.load(Ordering::Relaxed);
     let done = Box::new(move |appended: Vec<ProduceResult>| {
         let mut appended = appended.into_iter();
         let all = results.into_iter().map(|early| match early {
@@ -232,6 +234,9 @@ async fn begin(
     });
     let results = ProduceCall::new(begun.len(), done);
     let mut appends = Appends::new(&service, acks.unwrap_or(Acks::All), timeout, results);
+    if is_java {
+        appends.expect_overtaking();
+    }
     if let Some(id) = &request.transactional_id {
         // Boxed, so that requests without a transaction need no memory for it.
         Box::pin(appends.enlist(flow, id, begun.iter().map(with_borrowed_batch))).await;
