@@ -107,12 +107,12 @@ impl GroupOwners {
     /// Returns the owner that uses most of the limit that is nearest.
     pub(super) fn largest(&self) -> Owner {
         let image = self.state.lock().image.clone();
-        let used_permille = [
-            (&self.slots, (1000 * group_count(&image) / MAX_GROUPS) as u64),
-            (&self.group_bytes, 1000 * image.group_bytes / MAX_GROUP_BYTES),
-            (&self.offset_bytes, 1000 * image.offset_bytes / MAX_OFFSET_BYTES),
+        let used_ppm = [
+            (&self.slots, 1_000_000 * group_count(&image) as u64 / MAX_GROUPS as u64),
+            (&self.group_bytes, 1_000_000 * image.group_bytes / MAX_GROUP_BYTES),
+            (&self.offset_bytes, 1_000_000 * image.offset_bytes / MAX_OFFSET_BYTES),
         ];
-        let fullest = used_permille.into_iter().max_by_key(|(_, permille)| *permille);
+        let fullest = used_ppm.into_iter().max_by_key(|(_, ppm)| *ppm);
         fullest.map_or(Owner::Unknown, |(table, _)| table.largest_owner())
     }
 
