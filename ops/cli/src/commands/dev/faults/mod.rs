@@ -15,6 +15,7 @@ mod network;
 mod origin;
 pub mod proxy;
 mod route;
+mod socket_query;
 mod target;
 mod writes;
 
