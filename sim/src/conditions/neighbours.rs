@@ -45,7 +45,7 @@ const BUDGET_BYTES: usize = 1 << 20;
 const WARM_UP: Duration = Duration::from_secs(2);
 const CHECKED_FOR: Duration = Duration::from_secs(15);
 /// Longest time for which a churn of producers runs before [`CHECKED_FOR`] begins to count.
-const CHURN_MAX: Duration = Duration::from_secs(40);
+const CHURN_MAX: Duration = Duration::from_secs(120);
 /// Time with the usual faults after the neighbours have gone.
 const FAULTY: Duration = Duration::from_secs(10);
 /// Sync time of a flooded disk.
@@ -280,7 +280,7 @@ impl Scene {
     fn add_bystanders(&self, harness: &mut Harness<'_>) -> Newcomer {
         let bootstrap = harness.world.address_of(self.leader);
         let plan = ProducerPlan {
-            bootstrap: bootstrap.clone(),
+            bootstrap,
             topic: first_partition().topic.to_string(),
             partitions: 1,
             acks: Acks::All,
@@ -297,7 +297,9 @@ impl Scene {
         let code = async move |world| produce(world, plan.clone(), stop.clone()).await;
         harness.world.add_client("large-producer", software(code));
         let newcomer = Newcomer::default();
-        harness.world.add_client("newcomer", newcomer.software(bootstrap, REQUESTS_TOPIC, self.stop.clone()));
+        harness
+            .world
+            .add_client("newcomer", newcomer.software(self.leader, REQUESTS_TOPIC, self.stop.clone()));
         newcomer
     }
 
@@ -362,7 +364,7 @@ impl Scene {
                 let nodes = self.flooded_by(neighbour);
                 nodes.into_iter().all(|node| log_end(harness, node, &flood_name(node)) >= 20)
             }
-            Neighbour::ProducerChurn => log_end(harness, self.leader, REQUESTS_TOPIC) >= 10_000,
+            Neighbour::ProducerChurn => log_end(harness, self.leader, REQUESTS_TOPIC) >= 45_000,
             Neighbour::StalledReader => true,
         };
         if !has_effect {

@@ -159,7 +159,8 @@ pub fn producer_churn(leader: u64, topic: &'static str, stop: Signal) -> ClientS
 }
 
 /// A modest client that starts a new idempotent producer now and then, as each deployment of an application does.
-/// Clones share its state.
+/// It talks to the leader only, because a node that does not respond would delay it without any neighbour. Clones share
+/// its state.
 #[derive(Clone, Debug, Default)]
 pub struct Newcomer(Rc<Cell<FirstWrites>>);
 
@@ -173,32 +174,43 @@ struct FirstWrites {
 impl Newcomer {
     const PAUSE: Duration = Duration::from_millis(500);
 
-    pub fn software(&self, bootstrap: String, topic: &'static str, stop: Signal) -> ClientSoftware {
+    pub fn software(&self, leader: u64, topic: &'static str, stop: Signal) -> ClientSoftware {
         let newcomer = self.clone();
-        until_stopped(stop, async move |world| newcomer.write(&world, &bootstrap, topic).await)
+        until_stopped(stop, async move |world| newcomer.write(&world, leader, topic).await)
     }
 
-    /// The longest time that a producer has needed for its first record. A failed write never ends.
+    /// The longest time that a producer has needed for its first record. It repeats a failed write.
     pub fn longest_wait(&self, now_us: u64) -> Duration {
         let FirstWrites { pending_since_us, longest_us } = self.0.get();
         let pending_us = pending_since_us.map_or(0, |since_us| now_us - since_us);
         Duration::from_micros(longest_us.max(pending_us))
     }
 
-    async fn write(&self, world: &ClientWorld, bootstrap: &str, topic: &str) {
-        let client = world.sdk(bootstrap).build().expect("the options are usable");
+    async fn write(&self, world: &ClientWorld, leader: u64, topic: &str) {
         loop {
             self.0.set(FirstWrites { pending_since_us: Some(world.recorder.now_us()), ..self.0.get() });
-            let producer = client.producer().build().expect("the options are usable");
-            if let Err(error) = producer.send_and_wait(Record::to(topic).partition(0).value("first")).await {
-                world.recorder.note(&world.name, format_args!("a first write failed: {error}"));
-                return;
+            while write_as_new_producer(world, leader, topic).await.is_none() {
+                sleep(RECONNECT).await;
             }
             let longest_us = self.longest_wait(world.recorder.now_us()).as_micros() as u64;
             self.0.set(FirstWrites { pending_since_us: None, longest_us });
             sleep(Newcomer::PAUSE).await;
         }
     }
+}
+
+/// Connects, gets a producer id, and writes one record. Returns `None` if a step fails.
+async fn write_as_new_producer(world: &ClientWorld, leader: u64, topic: &str) -> Option<()> {
+    let connection = open(world, &kafka_address(leader)).await.ok()?;
+    let init = InitProducerIdRequest::default().with_transactional_id(None);
+    let response = connection.begin(INIT_PRODUCER_ID_VERSION, &init, PRODUCE_TIMEOUT).await.ok()?;
+    if response.error_code != 0 {
+        return None;
+    }
+    let identity = Identity { id: response.producer_id.0, epoch: response.producer_epoch };
+    let request = requests::produce(topic, 0, -1, batch_of(world, b"first", Some(identity)));
+    let response = connection.begin(PRODUCE_VERSION, &request, PRODUCE_TIMEOUT).await.ok()?;
+    (requests::produced(&response)?.error_code == 0).then_some(())
 }
 
 /// Returns a client that runs `code` until it returns or `stop` is set.
