@@ -45,7 +45,7 @@ const BUDGET_BYTES: usize = 1 << 20;
 const WARM_UP: Duration = Duration::from_secs(2);
 const CHECKED_FOR: Duration = Duration::from_secs(15);
 /// Longest time for which a churn of producers runs before [`CHECKED_FOR`] begins to count.
-const CHURN_MAX: Duration = Duration::from_secs(120);
+const CHURN_MAX: Duration = Duration::from_secs(40);
 /// Time with the usual faults after the neighbours have gone.
 const FAULTY: Duration = Duration::from_secs(10);
 /// Sync time of a flooded disk.

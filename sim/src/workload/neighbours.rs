@@ -129,30 +129,22 @@ pub fn stalled_reader(leader: u64, topic: &'static str, stop: Signal) -> ClientS
 /// Returns a client that makes a new idempotent producer for each record. It ends after more producers than a partition
 /// remembers, or when the node closes its connection.
 pub fn producer_churn(leader: u64, topic: &'static str, stop: Signal) -> ClientSoftware {
-    const PRODUCERS: usize = 52_000;
-    const PRODUCERS_AT_ONCE: usize = 500;
+    const PRODUCERS: i64 = 52_000;
+    const PRODUCERS_AT_ONCE: i64 = 500;
+    /// The ids are made up, because a Raft entry for each would take minutes to simulate.
+    const FIRST_ID: i64 = 1 << 40;
     until_stopped(stop, async move |world| {
         let Ok(connection) = open(&world, &kafka_address(leader)).await else { return };
-        let init = InitProducerIdRequest::default().with_transactional_id(None);
-        for _ in 0..PRODUCERS / PRODUCERS_AT_ONCE {
-            let mut inits = Vec::new();
-            for _ in 0..PRODUCERS_AT_ONCE {
-                inits.push(connection.begin(INIT_PRODUCER_ID_VERSION, &init, PRODUCE_TIMEOUT));
+        for round in 0..PRODUCERS / PRODUCERS_AT_ONCE {
+            let mut request = requests::produce(topic, 0, -1, Bytes::new());
+            let batches = &mut request.topic_data[0].partition_data;
+            let empty = batches.remove(0);
+            for number in 0..PRODUCERS_AT_ONCE {
+                let identity = Identity { id: FIRST_ID + round * PRODUCERS_AT_ONCE + number, epoch: 0 };
+                batches.push(empty.clone().with_records(Some(batch_of(&world, b"n", Some(identity)))));
             }
-            let mut writes = Vec::new();
-            for response in inits {
-                let Ok(response) = response.await else { return };
-                if response.error_code != 0 {
-                    continue;
-                }
-                let identity = Identity { id: response.producer_id.0, epoch: response.producer_epoch };
-                let request = requests::produce(topic, 0, -1, batch_of(&world, b"n", Some(identity)));
-                writes.push(connection.begin(PRODUCE_VERSION, &request, PRODUCE_TIMEOUT));
-            }
-            for response in writes {
-                if response.await.is_err() {
-                    return;
-                }
+            if connection.begin(PRODUCE_VERSION, &request, PRODUCE_TIMEOUT).await.is_err() {
+                return;
             }
         }
     })
