@@ -21,6 +21,8 @@ pub struct Measured {
     pub others: BTreeMap<BrokerId, Contact>,
     pub voters: BTreeSet<BrokerId>,
     pub has_majority: bool,
+    /// Whether the node would be cut off with half of its session timeout.
+    pub may_be_cut_off: bool,
 }
 
 fn is_replaceable(state: Option<&CutOff>) -> bool {
@@ -30,6 +32,11 @@ fn is_replaceable(state: Option<&CutOff>) -> bool {
 impl Contacts {
     pub fn cut_off(&self) -> Option<CutOff> {
         self.cut_off.borrow().clone()
+    }
+
+    /// Whether the other nodes may be changing the metadata without this one.
+    pub fn may_miss_metadata(&self) -> bool {
+        self.cut_off().is_some() || self.measured.lock().may_be_cut_off
     }
 
     pub fn set_cut_off(&self, new: Option<CutOff>) {

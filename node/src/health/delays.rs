@@ -63,6 +63,9 @@ impl Sampler {
                 session_timeout_ms: context.config.broker_session_timeout.as_millis() as u64,
             };
             measured.has_majority = reach.has_majority();
+            // The others count from the last heartbeat, so they can fence this node before it considers itself cut off.
+            let early = Reach { session_timeout_ms: reach.session_timeout_ms / 2, ..reach };
+            measured.may_be_cut_off = early.cut_off(false, now_ms).is_some();
             reach.cut_off(context.disk.is_stalled(), now_ms)
         };
         match cut_off {

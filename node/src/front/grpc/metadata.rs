@@ -106,7 +106,7 @@ pub fn metadata(caller: &Caller, request: &v1::MetadataRequest) -> v1::MetadataR
             .collect(),
         topics,
         // A request for confirmed metadata gets here only after a majority has confirmed it.
-        unconfirmed: !request.confirmed && context.contacts.cut_off().is_some(),
+        unconfirmed: !request.confirmed && context.contacts.may_miss_metadata(),
     }
 }
 
