@@ -244,8 +244,8 @@ impl Running {
             () = self.stop.cancelled() => Ended::Stopped,
             () = self.time_is_up() => Ended::TimeIsUp,
             () = lease.hold(&self) => Ended::LostItsPlace,
-            // The tasks run until they are stopped, so one that ends has failed.
-            _ = parts.join_next() => Ended::Broken,
+            // The tasks run until they are stopped, which may have happened since the first branch was polled.
+            _ = parts.join_next() => if self.stop.is_cancelled() { Ended::Stopped } else { Ended::Broken },
         };
         self.stage.lock().state = State::Stopping;
         self.stop.cancel();
