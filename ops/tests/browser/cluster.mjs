@@ -3,30 +3,47 @@
 // With `--secure` the certificates are of an authority that neither Node nor the browser knows.
 
 import { execFile, spawn } from "node:child_process";
+import { createSocket } from "node:dgram";
 import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { basename, extname, join } from "node:path";
 import { promisify } from "node:util";
 
-async function freePort(from) {
-  for (let port = from; ; port += 20) {
-    const free = await Promise.all(
-      Array.from({ length: 12 }, (_, i) => port + i).map(
-        (one) =>
-          new Promise((done) => {
-            const server = createServer().once("error", () => done(false));
-            server.listen(one, "127.0.0.1", () => server.close(() => done(true)));
-          }),
-      ),
-    );
-    if (free.every(Boolean)) return port;
+const FIRST_PORT = 10_000;
+const BLOCK_PORTS = 100;
+const BLOCKS = 220;
+
+/** Claims a block of ports until this process ends, as `ops/tests/harness/ports.py` does. Returns whether it was free. */
+function claim(first) {
+  return new Promise((done) => {
+    const socket = createSocket("udp4").unref();
+    socket.once("error", () => socket.close(() => done(false)));
+    socket.bind(first, "127.0.0.1", () => done(true));
+  });
+}
+
+function isFree(port) {
+  return new Promise((done) => {
+    const server = createServer().once("error", () => done(false));
+    server.listen(port, "127.0.0.1", () => server.close(() => done(true)));
+  });
+}
+
+/** Returns the first of 12 consecutive free ports, which no other test gets. */
+async function freePort() {
+  for (let attempt = 0; attempt < BLOCKS; attempt += 1) {
+    const first = FIRST_PORT + ((process.pid + attempt) % BLOCKS) * BLOCK_PORTS;
+    if (!(await claim(first))) continue;
+    const free = await Promise.all(Array.from({ length: 12 }, (_, i) => isFree(first + i)));
+    if (free.every(Boolean)) return first;
   }
+  throw new Error("all blocks of ports are claimed; run fewer tests at once");
 }
 
 export async function start(binary, flags = [], nodeFlags = []) {
   const directory = mkdtempSync(join(tmpdir(), "strandline-browser-"));
-  const port = await freePort(21_000 + (process.pid % 300) * 20);
+  const port = await freePort();
   const ports = ["--grpc-port", port, "--peer-port", port + 3, "--kafka-port", port + 6, "--http-port", port + 9];
   const child = spawn(binary, ["dev", "--data-dir", join(directory, "data"), ...flags, ...ports.map(String), ...(nodeFlags.length > 0 ? ["--", ...nodeFlags] : [])], { stdio: ["ignore", "pipe", "inherit"] });
   const ended = new Promise((done) => child.once("exit", done));

@@ -3,6 +3,7 @@
 The ecosystems' own tools install them by name and pinned version (the manifests in `clients/`) into a cache directory outside
 the tree. An installation made from the same files is reused.
 """
+import fcntl
 import hashlib
 import os
 import shutil
@@ -36,14 +37,21 @@ class Ecosystem:
     sources: Path = SOURCES
 
     def install(self, log: TextIO) -> None:
-        source, target = self.sources / self.folder, home(self.name or self.folder)
+        target = home(self.name or self.folder)
+        target.mkdir(parents=True, exist_ok=True)
+        # Another script may be installing the same.
+        with open(target / ".lock", "w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            self._install(target, log)
+
+    def _install(self, target: Path, log: TextIO) -> None:
+        source = self.sources / self.folder
         digest = hashlib.sha256(repr(self.steps).encode())
         for path in sorted(p for p in source.rglob("*") if p.is_file() and "__pycache__" not in p.parts):
             digest.update(str(path.relative_to(source)).encode() + b"\0" + path.read_bytes())
         stamp = target / ".installed"
         if stamp.exists() and stamp.read_text() == digest.hexdigest():
             return
-        target.mkdir(parents=True, exist_ok=True)
         shutil.copytree(source, target, dirs_exist_ok=True, ignore=shutil.ignore_patterns("__pycache__"))
         for step in self.steps:
             print("$", *step, file=log, flush=True)

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
-from .script import environment, free_ports
+from .ports import free_ports
+from .script import environment
 from .server import Server
 
 T = TypeVar("T")

@@ -16,6 +16,7 @@ from .clients import Ecosystem
 from .cluster import Cluster
 from .driver import NotAvailable
 from .exactly_once.bed import Bed
+from .ports import free_ports
 from .script import argument_parser, say
 
 
@@ -34,7 +35,7 @@ def arguments(about: str | None, parts: dict[str, Part], minutes: float, records
     parser.add_argument("--records", type=int, default=records, help="records of franz-go's test (%(default)s)")
     parser.add_argument("--librdkafka", type=lambda path: Path(path).resolve(), metavar="DIRECTORY",
                         help="librdkafka's sources with a finished tests/test-runner")
-    parser.add_argument("--port", type=int, default=17092, help="first of 400 ports for nodes and other servers (%(default)s)")
+    parser.add_argument("--port", type=int, default=free_ports(400), help="first of 400 ports for nodes and other servers (free ones)")
     parser.add_argument("--keep", action="store_true", help="keep the temporary directory: logs and data")
     chosen = parser.parse_args()
     chosen.parts = chosen.parts.split(",") if chosen.parts else [name for name in parts if name != "librdkafka" or chosen.librdkafka]
@@ -77,4 +78,4 @@ def main(script: str, about: str | None, parts: dict[str, Part], minutes: float,
         if kind != "FAIL" and not chosen.keep:
             shutil.rmtree(directory)
     print("{}: {} passed, {} failed, {} skipped".format(script, *counts.values()))
-    return 1 if counts["FAIL"] else 0
+    return 1 if counts["FAIL"] or counts["n/a "] else 0

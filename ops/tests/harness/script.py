@@ -1,13 +1,16 @@
-"""The parts that all scripts share: the program under test, free ports, and lines of progress."""
+"""The parts that all scripts share: the program under test, the seed, and lines of progress."""
 import argparse
 import os
 import random
-import socket
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 BEGAN = time.monotonic()
+
+# Makes the order of faults and the generated data the same in each run.
+if "TEST_SEED" in os.environ:
+    random.seed(int(os.environ["TEST_SEED"]))
 
 
 def program(path: str) -> Path:
@@ -27,19 +30,6 @@ def argument_parser(description: str | None, epilog: str | None = None) -> argpa
 def environment() -> dict[str, str]:
     """The caller's variables without Strandline's: they may name another cluster, and a node refuses unknown ones."""
     return {name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")}
-
-
-def free_ports(count: int) -> int:
-    """The first of `count` consecutive free ports, below the range that the kernel gives to connections."""
-    for first in random.sample(range(10_000, 17_000 - count, count), 50):
-        try:
-            for port in range(first, first + count):
-                with socket.socket() as probe:
-                    probe.bind(("127.0.0.1", port))
-            return first
-        except OSError:
-            continue
-    raise RuntimeError(f"found no {count} consecutive free ports")
 
 
 def say(text: str) -> None:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Self
 
 from .cluster import wait
-from .script import free_ports
+from .ports import free_ports
 from .server import Server
 
 # Azure requires Base64.

@@ -50,7 +50,7 @@ pub const CHECKS: &[(&str, &str)] = &[
 /// The other scripts that a developer starts.
 pub const TOOLS: &[(&str, &str)] = &[
     (".ci/run", "the checks for each change"),
-    (".ci/full", "all other checks; --list names its steps"),
+    (".ci/full", "the verdict on a commit, the search and publishing; --list names their steps"),
     ("ops/bench/bystander", "the p99 of a modest client beside others that flood, stall and misbehave"),
     ("ops/bench/clients", "the processor time of the SDK, compared with rust-rdkafka"),
     ("ops/bench/compare", "throughput and latency, compared with other brokers"),

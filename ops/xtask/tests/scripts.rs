@@ -30,7 +30,8 @@ fn every_script_is_listed() {
 
 #[test]
 fn ci_calls_every_check() {
-    let ci = [".ci/run", ".ci/full"].map(|path| std::fs::read_to_string(root().join(path)).expect(path));
+    let paths = [".ci/run", ".ci/steps/verdict", ".ci/steps/search", ".ci/steps/publishing"];
+    let ci = paths.map(|path| std::fs::read_to_string(root().join(path)).expect(path));
     let words: BTreeSet<&str> = ci
         .iter()
         .flat_map(|script| script.lines())

@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Any, Self
 
 from ..cluster import wait
-from ..script import ROOT, free_ports
+from ..ports import free_ports
+from ..script import ROOT
 from ..server import Server
 
 

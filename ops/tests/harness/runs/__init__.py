@@ -1,0 +1,1 @@
+"""The runner of `.ci/full`: the verdict, the search and publishing."""
