@@ -47,6 +47,7 @@ export const ONE_BY_ONE = 'one partition a send'
 /** What a member has read and not committed, and the file of it. */
 export class Rows {
   constructor(request) {
+    this.group = request.group
     this.topic = request.topic
     this.others = request.others ?? []
     this.limit = request.limit ?? Infinity

@@ -1,4 +1,5 @@
 // Shared code of the kafkajs and NestJS drivers. kafkajs brings gzip; snappy comes by its own package, lz4 and zstd as its manual says a codec is added.
+import { setTimeout } from 'node:timers/promises'
 import zlib from 'node:zlib'
 import kafkajs from 'kafkajs'
 import snappy from 'kafkajs-snappy'
@@ -25,3 +26,21 @@ export const timeouts = request =>
 export const settings = logLevel => ({ clientId: 'compat', brokers: bootstrap, logLevel, connectionTimeout: 30000, ...login && {
   ssl: { ca: [authority] },
   sasl: { mechanism: login.mechanism.toLowerCase(), username: login.user, password: login.password } } })
+
+/**
+ * Waits until the group has committed the rows. kafkajs neither repeats a commit that a former coordinator has refused, nor commits
+ * when it disconnects. A member that keeps running joins again, reads those records again, and commits them then.
+ */
+export async function awaitCommits(rows) {
+  const admin = new kafkajs.Kafka(settings(kafkajs.logLevel.WARN)).admin()
+  await admin.connect()
+  try {
+    for (;;) {
+      const [{ partitions }] = await admin.fetchOffsets({ groupId: rows.group, topics: [rows.topic] })
+      if (partitions.every(({ partition, offset }) => BigInt(offset) >= (rows.next.get(partition) ?? -1n))) return
+      await setTimeout(200)
+    }
+  } finally {
+    await admin.disconnect()
+  }
+}

@@ -1,7 +1,7 @@
 // Driver of kafkajs.
 import { createRequire } from 'node:module'
 import kafkajs from 'kafkajs'
-import { codecs, settings, timeouts } from './kafkajs-settings.mjs'
+import { awaitCommits, codecs, settings, timeouts } from './kafkajs-settings.mjs'
 import { NotAvailable, ONE_BY_ONE, Rows, byPartition, produce, serve, transactors } from './driver.mjs'
 
 const { ConfigResourceTypes, Kafka, Partitioners, logLevel } = kafkajs
@@ -94,6 +94,7 @@ serve({
   state: () => ({ assigned, read: rows.read, failed: rows.failed }),
 
   async leave() {
+    await awaitCommits(rows)
     await consumer.disconnect()
     return { read: rows.read }
   },

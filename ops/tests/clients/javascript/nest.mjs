@@ -5,7 +5,7 @@ import { ClientKafka, ServerKafka } from '@nestjs/microservices'
 import kafkajs from 'kafkajs'
 import { lastValueFrom } from 'rxjs'
 import { NotAvailable, Rows, produce, serve } from './driver.mjs'
-import { codecs, settings, timeouts } from './kafkajs-settings.mjs'
+import { awaitCommits, codecs, settings, timeouts } from './kafkajs-settings.mjs'
 
 const client = settings(kafkajs.logLevel.WARN)
 let server, rows, assigned = []
@@ -50,6 +50,7 @@ serve({
   state: () => ({ assigned, read: rows.read, failed: rows.failed }),
 
   async leave() {
+    await awaitCommits(rows)
     await server.close()
     return { read: rows.read }
   }
