@@ -93,8 +93,8 @@ class Connection:
         assert answer.take("i") == self.correlation, "the answer belongs to another request"
         return answer
 
-    def fetch(self, topic: str, partition: int, offset: int, max_bytes: int) -> list[Batch]:
-        body = struct.pack(">iiiibiii", -1, 500, 1, max_bytes, 0, 0, -1, 1) + text(topic)
+    def fetch(self, topic: str, partition: int, offset: int, max_bytes: int, only_committed: bool = False) -> list[Batch]:
+        body = struct.pack(">iiiibiii", -1, 500, 1, max_bytes, only_committed, 0, -1, 1) + text(topic)
         body += struct.pack(">iiiqqi", 1, partition, -1, offset, -1, max_bytes) + struct.pack(">i", 0)
         answer = self.call(1, 10, body)
         answer.take("ihi"), answer.take("i"), answer.text(), answer.take("i")

@@ -16,6 +16,8 @@ from .workload import CLIENTS, draw_updates, pad, unpad
 
 # Beyond the delivery timeout of `strandline produce`.
 COMMAND_SECONDS = 150
+# The time for which one `strandline produce` is fed.
+PRODUCE_SECONDS = 15
 SCANNED = ("events", "archive", "state", DEAD_LETTERS)
 
 
@@ -61,7 +63,8 @@ class Producer(CommandWorker):
 
     def step(self) -> None:
         partition = self.random.choice(EVENTS)
-        self.produce(partition, [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for _ in range(30)], gap=0.5)
+        sends = [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for _ in range(30)]
+        self.produce(partition, sends, gap=PRODUCE_SECONDS / len(sends))
         partition = self.random.choice(STATE)
         self.produce(partition, [update for update in draw_updates(self, 60) if update["partition"] == partition], gap=0)
 

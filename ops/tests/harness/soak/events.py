@@ -1,5 +1,6 @@
 """The events. Each returns a description, and raises an error if it has had no effect or the cluster has not coped with it."""
 import contextlib
+import itertools
 import random
 import signal
 import time
@@ -32,9 +33,11 @@ class Events:
         self.period = min(period, 600)
         self.replacements = self.random.randrange(2)
 
-    def draw(self, kinds: list[str]) -> Iterator[str]:
-        """Each kind happens before any happens again."""
-        while kinds:
+    def draw(self, kinds: list[str], rounds: int | None) -> Iterator[str]:
+        """Each kind happens once in a round. Without a number of rounds, there is no end."""
+        if not kinds:
+            return
+        for _ in itertools.count() if rounds is None else range(rounds):
             yield from self.random.sample(kinds, len(kinds))
 
     def inflict(self, kind: str) -> str:

@@ -1,4 +1,4 @@
-"""Compares the status and the alerts with what the clients get, and with what was done to the nodes."""
+"""Compares the status with the probe and with what was done to the nodes, and the applications' waits with their limits."""
 import math
 from collections import Counter
 
@@ -7,12 +7,10 @@ from .findings import Findings
 from .readers import party_of
 from .topics import ARCHIVE, EVENTS, JOBS
 
-# For how long the status may contradict all producers together. Their requests time out after 8 to 15 s.
+# For how long the status may contradict the probe. That is time for three attempts that time out.
 CONTRADICTION_SECONDS = 20
-# For how long one application may get nothing from a healthy cluster. A group waits 45 s for a dead member.
-UNSERVED_SECONDS = 60
-# The same, whatever the status says. No event takes a majority away.
-STALL_SECONDS = 120
+# The critical alerts that fire if nodes get no processor time for long enough.
+TIMED_ALERTS = {f"Strandline{name}" for name in ("ClusterDown", "NoMetadataLeader", "OfflinePartitions", "PartitionsNotServed", "UnderMinIsr")}
 # Stands for the partitions of a party that is judged as a whole.
 ANY = "any partition"
 
@@ -22,12 +20,20 @@ class Health:
         self.findings = findings
         # The time of the last success, by party and partition. It is empty while the load starts and ends.
         self.progress: dict[tuple[str, str], float] = {}
-        # The start of the last write that was acknowledged, and the time of that, by partition.
-        self.written = dict.fromkeys(EVENTS + ARCHIVE + JOBS, (0.0, 0.0))
+        # The seconds for which each party may make no progress.
+        self.limits: dict[str, int] = {}
+        # The start of the last write that was acknowledged, by partition.
+        self.written = dict.fromkeys(EVENTS + ARCHIVE + JOBS, 0.0)
+        # The attempts of the probe since its last success.
+        self.failed_probes: list[Operation] = []
+        # The end of its last attempt that failed, and the start of the last that succeeded.
+        self.served_since = 0.0
+        self.last_served = -math.inf
         # Since when each status has said so.
         self.healthy_since = math.inf
         self.outage_since = math.inf
         self.down_since = math.inf
+        self.is_dead_node_reported = False
         # The findings and alerts that still last, and are not reported again.
         self.lasting: set[tuple[str, str]] = set()
         self.firing: set[str] = set()
@@ -40,8 +46,17 @@ class Health:
         match operation.call:
             case "expect":
                 self.progress = {(party, partition): operation.end for party, partitions in request["parties"].items() for partition in partitions}
+                self.limits |= request.get("limits", {})
             case "down":
                 self.down_since = operation.end if request["nodes"] else math.inf
+                self.is_dead_node_reported = False
+            case "probe" if operation.outcome == OK:
+                self.failed_probes.clear()
+                self.last_served = operation.start
+                self._advance(party_of(operation), {ANY}, operation.end)
+            case "probe":
+                self.failed_probes.append(operation)
+                self.served_since = operation.end
             case "status":
                 self._check_status(operation)
             case "alerts":
@@ -50,7 +65,7 @@ class Health:
                 self._advance(request["party"], {ANY}, operation.end)
             case "send":
                 acknowledged = {sent["partition"] for sent in operation.sends() if sent["outcome"] == OK}
-                self.written |= dict.fromkeys(acknowledged & self.written.keys(), (operation.start, operation.end))
+                self.written |= dict.fromkeys(acknowledged & self.written.keys(), operation.start)
                 if acknowledged and party_of(operation).endswith((".sender", ".produce")):
                     self._advance(party_of(operation), acknowledged | {ANY}, operation.end)
             case "poll":
@@ -73,30 +88,36 @@ class Health:
         self.statuses[verdict] += 1
         self.healthy_since = min(self.healthy_since, operation.end) if verdict == "healthy" else math.inf
         self.outage_since = min(self.outage_since, operation.end) if verdict == "outage" else math.inf
-        found = self._compare_with_clients(now) if self.progress else {}
-        if verdict == "healthy" and self.down_since < now:
-            found["false-healthy", "nodes"] = f"the status is healthy, but a node has been down since {self.down_since:.1f} s"
+        if verdict == "healthy" and self.down_since < now and not self.is_dead_node_reported:
+            self.is_dead_node_reported = True
+            self.findings.add("false-healthy", f"the status is healthy, but a node has been down since {self.down_since:.1f} s")
+        found = self._compare_with_probe(now) | self._find_stalls(now) if self.progress else {}
         if operation.outcome != OK:
             found["no-status", ""] = f"a majority runs, but: {status['why']}"
         for (kind, subject), evidence in found.items():
             if (kind, subject) not in self.lasting:
-                self.findings.add(kind, evidence)
+                self.findings.add_timed(kind, evidence)
         self.lasting = set(found)
 
-    def _compare_with_clients(self, now: float) -> dict[tuple[str, str], str]:
+    def _compare_with_probe(self, now: float) -> dict[tuple[str, str], str]:
         """The evidence, by kind and subject."""
         found = {}
-        for partition, (_, acknowledged) in self.written.items():
-            if now - max(acknowledged, self.healthy_since) > CONTRADICTION_SECONDS:
-                found["false-healthy", "writes"] = f"the status is healthy, but {partition} has acknowledged nothing since {acknowledged:.0f} s"
-        for (party, partition), last in self.progress.items():
-            evidence = f"{party} has made no progress in {partition} since {last:.0f} s"
-            if now - max(last, self.healthy_since) > UNSERVED_SECONDS:
-                found["false-healthy", party] = f"the status is healthy, but {evidence}"
-            if now - last > STALL_SECONDS:
-                found["stall", party] = evidence
-        if all(sent > self.outage_since + CONTRADICTION_SECONDS for sent, _ in self.written.values()):
+        failed = [attempt for attempt in self.failed_probes if self.healthy_since <= attempt.start and attempt.end <= now]
+        # A single attempt may have met a leadership that was moving, or a dead bootstrap address.
+        if len(failed) > 1 and failed[-1].end - failed[0].start > CONTRADICTION_SECONDS:
+            found["false-healthy", ""] = f"the status is healthy, but the probe has failed since {failed[0].start:.0f} s, last in {failed[-1].response['why']}"
+        if all(sent > self.outage_since + CONTRADICTION_SECONDS for sent in self.written.values()):
             found["false-outage", ""] = f"the status has shown an outage since {self.outage_since:.0f} s, but all partitions take writes"
+        return found
+
+    def _find_stalls(self, now: float) -> dict[tuple[str, str], str]:
+        """The status plays no part. The probe only tells where to look for the cause."""
+        found = {}
+        for (party, partition), last in self.progress.items():
+            if now - last > self.limits[party]:
+                probe = "fails too" if self.failed_probes else f"has been served since {self.served_since:.0f} s"
+                found["stall", party] = (f"{party} has made no progress in {partition} since {last:.0f} s, "
+                                         f"and its limit is {self.limits[party]} s; the probe {probe}")
         return found
 
     def _check_alerts(self, firing: list[dict[str, str]]) -> None:
@@ -104,7 +125,11 @@ class Health:
         by_name = {labels["alertname"]: labels for labels in firing}
         for name in sorted(by_name.keys() - self.firing):
             self.alerts[f"{name} ({by_name[name]['severity']})"] += 1
-            if by_name[name]["severity"] == "critical":
+            if by_name[name]["severity"] != "critical":
+                continue
+            if name in TIMED_ALERTS:
+                self.findings.add_timed("critical-alert", str(by_name[name]))
+            else:
                 self.findings.add("critical-alert", str(by_name[name]))
         self.firing = set(by_name)
 

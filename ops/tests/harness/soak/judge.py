@@ -17,7 +17,7 @@ from .ledger import HORIZON_SECONDS, Ledger
 from .readers import Readers
 from .resources import RESOURCES, WARM_SECONDS, Resources
 from .table import Table
-from .timeline import COUNTERS, DELETED, Timeline
+from .timeline import COUNTERS, DELETED, SERVED_PROBES, Timeline
 from .topics import DEAD_LETTERS
 
 HISTORY = "history.jsonl.gz"
@@ -48,6 +48,7 @@ class Judge:
         match operation.call:
             case "about":
                 self.about |= request
+                self.findings.is_speed_judged = self.about.get("is_speed_judged", True)
             case "readers":
                 self.readers.parties = request["parties"]
             case "finding":
@@ -74,19 +75,21 @@ class Judge:
         seconds = self.findings.now
         resources = self.resources.judge(seconds, self.findings)
         work = self.timeline.work | self._jobs_and_keys()
-        if not self.is_complete:
-            self.findings.add("incomplete", "the run ended before its final reads")
-        elif seconds > WARM_SECONDS + 60:
+        if self.is_complete:
             self._check_coverage(work, set(resources))
+        else:
+            self.findings.add("incomplete", "the run ended before its final reads")
         return self.about | {
             "seconds": round(seconds),
             "passed": not self.findings.counts,
             "findings": {kind: {"count": count, "evidence": self.findings.evidence[kind]} for kind, count in self.findings.counts.items()},
+            "not_judged": self.findings.unjudged,
             "events": self.timeline.events,
             "clients": dict(sorted(self.timeline.clients.items())),
             "failed_calls": dict(self.timeline.failures.most_common()),
             "work": work,
             "longest_waits_seconds": dict(sorted(self.health.longest_waits.items())),
+            "wait_limits_seconds": dict(sorted(self.health.limits.items())),
             "statuses": self.health.statuses,
             "alerts": self.health.alerts,
             "resources": resources,
@@ -95,13 +98,19 @@ class Judge:
 
     def _check_coverage(self, work: Counter[str], measured: set[str]) -> None:
         """A check that has seen nothing must not pass."""
-        for title in [*COUNTERS.values(), f"{DELETED} events", f"{DELETED} archive", "nodes scraped by Prometheus", "jobs accepted", "keys compared"]:
+        for title in [SERVED_PROBES, "nodes scraped by Prometheus", "jobs accepted", "keys compared"]:
             if not work[title]:
                 self.findings.add("too-little-work", f"no {title}")
-        for name in sorted(RESOURCES.keys() - measured):
-            self.findings.add("too-little-work", f"no sample of {name}")
         if not self.health.statuses:
             self.findings.add("too-little-work", "no status")
+        # The rest takes minutes to begin.
+        if self.findings.now <= WARM_SECONDS + 60:
+            return
+        for title in [*COUNTERS.values(), f"{DELETED} events", f"{DELETED} archive"]:
+            if not work[title]:
+                self.findings.add_timed("too-little-work", f"no {title}")
+        for name in sorted(RESOURCES.keys() - measured):
+            self.findings.add_timed("too-little-work", f"no sample of {name}")
 
     def _jobs_and_keys(self) -> Counter[str]:
         return Counter({f"jobs {end}": count for end, count in self.jobs.ends.items()} | {"keys compared": self.table.compared})

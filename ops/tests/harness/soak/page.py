@@ -36,6 +36,7 @@ def write(directory: Path, judge: Judge, figures: dict[str, Any]) -> None:
     sections = [
         section("Findings", ["Kind", "Of this kind", "Evidence"],
                 ([kind, found["count"], evidence] for kind, found in figures["findings"].items() for evidence in found["evidence"])),
+        section("Findings that depend on speed, and were not judged", ["Evidence"], ([evidence] for evidence in figures["not_judged"])),
         section("Events", ["From, s", "To, s", "Event", "Effect", "Then healthy, s", "Balanced, s"],
                 ([event.get(field, "") for field in ("start", "end", "kind", "description", "healthy_after", "balanced_after")]
                  for event in figures["events"])),
@@ -43,6 +44,7 @@ def write(directory: Path, judge: Judge, figures: dict[str, Any]) -> None:
         section("Clients", ["", *figures["clients"]], ([what, *(counts[what] for counts in figures["clients"].values())] for what in counted)),
         section("Calls that failed", ["Call", "Times"], figures["failed_calls"].items()),
         section("Work", ["", "Count"], sorted(figures["work"].items())),
-        section("Longest time between two successes", ["Application", "Seconds"], figures["longest_waits_seconds"].items()),
+        section("Longest time between two successes", ["Application", "Seconds", "Limit"],
+                ([party, seconds, figures["wait_limits_seconds"][party]] for party, seconds in figures["longest_waits_seconds"].items())),
     ]
     (directory / "soak.html").write_text("\n".join([HEAD, drawing, *sections]) + "\n")

@@ -83,7 +83,7 @@ class Resources:
             lives = self._lives(name, since) if resource.ends_with_process else {}
             growing |= {process: life for process, life in lives.items() if has_grown(resource, life) and is_steady(life)}
             for subject, medians in growing.items():
-                findings.add("growth", f"{resource.title}: the medians of {subject} are {medians}")
+                findings.add_timed("growth", f"{resource.title}: the medians of {subject} are {medians}")
             figures[name] = {"title": resource.title, "flat": not growing if thirds else None, "medians": thirds, "processes": lives,
                              "peak": round(max(max(series.values) for series in self.processes[name].values()), 1)}
         return figures

@@ -1,6 +1,7 @@
 """The course of a soak: the load starts, events follow each other, and the readers catch up."""
 import contextlib
 import json
+import math
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -18,6 +19,8 @@ from .events import PATIENCE_SECONDS, Events
 from .health import ANY
 from .judge import Judge
 from .monitors import Sampler, StatusMonitor
+from .probe import Probe
+from .waits import limit_of
 from .workload import CLIENTS, Copier, Member, Reader, Sender, Transactor, workers_of
 
 RECOVERY_SECONDS = 420
@@ -34,6 +37,7 @@ class Run:
         self.cluster = cluster
         self.judge = judge
         self.applications = [worker for client in CLIENTS.values() for worker in workers_of(workload, client)] + command_workers(workload)
+        self.applications.append(Probe(workload))
         self.workers = [sampler, StatusMonitor(workload, SDK), *self.applications]
 
     def __enter__(self) -> Self:
@@ -47,25 +51,31 @@ class Run:
         self.recorder.note("expect", parties={})
         kill_workers(self.workers)
 
-    def disturb(self, events: Events, kinds: list[str], seconds: float, period: float) -> None:
-        """An event begins `period` seconds after the start of the last one, but not before the cluster has recovered."""
+    def disturb(self, events: Events, kinds: Iterator[str], seconds: float, period: float) -> None:
+        """An event begins `period` seconds after the start of the last one, but not before the cluster has recovered.
+
+        If `seconds` is infinite, the last event ends the load.
+        """
         until = time.monotonic() + seconds
         self._watch(CALM_SECONDS)
-        self.recorder.note("expect", parties={worker.party: expected_progress(worker) for worker in self.applications})
-        for kind in events.draw(kinds):
+        parties = {worker.party: expected_progress(worker) for worker in self.applications}
+        limits = {worker.party: limit_of(worker) for worker in self.applications}
+        self.recorder.note("expect", parties=parties, limits=limits)
+        for kind in kinds:
             began = time.monotonic()
             if began >= until:
                 break
             self._inflict(events, kind)
             self._recover(settles=period > 0)
             self._watch(min(began + period, until) - time.monotonic())
-        self._watch(until - time.monotonic())
+        if seconds < math.inf:
+            self._watch(until - time.monotonic())
 
     def finish(self) -> None:
         """Stops the producers, lets the readers and workers catch up, and reads the topics once more."""
         say("final reads")
         self.recorder.note("expect", parties={})
-        producers: list[Worker] = [worker for worker in self.applications if isinstance(worker, Sender | Transactor | Producer)]
+        producers: list[Worker] = [worker for worker in self.applications if isinstance(worker, Sender | Transactor | Producer | Probe)]
         for worker in producers:
             worker.stopping.set()
         self._watch(PATIENCE_SECONDS, lambda: not any(worker.thread.is_alive() for worker in producers))
@@ -99,6 +109,7 @@ class Run:
             raise RuntimeError(f"the cluster needs a person, and a further event could destroy data: {self._status().get('reasons')}")
         healthy = round(self.recorder.now() - began, 1)
         self.recorder.note("recovered", healthy_after=healthy)
+        self._await_probe(since=began + healthy)
         if not settles:
             return
         if not self._watch(RECOVERY_SECONDS, lambda: not imbalances(self._status())):
@@ -107,6 +118,13 @@ class Run:
         balanced = round(self.recorder.now() - began, 1)
         self.recorder.note("recovered", balanced_after=balanced)
         say(f"  healthy after {healthy} s, balanced after {balanced} s")
+
+    def _await_probe(self, since: float) -> None:
+        """Unlike the judge's comparison of the status with the probe, this holds on a machine of any speed."""
+        health = self.judge.health
+        if not self._watch(RECOVERY_SECONDS, lambda: health.last_served >= since):
+            reasons = [attempt.response["why"] for attempt in health.failed_probes[-1:]]
+            self.recorder.note("finding", kind="false-healthy", evidence=f"the status was healthy at {since:.0f} s, but the probe still fails: {reasons}")
 
     def _watch(self, seconds: float, is_done: Callable[[], bool] = lambda: False) -> bool:
         """Waits for a condition, and returns whether it holds. Meanwhile it restarts a node that ends, as systemd would."""
@@ -150,7 +168,7 @@ class Run:
 def expected_progress(worker: Worker) -> list[str]:
     if isinstance(worker, Scanner):
         return list(SCANNED)
-    if isinstance(worker, Transactor | Producer | QueueWorker):
+    if isinstance(worker, Transactor | Producer | QueueWorker | Probe):
         return [ANY]
     if isinstance(worker, Member | Copier):
         return [*worker.partitions, ANY]

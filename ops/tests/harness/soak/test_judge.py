@@ -5,15 +5,19 @@ import unittest
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 from xml.etree import ElementTree
 
-from ..hosts.history import OK, UNKNOWN
+from ..hosts.history import FAIL, OK, UNKNOWN
+from ..hosts.workload import Workload
 from . import page
+from .health import ANY
 from .judge import HISTORY, Judge, JudgedRecorder, replay
 from .ledger import HORIZON_SECONDS
 from .resources import MIB
 from .topics import ARCHIVE, EVENTS, JOBS, RETENTION_SECONDS
-from .workload import pad, unpad
+from .waits import PROBE_SECONDS, limit_of
+from .workload import JAVA, Copier, Sender, pad, unpad
 
 SENDER, READER, MEMBER, COPIER = (f"client.{role}.1#1" for role in ("sender", "reader", "member", "copier"))
 
@@ -237,26 +241,57 @@ class Queue(HistoryCase):
 class Status(HistoryCase):
     def setUp(self) -> None:
         super().setUp()
-        self.recorder.note("expect", parties={"client.sender": EVENTS})
+        self.recorder.note("expect", parties={"wire.probe": [ANY]}, limits={"wire.probe": PROBE_SECONDS})
 
-    def serve(self, partitions: list[str], seconds: int, **status: Any) -> None:
+    def serve(self, partitions: list[str], seconds: int, probe: str = OK, **status: Any) -> None:
+        """An application writes to `partitions` on the connections that it has."""
         for _ in range(seconds // 5):
-            self.recorder.time += 5
+            self.probe(probe, seconds=5)
             for partition in partitions:
                 self.send(str(self.recorder.count), None, partition)
             self.status(**status)
 
-    def test_a_healthy_cluster_takes_writes_in_each_partition(self) -> None:
-        self.serve(EVENTS + ARCHIVE + JOBS, 200)
-        self.serve(EVENTS, 30, healthy=False)
-        self.expect()
-        self.serve(EVENTS, 30)
-        self.expect("false-healthy")
+    def probe(self, outcome: str, seconds: float) -> None:
+        attempt = self.recorder.invoke("wire.probe.1", "probe", {})
+        self.recorder.time += seconds
+        self.recorder.complete(attempt, outcome, {} if outcome == OK else {"why": "the group probe-1: JoinGroup: error 16"})
 
-    def test_a_healthy_cluster_serves_each_application(self) -> None:
-        self.recorder.note("expect", parties={"client.member": EVENTS})
-        self.serve(EVENTS + ARCHIVE + JOBS, 70)
-        self.expect("false-healthy")
+    def test_a_healthy_cluster_serves_a_new_client(self) -> None:
+        self.serve(EVENTS + ARCHIVE + JOBS, 200)
+        self.serve(EVENTS + ARCHIVE + JOBS, 30, probe=FAIL, healthy=False)
+        self.serve(EVENTS + ARCHIVE + JOBS, 15, probe=FAIL)
+        self.expect()
+        self.serve(EVENTS + ARCHIVE + JOBS, 15, probe=FAIL)
+        self.assertEqual(self.judge.findings.counts, {"false-healthy": 1})
+        self.assertIn("JoinGroup: error 16", str(self.judge.findings.evidence))
+
+    def test_single_failures_of_the_probe_do_not_contradict_the_status(self) -> None:
+        for _ in range(3):
+            self.serve([], 5)
+            self.probe(FAIL, seconds=30)
+            self.status()
+        self.expect()
+
+    def test_the_wait_of_an_application_is_judged_by_its_limit_and_not_by_the_status(self) -> None:
+        limits = {"client.copier": 107, "client.sender": 45}
+        self.recorder.note("expect", parties={"client.copier": EVENTS, "client.sender": EVENTS}, limits=limits)
+        self.serve(EVENTS, 105)
+        self.expect()
+        self.serve(EVENTS, 5)
+        self.assertEqual(self.judge.findings.counts, {"stall": 1})
+        self.serve(EVENTS[1:], 50, healthy=False)
+        self.assertEqual(self.judge.findings.counts, {"stall": 2})
+
+    def test_slowness_is_only_listed_if_speed_is_not_judged(self) -> None:
+        self.recorder.note("about", is_speed_judged=False)
+        self.serve([], 130, probe=FAIL)
+        self.recorder.note("alerts", firing=[{"alertname": "StrandlineUnderMinIsr", "severity": "critical"}], scraped=4)
+        self.expect()
+        self.assertEqual([line.split()[0] for line in self.judge.findings.unjudged], ["false-healthy", "stall", "critical-alert"])
+        self.recorder.note("alerts", firing=[{"alertname": "StrandlineRecordsLost", "severity": "critical"}], scraped=4)
+        self.recorder.note("down", nodes=[1])
+        self.status()
+        self.expect("critical-alert", "false-healthy")
 
     def test_a_cluster_with_a_dead_node_is_not_healthy(self) -> None:
         self.recorder.note("down", nodes=[1])
@@ -268,7 +303,7 @@ class Status(HistoryCase):
         self.expect("false-outage")
 
     def test_an_honest_status_excuses_no_stall(self) -> None:
-        self.serve([], 130, healthy=False, leaderless=1)
+        self.serve([], 130, probe=FAIL, healthy=False, leaderless=1)
         self.expect("stall")
 
     def test_only_a_critical_alert_is_a_finding(self) -> None:
@@ -276,6 +311,14 @@ class Status(HistoryCase):
         self.expect()
         self.recorder.note("alerts", firing=[{"alertname": "StrandlineUnderMinIsr", "severity": "critical"}], scraped=4)
         self.expect("critical-alert")
+
+
+class Limits(unittest.TestCase):
+    def test_the_limits_follow_from_the_timeouts(self) -> None:
+        workload = Workload(Mock(), Mock(), Path(), seed=1, pause=2)
+        # A request, two connections, a start, two connections again, and three pauses.
+        self.assertEqual(limit_of(Sender(workload, JAVA)), round(8 + 2 * 9.6 + 15 + 2 * 9.6 + 12))
+        self.assertEqual(limit_of(Copier(workload, JAVA)), round(3 * 8 + 2 * 9.6 + 15 + 4 * 9.6 + 12))
 
 
 class Growth(HistoryCase):
@@ -314,6 +357,11 @@ class Results(HistoryCase):
         self.recorder.note("finished")
         self.assertEqual(list(self.judge.conclude()["findings"]), ["too-little-work"])
         self.assertIn("no sample of metadata", str(self.judge.findings.evidence))
+
+    def test_a_short_run_does_not_pass_without_the_probe(self) -> None:
+        self.recorder.note("about", is_speed_judged=False)
+        self.recorder.note("finished")
+        self.assertIn("no attempts of the probe that succeeded", str(self.judge.conclude()["findings"]))
 
     def test_the_history_of_a_killed_run_gives_the_same_figures_and_a_page(self) -> None:
         self.recorder.note("about", build="strandline <test>", seed=1)

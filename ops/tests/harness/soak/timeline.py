@@ -11,6 +11,7 @@ STEP_SECONDS = 10
 # Work that must have happened for a run to mean anything, by the nodes' counter.
 COUNTERS = {"tier_served_bytes_total": "bytes read from the bucket", "compaction_removed_records_total": "records removed by compaction"}
 DELETED = "offsets deleted by retention in"
+SERVED_PROBES = "attempts of the probe that succeeded"
 
 
 class Timeline:
@@ -51,6 +52,8 @@ class Timeline:
                 self.work["nodes scraped by Prometheus"] = max(request["scraped"], self.work["nodes scraped by Prometheus"])
             case "worked" if request["line"].startswith("confirmed"):
                 self._count(request["party"], "deliveries of jobs")
+            case "probe":
+                self.work[SERVED_PROBES if operation.outcome == OK else "attempts of the probe that failed"] += 1
             case "open":
                 self._count(operation.session, "sessions")
             case "send":
