@@ -11,6 +11,7 @@ mod damage;
 mod dedup;
 mod dedup_model;
 mod delays;
+mod directory_race;
 mod disk_contract;
 mod disk_power_loss;
 mod faults;

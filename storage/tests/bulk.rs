@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 use strandline_record::{LeaderEpoch, Offset};
+use strandline_storage::disk::sim::UnsyncedData;
 use strandline_storage::disk::{Disk, DiskFile, OpenMode, RealDisk, SimDisk};
 use strandline_storage::worker::ThreadHost;
 use strandline_storage::{CommitMode, LARGE_WRITE_BYTES, Store, StoreConfig};
@@ -145,6 +146,83 @@ fn a_sync_does_not_cover_the_appends_that_follow_its_beginning() {
         assert!((0..logs).all(|log| node.log(log).flushed_end() == Offset(1)));
         let node = Node::open(&node.power_loss());
         assert!((0..logs).all(|log| check_consistent(&node.log(log)).end == 1));
+    }
+}
+
+#[test]
+fn logs_get_syncs_of_their_own_only_if_most_of_them_hold_much() {
+    const MUCH: usize = 900_000;
+    COMMIT_MODE.set(CommitMode::Segments);
+    for (sizes, filesystem_syncs) in [([MUCH, MUCH, 10], 0), ([MUCH, 10, 10], 1)] {
+        let node = Node::open(&SimDisk::new(1));
+        for (log, bytes) in (0..).zip(sizes) {
+            append(&node, log, bytes);
+        }
+        let before = node.disk.counters().filesystem_syncs;
+        node.host.finish_named("journal bulk").unwrap();
+        assert_eq!(node.disk.counters().filesystem_syncs - before, filesystem_syncs, "{sizes:?}");
+    }
+}
+
+/// A sync of the file system also waits for the writes of other programs.
+#[test]
+fn a_checkpoint_of_few_logs_with_held_appends_does_not_sync_the_file_system() {
+    const LOGS: i32 = 3;
+    COMMIT_MODE.set(CommitMode::Segments);
+    let node = Node::open(&SimDisk::new(1));
+    // The first checkpoint of a store syncs everything.
+    (0..LOGS).for_each(|log| append(&node, log, 10));
+    node.checkpoint();
+
+    (0..LOGS).for_each(|log| append(&node, log, 10));
+    let before = node.disk.counters().filesystem_syncs;
+    node.store.request_checkpoint();
+    node.host.run_named("checkpoint").unwrap();
+    assert_eq!(node.disk.counters().filesystem_syncs, before);
+
+    node.disk.power_loss_with(UnsyncedData::Lost);
+    let node = Node::open(&node.disk);
+    assert!((0..LOGS).all(|log| check_consistent(&node.log(log)).end == 2));
+}
+
+/// A disk whose clock advances only during a sync of the file system.
+#[derive(Debug)]
+struct TimedDisk {
+    disk: SimDisk,
+    sync_time: Duration,
+    now: Mutex<Duration>,
+}
+
+impl Disk for TimedDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        self.disk.open(path, mode)
+    }
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk.sync_dir(path)
+    }
+    fn sync_filesystem(&self, path: &Path) -> io::Result<()> {
+        *self.now.lock().unwrap() += self.sync_time;
+        self.disk.sync_filesystem(path)
+    }
+    fn clock(&self) -> Duration {
+        *self.now.lock().unwrap()
+    }
+    forward_to_disk!();
+}
+
+/// A node judges its disk by the flush times. After 250 ms, appends go through the journal and no longer wait.
+#[test]
+fn a_sync_of_segments_counts_as_a_flush_for_as_long_as_appends_wait_for_it() {
+    COMMIT_MODE.set(CommitMode::Segments);
+    for (sync_ms, counted_ms) in [(100, 100.0), (10_000, 250.0)] {
+        let disk = SimDisk::new(1);
+        let sync_time = Duration::from_millis(sync_ms);
+        let timed = TimedDisk { disk: disk.clone(), sync_time, now: Mutex::default() };
+        let node = Node::try_open_through(Arc::new(timed), &disk).unwrap();
+        (0..4).for_each(|log| append(&node, log, 10));
+        node.host.finish_named("journal bulk").unwrap();
+        let times = node.store.flush_times();
+        assert_eq!((times.count, (times.sum * 1000.0).round()), (1, counted_ms));
     }
 }
 

@@ -1,10 +1,12 @@
 //! Batches that stay in the page cache between their check and their delivery.
 
-use crate::common::{NOW, Node, batch, files, store_config, tp};
+use crate::common::forward::forward_to_disk;
+use crate::common::{NOW, Node, append, batch, files, store_config, tp};
+use std::io;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use strandline_record::{LeaderEpoch, LogConfig, Offset};
-use strandline_storage::disk::{Disk, OpenMode, RealDisk, SimDisk};
+use strandline_storage::disk::{Disk, DiskFile, OpenMode, RealDisk, SimDisk};
 use strandline_storage::worker::ManualHost;
 use strandline_storage::{PartitionLog, PinnedBatches, ReadError, Store, StoreConfig};
 
@@ -88,6 +90,75 @@ fn unsent_batches_hold_a_bounded_number_of_descriptors() {
     assert!(pin_all(&log).is_none());
     drop(unsent);
     assert!(pin_all(&log).is_some());
+}
+
+/// A disk that can pin bytes.
+#[derive(Debug)]
+struct PinningDisk {
+    disk: SimDisk,
+    /// Whether it is one of the known local file systems.
+    is_local: bool,
+    /// A log that is emptied when the next segment is opened.
+    truncates: Mutex<Option<Arc<PartitionLog>>>,
+}
+
+impl Disk for PinningDisk {
+    fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
+        let is_segment = path.extension().is_some_and(|extension| extension == "log");
+        let truncated = self.truncates.lock().unwrap().take_if(|_| is_segment);
+        if let Some(log) = truncated {
+            log.truncate_to(Offset(0)).unwrap();
+        }
+        self.disk.open(path, mode)
+    }
+    fn sync_dir(&self, path: &Path) -> io::Result<()> {
+        self.disk.sync_dir(path)
+    }
+    fn sync_filesystem(&self, path: &Path) -> io::Result<()> {
+        self.disk.sync_filesystem(path)
+    }
+    fn syncs_at_once(&self, _: &Path) -> bool {
+        self.is_local
+    }
+    fn pinned_bytes_min(&self) -> Option<u64> {
+        self.disk.pinned_bytes_min()
+    }
+    forward_to_disk!();
+}
+
+/// Such a file system may pin a copy of the pages, so the check would read other bytes than those that are sent.
+#[test]
+fn nothing_is_pinned_on_an_unknown_file_system() {
+    for is_local in [true, false] {
+        let disk = PinningDisk { disk: SimDisk::new(1), is_local, truncates: Mutex::default() };
+        let host = ManualHost::new();
+        let store = open(disk, Path::new("/data"), &host);
+        let log = fill(&store, &[300_000]);
+        assert_eq!(pin_all(&log).is_some(), is_local);
+    }
+}
+
+#[test]
+fn a_pinned_read_returns_no_batches_that_a_truncation_has_removed_meanwhile() {
+    let disk = SimDisk::new(1);
+    let pinning = Arc::new(PinningDisk { disk: disk.clone(), is_local: true, truncates: Mutex::default() });
+    let node = Node::try_open_through(pinning.clone(), &disk).unwrap();
+    let log = node.log(0);
+    for id in 0..10 {
+        append(&node, 0, id, 5);
+    }
+    node.checkpoint();
+    assert!(pin_all(&log).is_some());
+    // Other logs use up the descriptors, so that the next read must open its segment.
+    for other in 1..20 {
+        append(&node, other, 0, 1);
+    }
+    node.checkpoint();
+
+    *pinning.truncates.lock().unwrap() = Some(log.clone());
+    let pinned = pin_all(&log);
+    assert_eq!(log.log_end(), Offset(0));
+    assert!(pinned.is_none());
 }
 
 #[test]
