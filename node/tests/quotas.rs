@@ -1,8 +1,9 @@
 //! Quotas of users through gRPC. The account is the one that Kafka clients have, too.
 
 use crate::common::wire::{Wire, batch};
-use crate::common::{Node, channel, client, cluster, fetch_from};
+use crate::common::{Node, channel, client, cluster, fetch_from, on_one_node, sdk};
 use crate::secured::{add_rules, admin, log_in, on_a_secured_node, set_password};
+use ::strandline_client::{OffsetSpec, ReadOptions, TopicPartition};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
@@ -298,4 +299,21 @@ fn only_gateways_may_ask_about_the_credentials_of_others() {
             assert!(answer.refused.contains("wrong password"), "{answer:?}");
         },
     );
+}
+
+/// A gateway responds to this error with 429, and to a timeout with 504.
+#[test]
+fn a_read_that_a_quota_holds_until_its_timeout_names_the_quota() {
+    on_one_node(async |node| {
+        let mut admin = Wire::introduced(node).await;
+        assert_eq!(admin.create_topic("t", 1, &[]).await, 0);
+        admin.produce_until_taken(9, &produce("t", 0, -1, batch(&[&"x".repeat(10_000)]))).await;
+        limit_to(&mut admin, "ANONYMOUS", 1.0).await;
+        let client = sdk(&node.grpc());
+        let partition = TopicPartition::new("t", 0);
+        // The first read runs up the debt.
+        client.read(&partition, OffsetSpec::Earliest, ReadOptions::default()).await.unwrap();
+        let error = client.read(&partition, OffsetSpec::Earliest, ReadOptions::default()).await.unwrap_err();
+        assert_eq!(error.code(), Some(::strandline_client::ErrorCode::Throttled), "{error}");
+    });
 }

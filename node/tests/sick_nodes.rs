@@ -192,6 +192,24 @@ fn the_sdk_uses_the_topics_of_a_node_that_is_cut_off_only_without_another_node_a
 }
 
 #[test]
+fn a_node_marks_its_metadata_as_unconfirmed_before_the_others_can_fence_it() {
+    let trio = Trio::start();
+    let mut grpc = block_on(client(trio.first(), 3));
+    let request = v1::MetadataRequest { all_topics: true, ..Default::default() };
+    let mut is_marked = || block_on(grpc.metadata(request.clone())).unwrap().into_inner().unconfirmed;
+    trio.order[1..].iter().for_each(|at| trio.nodes[*at].hang(20 * SECOND));
+    run_for(SECOND);
+    assert!(!is_marked(), "a short silence is no reason for doubt");
+
+    // The others count from the last heartbeat, which may have come a whole interval before the silence.
+    let config = &trio.first().config;
+    let earliest_fence = config.broker_session_timeout - config.broker_heartbeat_interval;
+    run_for(earliest_fence - SECOND - QUICK);
+    assert!(is_marked());
+    assert_eq!(trio.named(), (3, trio.order[0]), "the node does not consider itself cut off yet");
+}
+
+#[test]
 fn a_follower_that_cannot_truncate_its_log_wakes_its_readers_and_tries_again() {
     let trio = Trio::start();
     assert_eq!(trio.write(-1), 0);

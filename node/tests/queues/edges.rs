@@ -75,3 +75,25 @@ fn records_of_one_batch_come_at_their_shuffled_times() {
         });
     }
 }
+
+#[test]
+fn the_leader_frees_a_cached_batch_within_a_minute_and_reads_it_again_if_needed() {
+    const JOB_BYTES: usize = 100_000;
+    let mut nodes = cluster(1, 62);
+    // Without these, only the queue reads the job from the disk.
+    nodes[0].config.tail_cache_bytes = 0;
+    nodes[0].config.scrub_bytes_per_second = 0;
+    let bed = Bed::on(nodes, 1, &[], &[]);
+    let disk = &bed.nodes[0].disk;
+    block_on(async {
+        bed.send([record("x".repeat(JOB_BYTES))]).await;
+        for (pause, is_cached) in [(SECOND, false), (SECOND, true), (60 * SECOND, false)] {
+            let before = disk.counters().bytes_read;
+            sleep(pause).await;
+            let job = bed.one().await;
+            let read_bytes = disk.counters().bytes_read - before;
+            assert_eq!(read_bytes < JOB_BYTES as u64, is_cached, "{read_bytes} bytes after {pause:?}");
+            bed.acknowledge(&job, Outcome::Return).await.unwrap();
+        }
+    });
+}
