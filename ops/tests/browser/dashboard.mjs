@@ -9,6 +9,8 @@ import { launch } from "./page.mjs";
 
 const [binary, shots] = process.argv.slice(2);
 const PATIENCE = 30_000;
+/// A diagnosis takes more than half a minute while nodes hang.
+const DIAGNOSIS_PATIENCE = 180_000;
 const TOPIC = "orders";
 const PARTITIONS = 24;
 const EXAMPLES = [
@@ -243,6 +245,24 @@ test("the page can be used with the keyboard alone", async () => {
   await until(() => document.querySelector(".paged-row.focused")?.getAttribute("aria-rowindex") === "16");
   await page.keyboard.press("Enter");
   await until(() => location.hash.startsWith("#/topics/"));
+});
+
+test("a cluster whose majority hangs is called neither healthy nor replicated, and then gets its reason", async () => {
+  const stat = (label) => page.locator(".stat", { has: page.getByText(label, { exact: true }) });
+  await go("");
+  await stat("Nodes").getByText("all partitions replicated").waitFor({ timeout: DIAGNOSIS_PATIENCE });
+  const frozen = [2, 3].map(cluster.pid);
+  for (const pid of frozen) process.kill(pid, "SIGSTOP");
+  try {
+    await stat("Nodes").getByText("1 of 3").waitFor();
+    assert.doesNotMatch(await stat("Nodes").textContent(), /all partitions replicated/);
+    await go("cluster");
+    assert.doesNotMatch(await stat("Health").textContent(), /Healthy/);
+    await stat("Health").getByText("no metadata leader with a majority").waitFor({ timeout: DIAGNOSIS_PATIENCE });
+  } finally {
+    for (const pid of frozen) process.kill(pid, "SIGCONT");
+  }
+  await stat("Health").getByText("Healthy", { exact: true }).waitFor({ timeout: DIAGNOSIS_PATIENCE });
 });
 
 test("the page reports a gateway that does not respond, and recovers", async () => {

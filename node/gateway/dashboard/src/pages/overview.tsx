@@ -44,9 +44,11 @@ const ANSWERS: Series[] = [
 const perSecond = (value: number | null) => rate(value);
 const records = (value: number | null) => compact(value);
 
-function partitionHealth(leaderless: number, underReplicated: number, reasons: string[]): string {
+function partitionHealth(leaderless: number, underReplicated: number, reasons: string[] | undefined): string {
   if (leaderless > 0) return `${plural(leaderless, "partition")} without a leader`;
   if (underReplicated > 0) return `${plural(underReplicated, "partition")} under-replicated`;
+  // The gateway has no verdict yet, or withholds it because a node is silent.
+  if (reasons === undefined) return "health unknown";
   return reasons[0] ?? "all partitions replicated";
 }
 
@@ -72,7 +74,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
   const counted = cluster?.nodes.filter((node) => !isReplaced(node)) ?? [];
   const unavailable = counted.filter((node) => isSilent(node) || node.state !== "serving").length;
   const nodes = counted.length;
-  const { underReplicated = 0, leaderless = 0, reasons = [] } = cluster ?? {};
+  const { underReplicated = 0, leaderless = 0, reasons } = cluster ?? {};
   const pending = tick?.groupsPending ? `${plural(tick.groupsPending, "group")} not counted yet` : undefined;
   // Nodes of earlier releases report no latency.
   const own = tick?.produce ?? tick?.ingest;
@@ -95,7 +97,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
           label="Nodes"
           value={cluster === null ? "–" : `${nodes - unavailable} of ${nodes}`}
           note={cluster === null ? NONE : partitionHealth(leaderless, underReplicated, reasons)}
-          tone={unavailable + leaderless > 0 ? "bad" : underReplicated + reasons.length > 0 ? "warn" : undefined}
+          tone={unavailable + leaderless > 0 ? "bad" : underReplicated + (reasons?.length ?? 0) > 0 ? "warn" : undefined}
         />
       </div>
       <Findings cluster={cluster} brief />
