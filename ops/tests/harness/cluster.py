@@ -17,6 +17,7 @@ from typing import Any, Self, TypeVar
 from .ports import free_ports
 from .script import environment
 from .server import Server
+from .speed import patience
 
 T = TypeVar("T")
 
@@ -111,7 +112,7 @@ class Cluster:
         process = self.servers[node].process
         if how:
             process.send_signal(how)
-        process.wait(60)
+        process.wait(patience(60))
         return self.servers.pop(node).process.returncode
 
     def address(self, listener: str, node: int) -> str:
@@ -183,7 +184,7 @@ class Cluster:
 
     def cli(self, *words: str, stdin: str | None = None) -> str:
         """The output of the project's command line, which reads the same data without Kafka's protocol."""
-        done = subprocess.run([*self.command, *words], input=stdin, env=environment(), capture_output=True, text=True, timeout=180)
+        done = subprocess.run([*self.command, *words], input=stdin, env=environment(), capture_output=True, text=True, timeout=patience(180))
         if done.returncode:
             failure = RuntimeError(f"strandline {' '.join(words)}: {done.stderr.strip()}")
             failure.add_note(done.stdout[-10_000:])
@@ -229,7 +230,8 @@ class Cluster:
 
 
 def wait(what: str, condition: Callable[[], T | None], seconds: float, every: float = 0.05) -> T:
-    """Polls `condition` and returns its first true result; raises TimeoutError after `seconds`."""
+    """Polls `condition` and returns its first true result; raises TimeoutError after `seconds`, or later on a busy machine."""
+    seconds = patience(seconds)
     until = time.monotonic() + seconds
     while True:
         found = condition()

@@ -10,6 +10,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
+from .speed import patience
+
 
 class NotAvailable(Exception):
     """The client lacks a feature; the message says which."""
@@ -45,6 +47,7 @@ class Driver:
 
     def ask(self, do: str, timeout: float = 60, **request: Any) -> dict[str, Any]:
         """Returns the client's answer; raises NotAvailable or ClientFailed."""
+        timeout = patience(timeout)
         try:
             self.input.write(json.dumps({"do": do, **request}) + "\n")
             self.input.flush()

@@ -1,9 +1,12 @@
-"""Limits on speed. They hold only on a quiet machine, so `TEST_SPEED=reported` prints a miss without failing for it."""
+"""Limits on speed, which hold only on a quiet machine. With `TEST_SPEED=reported`, a miss is only printed, and waits are longer."""
 import os
 
 MODE = os.environ.get("TEST_SPEED", "judged")
 if MODE not in ("judged", "reported"):
     raise SystemExit(f"TEST_SPEED must be `judged` or `reported`, not `{MODE}`")
+
+# How much slower a machine may be on which other steps run.
+BUSY_FACTOR = 4
 
 
 def is_speed_judged() -> bool:
@@ -16,3 +19,8 @@ def is_fast_enough(is_within_limit: bool, miss: str) -> bool:
         return True
     print(f"{'too slow' if is_speed_judged() else 'slow, which is not judged'}: {miss}", flush=True)
     return not is_speed_judged()
+
+
+def patience(seconds: float) -> float:
+    """The time to wait for something that takes less than `seconds` on a quiet machine. Only a hang takes longer."""
+    return seconds if is_speed_judged() else BUSY_FACTOR * seconds

@@ -18,6 +18,7 @@ from ..clients import CLIENTS, home
 from ..cluster import Cluster
 from ..driver import ClientFailed, Driver
 from ..history import History, same
+from ..speed import patience
 from ..transactions import PARTITIONS, Producer, numbers
 
 NODES = (1, 2, 3)
@@ -98,6 +99,7 @@ class Bed:
 
     def run(self, name: str, command: Sequence[str | Path], seconds: float, cwd: Path | None = None, **variables: str) -> str:
         """Runs a program to its end, with its children, and returns its output. It must exit with 0."""
+        seconds = patience(seconds)
         log = self.directory / f"{name}.txt"
         with open(log, "w") as out:
             process = subprocess.Popen(command, cwd=cwd or self.directory, env={**os.environ, **variables}, stdin=subprocess.DEVNULL,
@@ -139,7 +141,8 @@ class Bed:
             watch()
             if found > seen:
                 seen, since = found, time.monotonic()
-            check.require(time.monotonic() - since < PATIENCE, f"{history.topic} has had {found} of {count} records for {PATIENCE} s")
+            stalled = time.monotonic() - since
+            check.require(stalled < patience(PATIENCE), f"{history.topic} has had {found} of {count} records for {stalled:.0f} s")
             time.sleep(0.5)
 
     def advance(self, history: History, watch: Callable[[], None] = lambda: None) -> None:

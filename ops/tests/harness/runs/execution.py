@@ -1,4 +1,7 @@
-"""Runs one step in its own process group, and ends all of that group afterwards."""
+"""Runs one step in its own session, and ends its process group afterwards.
+
+Where Linux schedules by session (autogroups), a step with many threads then cannot starve the others.
+"""
 import contextlib
 import os
 import signal
@@ -31,12 +34,20 @@ def execute(root: Path, step: Step, variables: dict[str, str], log: Path, interr
     if step.kind is Kind.COMPUTES:
         command = ["nice", f"-n{NICENESS}", *command]
     with tempfile.TemporaryDirectory(prefix=f"strandline-{step.name}-", ignore_cleanup_errors=True) as work, log.open("w") as output:
-        process = subprocess.Popen(command, cwd=root, env=os.environ | variables | {"STEP_WORK": work}, process_group=0,
+        process = subprocess.Popen(command, cwd=root, env=os.environ | variables | {"STEP_WORK": work}, start_new_session=True,
                                    stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
         try:
+            if step.kind is Kind.COMPUTES:
+                lower_session_priority(process.pid)
             return await_outcome(process, step, Path(work), interrupted)
         finally:
             end_group(process)
+
+
+def lower_session_priority(pid: int) -> None:
+    """With autogroups, `nice` counts only within a session."""
+    with contextlib.suppress(OSError):
+        Path(f"/proc/{pid}/autogroup").write_text(str(NICENESS))
 
 
 def await_outcome(process: subprocess.Popen[bytes], step: Step, work: Path, interrupted: threading.Event) -> Outcome:
