@@ -6,6 +6,7 @@
 use crate::error::{Error, Result};
 use crate::login::{ExpectedCluster, Finding, Login};
 use crate::tls::{self, TlsClient};
+use crate::watchdog::Watchdog;
 use futures::future::BoxFuture;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
@@ -220,7 +221,7 @@ impl Pool {
             async move {
                 let connect = tls::open(&connector, tls.as_deref(), target, found);
                 match tokio::time::timeout(timeout, connect).await {
-                    Ok(stream) => stream.map(TokioIo::new),
+                    Ok(stream) => stream.map(Watchdog::new).map(TokioIo::new),
                     Err(_) => Err(io::Error::new(
                         io::ErrorKind::TimedOut,
                         "the broker did not accept the connection in time",

@@ -46,6 +46,7 @@ mod tls;
 mod types;
 mod unconfirmed;
 mod verdict;
+mod watchdog;
 
 pub use admin::Admin;
 pub use admin::access::{
