@@ -59,7 +59,7 @@ pub struct Failed {
 pub struct Handshakes {
     tls: ListenerTls,
     tasks: JoinSet<Result<Ready, Failed>>,
-    /// In the order in which they began. Finished ones stay until there is no room.
+    /// In the order in which they began. A handle keeps the memory of its task, even after its end.
     under_way: VecDeque<(Box<str>, AbortHandle)>,
 }
 
@@ -95,7 +95,7 @@ impl Handshakes {
         if self.under_way.len() < MAX_HANDSHAKES {
             return None;
         }
-        self.under_way.retain(|(_, task)| !task.is_finished());
+        self.forget_finished();
         if self.under_way.len() < MAX_HANDSHAKES {
             return None;
         }
@@ -108,10 +108,16 @@ impl Handshakes {
         Some(host)
     }
 
+    fn forget_finished(&mut self) {
+        self.under_way.retain(|(_, task)| !task.is_finished());
+    }
+
     /// Returns the next handshake that has ended. Never completes while none is under way. Cancel safe.
     pub async fn next(&mut self) -> Result<Ready, Failed> {
         loop {
-            match self.tasks.join_next().await {
+            let ended = self.tasks.join_next().await;
+            self.forget_finished();
+            match ended {
                 Some(Ok(done)) => return done,
                 // Displaced by a later one.
                 Some(Err(_)) => {}
@@ -161,5 +167,30 @@ async fn shake_hands(
             Ok(Ready { io: Box::new(stream), remote, certificate_subject })
         }
         Err(error) => Err(Failed { remote, cause: explain(&error, tls.other) }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_handshake_that_has_ended_leaves_nothing_behind() {
+        let mut handshakes = Handshakes::new(ListenerTls {
+            config: Arc::new(|| unreachable!("no client sends a byte")),
+            optional: false,
+            farewell: Farewell::Alert,
+            other: Other::Client,
+        });
+        let (_silent_client, silent) = tokio::io::duplex(8);
+        handshakes.begin(Box::new(silent), "silent:1".into(), None);
+        for _ in 0..10 {
+            let (client, server) = tokio::io::duplex(8);
+            drop(client);
+            handshakes.begin(Box::new(server), "gone:1".into(), None);
+            assert!(handshakes.next().await.is_err());
+        }
+        let hosts: Vec<&str> = handshakes.under_way.iter().map(|(host, _)| &**host).collect();
+        assert_eq!(hosts, ["silent"]);
     }
 }
