@@ -4,7 +4,7 @@
 //! The cost of publishing does not depend on the number of receivers or how far behind they are: the last
 //! deltas are kept one by one, and older ones merged into spans. A receiver that has fallen behind into a span gets all
 //! of its keys, so a delta may name things that did not change. One that missed more than the spans is told that
-//! everything may have changed.
+//! everything may have changed. A delta is dropped as soon as no receiver needs it, so the history is usually empty.
 //!
 //! Changes of offsets and transactions wake only the tasks that wait for an index. Their deltas are not kept, except
 //! those with markers for the receivers that ask for them.
@@ -43,6 +43,8 @@ struct History {
     spans: VecDeque<Span>,
     /// Number of keys in `spans`.
     keys: usize,
+    /// The versions at which receivers wait for the next delta, oldest first. Each such receiver holds a clone.
+    positions: VecDeque<Arc<u64>>,
 }
 
 impl History {
@@ -50,9 +52,13 @@ impl History {
         self.version += 1;
         self.changed.send_replace(());
         self.deltas.push_back(delta);
-        if self.deltas.len() <= KEPT_DELTAS {
-            return;
+        if self.deltas.len() > KEPT_DELTAS {
+            self.merge_oldest();
         }
+        self.drop_unneeded();
+    }
+
+    fn merge_oldest(&mut self) {
         let oldest = self.deltas.pop_front().expect("there are many");
         if self.spans.back().is_none_or(|span| span.versions == KEPT_DELTAS) {
             self.spans.push_back(Span::default());
@@ -64,6 +70,39 @@ impl History {
         self.keys += span.delta.key_count();
         while self.spans.len() > KEPT_SPANS + 1 || self.keys > KEPT_KEYS {
             self.keys -= self.spans.pop_front().expect("the keys are in spans").delta.key_count();
+        }
+    }
+
+    /// Returns the present version. The later deltas are kept while the caller holds it, as far as the bounds allow.
+    fn position(&mut self) -> Arc<u64> {
+        if self.positions.back().is_none_or(|newest| **newest != self.version) {
+            self.positions.push_back(Arc::new(self.version));
+        }
+        self.positions.back().expect("added above").clone()
+    }
+
+    fn kept_versions(&self) -> usize {
+        self.deltas.len() + self.spans.iter().map(|span| span.versions).sum::<usize>()
+    }
+
+    fn drop_unneeded(&mut self) {
+        let mut kept = self.kept_versions();
+        // A receiver that has missed more than is kept gets a full delta anyway.
+        while let Some(oldest) = self.positions.front()
+            && (Arc::strong_count(oldest) == 1 || self.version - **oldest > kept as u64)
+        {
+            self.positions.pop_front();
+        }
+        let needed = self.positions.front().map_or(0, |oldest| (self.version - **oldest) as usize);
+        while let Some(span) = self.spans.front()
+            && kept - span.versions >= needed
+        {
+            kept -= span.versions;
+            self.keys -= span.delta.key_count();
+            self.spans.pop_front();
+        }
+        if self.spans.is_empty() {
+            self.deltas.drain(..kept - needed);
         }
     }
 
@@ -94,8 +133,8 @@ struct Feed {
 }
 
 impl Feed {
-    fn history(&self, with_markers: bool) -> &History {
-        if with_markers { &self.with_markers } else { &self.cluster }
+    fn history(&mut self, with_markers: bool) -> &mut History {
+        if with_markers { &mut self.with_markers } else { &mut self.cluster }
     }
 }
 
@@ -129,11 +168,24 @@ impl ImageFeed {
         self.feed.lock().image.clone()
     }
 
+    /// The number of changes that are kept for receivers that have not seen them.
+    pub fn kept_changes(&self) -> usize {
+        let feed = self.feed.lock();
+        feed.cluster.kept_versions().max(feed.with_markers.kept_versions())
+    }
+
     /// Returns a receiver that has seen nothing: its first `changed` returns at once, with a full delta.
     pub fn subscribe(&self) -> ImageReceiver {
         let changed = self.feed.lock().cluster.changed.subscribe();
         let applied = self.applied.subscribe();
-        ImageReceiver { feed: self.feed.clone(), with_markers: false, changed, applied, seen: None }
+        ImageReceiver {
+            feed: self.feed.clone(),
+            with_markers: false,
+            changed,
+            applied,
+            seen: None,
+            position: None,
+        }
     }
 }
 
@@ -148,13 +200,15 @@ pub struct ImageReceiver {
     changed: watch::Receiver<()>,
     applied: watch::Receiver<()>,
     seen: Option<u64>,
+    /// Makes the feed keep the deltas after `seen`.
+    position: Option<Arc<u64>>,
 }
 
 impl ImageReceiver {
     /// Returns a receiver that has seen nothing, and for which changes of closing transactions count too.
     pub fn with_markers(self) -> Self {
         let changed = self.feed.lock().with_markers.changed.subscribe();
-        ImageReceiver { with_markers: true, changed, seen: None, ..self }
+        ImageReceiver { with_markers: true, changed, seen: None, position: None, ..self }
     }
 
     /// Waits for a change that this receiver has not seen. Never returns once the node has stopped.
@@ -169,9 +223,31 @@ impl ImageReceiver {
         }
     }
 
+    /// Like [`changed`](Self::changed), for a task that needs no delta. The feed keeps nothing for it, however rarely it asks.
+    pub async fn changed_image(&mut self) -> Arc<Image> {
+        self.position = None;
+        loop {
+            self.changed.borrow_and_update();
+            if let Some(image) = self.take_image() {
+                return image;
+            }
+            self.changed.changed().await.expect("the sender is part of the feed");
+        }
+    }
+
+    fn take_image(&mut self) -> Option<Arc<Image>> {
+        let mut feed = self.feed.lock();
+        let version = Some(feed.history(self.with_markers).version);
+        if self.seen == version {
+            return None;
+        }
+        self.seen = version;
+        Some(feed.image.clone())
+    }
+
     /// Returns the newest image and the changes that this receiver has not seen, if there are any.
     pub fn take(&mut self) -> Option<(Arc<Image>, Delta)> {
-        let feed = self.feed.lock();
+        let mut feed = self.feed.lock();
         let history = feed.history(self.with_markers);
         self.changed.borrow_and_update();
         let full = Delta { full: true, ..Delta::default() };
@@ -181,6 +257,8 @@ impl ImageReceiver {
             Some(seen) => history.changes((history.version - seen) as usize).unwrap_or(full),
         };
         self.seen = Some(history.version);
+        self.position = Some(history.position());
+        history.drop_unneeded();
         Some((feed.image.clone(), delta))
     }
 
@@ -191,7 +269,7 @@ impl ImageReceiver {
 
     /// The newest image, unless it has a change that this receiver has not seen.
     pub fn image_if_unchanged(&self) -> Option<Arc<Image>> {
-        let feed = self.feed.lock();
+        let mut feed = self.feed.lock();
         (self.seen == Some(feed.history(self.with_markers).version)).then(|| feed.image.clone())
     }
 
@@ -295,6 +373,47 @@ mod tests {
     }
 
     #[test]
+    fn a_delta_is_kept_only_while_a_receiver_needs_it() {
+        let feed = ImageFeed::default();
+        let mut fast = feed.subscribe();
+        fast.take();
+        let mut slow = fast.clone();
+        let ending = fast.clone();
+        let end = 3 * KEPT_DELTAS as u64;
+        for index in 0..end {
+            feed.publish(at(index), &brokers(index..index + 1), ChangeKind::Cluster);
+            fast.take();
+        }
+        assert_eq!(slow.take().unwrap().1, brokers(0..end));
+        assert_eq!(feed.kept_changes(), 3 * KEPT_DELTAS);
+
+        drop(ending);
+        feed.publish(at(end), &brokers(1..2), ChangeKind::Cluster);
+        fast.take();
+        assert_eq!(feed.kept_changes(), 1);
+        assert_eq!(slow.take().unwrap().1, brokers(1..2));
+        assert_eq!(feed.kept_changes(), 0);
+        let history = &feed.feed.lock().cluster;
+        assert_eq!((history.keys, history.positions.len()), (0, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn nothing_is_kept_for_a_receiver_that_wants_only_images() {
+        let feed = ImageFeed::default();
+        let mut receiver = feed.subscribe();
+        receiver.changed_image().await;
+        let unchanged =
+            tokio::time::timeout(std::time::Duration::from_secs(1), receiver.changed_image()).await;
+        assert!(unchanged.is_err());
+
+        feed.publish(at(1), &brokers(1..2), ChangeKind::Cluster);
+        assert_eq!(feed.kept_changes(), 0);
+        assert_eq!(receiver.changed_image().await, at(1));
+        feed.publish(at(2), &brokers(2..3), ChangeKind::Cluster);
+        assert!(receiver.take().unwrap().1.full, "the delta is gone");
+    }
+
+    #[test]
     fn too_many_missed_versions_or_keys_become_a_full_delta() {
         for (versions, keys) in [((KEPT_SPANS + 2) * KEPT_DELTAS + 1, 0), (4 * KEPT_DELTAS, 128)] {
             let feed = ImageFeed::default();
@@ -308,6 +427,7 @@ mod tests {
                     ChangeKind::Cluster,
                 );
             }
+            assert_eq!(feed.kept_changes(), 0, "the rest is of no use to the receiver");
             assert!(receiver.take().unwrap().1.full, "{versions} versions of {keys} keys");
             assert!(feed.feed.lock().cluster.keys <= KEPT_KEYS);
         }

@@ -267,6 +267,11 @@ impl RaftHandle {
         }
     }
 
+    /// The number of changes of the metadata that are kept for tasks that have not seen them.
+    pub fn kept_changes(&self) -> usize {
+        self.inner.feed.kept_changes()
+    }
+
     /// Index of the last log entry of each member that this node knows: of all members on the leader, only
     /// its own elsewhere.
     pub fn log_ends(&self) -> BTreeMap<u64, u64> {

@@ -36,7 +36,7 @@ pub async fn keep(access: Arc<Access>, stopping: CancellationToken) {
             biased;
             () = stopping.cancelled() => return,
             _ = interval.tick() => true,
-            _ = images.changed(), if waits_for_secret => false,
+            _ = images.changed_image(), if waits_for_secret => false,
         };
         agree_on_secret(&access).await;
         if !is_due {

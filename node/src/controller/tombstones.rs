@@ -52,7 +52,7 @@ async fn lead(context: &Context) {
         } else {
             drop(image);
             context.problems.clear(PROBLEM);
-            images.changed().await;
+            images.changed_image().await;
             continue;
         };
         match outcome {
@@ -78,7 +78,7 @@ async fn mark_ended(context: &Context) {
         let next = image.tiers.tombstones.keys().find(|key| !marked.contains(*key)).copied();
         let Some((topic, tier)) = next else {
             drop(image);
-            images.changed().await;
+            images.changed_image().await;
             continue;
         };
         let path =

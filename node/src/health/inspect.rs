@@ -21,6 +21,17 @@ use strandline_record::{BrokerEpoch, BrokerId, Offset, TopicPartition};
 pub use crate::partition::{PartitionOffsets, ReplicaRole};
 pub use strandline_raft::Metrics as RaftMetrics;
 
+/// The result of [`Inspect::memory`].
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct MemoryUse {
+    /// Changes of the metadata that are kept for tasks that have not seen them.
+    pub kept_changes: usize,
+    pub tail_cache_bytes: u64,
+    /// The value of `tail.cache.bytes`.
+    pub tail_cache_bytes_max: u64,
+}
+
 /// Handle to a running node, from [`crate::run_observed`]. Holding it keeps the node's memory alive, but not
 /// the node running.
 #[derive(Clone, Debug)]
@@ -160,6 +171,15 @@ impl Inspect {
     /// Bytes that are used or reserved in the cache of the bucket.
     pub fn remote_cache_bytes(&self) -> u64 {
         self.context.remote.cache_bytes()
+    }
+
+    /// The sizes of the structures that grow with the node's work.
+    pub fn memory(&self) -> MemoryUse {
+        MemoryUse {
+            kept_changes: self.context.raft.kept_changes(),
+            tail_cache_bytes: self.context.store.cached_bytes() as u64,
+            tail_cache_bytes_max: self.context.config.tail_cache_bytes,
+        }
     }
 
     /// Number of replicas that are checked for time-outs. The others cost no processor time.

@@ -147,7 +147,7 @@ impl Session {
                 _ = interval.tick() => true,
                 // The controller waits for this index before it unfences the broker, so it is reported at
                 // once.
-                _ = images.changed(), if !unfenced => {
+                _ = images.changed_image(), if !unfenced => {
                     unfenced = is_unfenced(context);
                     !unfenced
                 }

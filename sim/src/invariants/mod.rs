@@ -23,6 +23,7 @@ mod i15_consumers;
 mod i15_groups;
 mod i16_client_view;
 pub(crate) mod i17_integrity;
+mod i18_memory;
 mod i18_resources;
 pub mod i19_liveness;
 pub mod i20_determinism;
@@ -190,6 +191,7 @@ fn all_on(ledger: &ledger::Shared) -> Vec<Box<dyn Invariant>> {
         Box::new(i15_groups::Groups::new(shared())),
         Box::new(i16_client_view::ClientView::new(shared())),
         Box::new(i17_integrity::Integrity::new(shared())),
+        Box::new(i18_memory::Memory),
         Box::new(i18_resources::Resources::new(shared())),
         Box::new(i21_access::Access::default()),
         Box::new(i22_schemas::Schemas::default()),

@@ -4,6 +4,7 @@
 mod facts;
 mod features;
 mod links;
+mod memory;
 mod queues;
 mod registry;
 mod tiers;
@@ -11,6 +12,7 @@ mod transactions;
 
 pub use facts::Facts;
 pub use links::{Direction, LinksView};
+pub use memory::MemoryView;
 pub use queues::ProgressView;
 pub use registry::{RegistryView, SchemaView, VersionView};
 pub use tiers::RemoteView;

@@ -36,7 +36,7 @@ pub async fn publish_listeners(context: Arc<Context>) {
                 }
                 tokio::time::sleep(ASK_AGAIN_MAX).await;
             } else {
-                let _ = tokio::time::timeout(ASK_AGAIN_MAX, images.changed()).await;
+                let _ = tokio::time::timeout(ASK_AGAIN_MAX, images.changed_image()).await;
             }
         }
     };

@@ -192,7 +192,7 @@ pub async fn cluster_identity(context: &Arc<Context>) -> Result<Uuid, RunError> 
         }
         tokio::select! {
             biased;
-            _ = images.changed() => {}
+            _ = images.changed_image() => {}
             () = tokio::time::sleep(ASK_AGAIN) => {}
             () = context.stopping.cancelled() => return Err(RunError::Stopped),
         }
