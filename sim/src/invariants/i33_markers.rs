@@ -3,7 +3,8 @@
 //!
 //! Checks the log of every replica at the end:
 //! * no producer has two markers of one number;
-//! * each marker that the metadata was seen to await is there, with that outcome;
+//! * each marker that the metadata was seen to await is there, with that outcome, unless a replica outside the ISR
+//!   has not copied that far yet;
 //! * the records of a producer between two of its markers belong to one transaction of a client, and all records of
 //!   that transaction end with the same marker in all partitions;
 //! * a marker commits only if the client asked for it, and aborts nothing that is known to be committed.
@@ -12,7 +13,7 @@
 //! Offsets that an unclean election has left undecided are exempt.
 
 use super::batch::{Batch, Marker};
-use super::ledger::{Ledger, Shared};
+use super::ledger::{FinalLogs, Ledger, Shared};
 use super::{Check, Invariant, Observation, named};
 use crate::history::Tp;
 use crate::history::transactions::Transaction;
@@ -97,6 +98,12 @@ fn place_of(missing: &Marker, batches: &[Batch]) -> Range<i64> {
     previous.map_or(0, |(at, _)| at)..next.map_or(end, |(at, _)| at)
 }
 
+/// The offset at which any replica has this marker.
+fn offset_of(marker: &Marker, logs: &FinalLogs) -> Option<i64> {
+    let mut batches = logs.values().flatten().flat_map(|(_, batches)| batches);
+    batches.find(|batch| batch.marker == Some(*marker)).map(|batch| batch.base)
+}
+
 /// Whether an unclean election may have lost a marker within `place`, or at its end.
 fn may_be_cut(ledger: &Ledger, tp: &Tp, place: Range<i64>) -> bool {
     (place.start..=place.end).any(|offset| ledger.is_undecided(tp, Some(offset)))
@@ -130,10 +137,14 @@ impl Invariant for Markers {
                 };
                 let is_whole =
                     !ledger.is_compacted(tp) && batches.first().is_some_and(|first| first.base == 0);
+                let complete_below = ledger.complete_below(tp, *node, batches);
                 for awaited in self.awaited.get(tp).into_iter().flatten() {
                     let found = markers.get(&(awaited.producer, awaited.number));
-                    let is_due = || is_whole && !place_of(awaited, batches).any(|at| ledger.is_lost(tp, at));
-                    let is_wrong = found.map_or_else(is_due, |found| found != awaited);
+                    let is_wrong = match found {
+                        Some(found) => found != awaited,
+                        None if offset_of(awaited, logs).is_some_and(|at| at >= complete_below) => false,
+                        None => is_whole && !place_of(awaited, batches).any(|at| ledger.is_lost(tp, at)),
+                    };
                     if is_wrong && !may_be_cut(&ledger, tp, place_of(awaited, batches)) {
                         return violated(format!(
                             "{tp} on node {node}: {awaited:?} was agreed, the log has {found:?}"
@@ -180,22 +191,36 @@ mod tests {
         }
     }
 
+    /// Node 2 has this log, and the metadata has awaited the marker `Abort(2)`.
+    fn awaiting(log: &[Entry]) -> TestBench {
+        let mut bench = bench(log);
+        let marker = Marker { producer: PRODUCER, number: 2, commits: false };
+        bench.image.transactions.closing.push((tp(), marker));
+        bench.publish();
+        bench.step().unwrap();
+        bench
+    }
+
     #[test]
     fn a_marker_that_the_metadata_awaited_is_in_the_log() {
-        let awaiting = |log: &[Entry]| {
-            let mut bench = bench(log);
-            let marker = Marker { producer: PRODUCER, number: 2, commits: false };
-            bench.image.transactions.closing.push((tp(), marker));
-            bench.publish();
-            bench.step().unwrap();
-            bench
-        };
         awaiting(&[Commit(1), Abort(2)]).finish().unwrap();
         assert_violation(awaiting(&[Commit(1), Commit(2)]).finish(), "the log has Some");
         let mut bench = awaiting(&[Commit(1)]);
         assert_violation(bench.finish(), "the log has None");
         bench.elect_uncleanly(1, 2);
         bench.finish().unwrap();
+    }
+
+    #[test]
+    fn a_replica_that_is_still_copying_may_lack_only_the_markers_beyond_its_end() {
+        let mut bench = awaiting(&[Commit(1)]);
+        bench.log(1, transactional_log(&[Commit(1), Abort(2), Abort(3)]));
+        assert_violation(bench.finish(), "the log has None");
+        bench.agree(|agreed| agreed.isr = [1, 3].into());
+        bench.step().unwrap();
+        bench.finish().unwrap();
+        bench.log(2, transactional_log(&[Commit(1), Abort(3)]));
+        assert_violation(bench.finish(), "the log has None");
     }
 
     #[test]

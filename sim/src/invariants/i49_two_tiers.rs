@@ -100,9 +100,9 @@ impl Invariant for TwoTiers {
                 let Ok((bytes, batches)) = log else { continue };
                 let stored: BTreeMap<i64, &[u8]> =
                     batches.iter().map(|batch| (batch.base, &bytes[batch.bytes.clone()])).collect();
-                if let Some((batch, _)) =
-                    tiered.batches().find(|(it, bytes)| stored.get(&it.base) != Some(bytes))
-                {
+                let complete_below = ledger.complete_below(tp, *node, batches);
+                let mut due = tiered.batches().filter(|(batch, _)| batch.base < complete_below);
+                if let Some((batch, _)) = due.find(|(it, bytes)| stored.get(&it.base) != Some(bytes)) {
                     return violated(format!(
                         "{tp} on node {node} differs from the bucket at offset {}",
                         batch.base

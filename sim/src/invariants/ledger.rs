@@ -138,6 +138,15 @@ impl Ledger {
         self.partition(tp).is_some_and(|partition| partition.lost.contains(&offset))
     }
 
+    /// The offset below which a replica's final log must be complete. A replica outside the ISR may still be copying,
+    /// because the cluster can begin a move at any time. So it answers only for the offsets below its own end.
+    pub fn complete_below(&self, tp: &Tp, node: u64, batches: &[Batch]) -> i64 {
+        if self.newest.partitions.get(tp).is_some_and(|agreed| agreed.isr.contains(&node)) {
+            return i64::MAX;
+        }
+        batches.last().map_or(0, |batch| batch.last + 1)
+    }
+
     /// Whether the partition may have offsets without a record.
     pub fn has_holes(&self, tp: &Tp) -> bool {
         let topic = self.topic(tp);

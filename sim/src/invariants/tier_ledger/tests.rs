@@ -124,6 +124,18 @@ fn replicas_agree_with_the_bucket() {
 }
 
 #[test]
+fn a_replica_that_is_still_copying_agrees_with_the_bucket_up_to_its_end() {
+    let (mut bench, _) = tiered(TwoTiers);
+    bench.log(2, log(0..2, 1));
+    assert_violation(bench.finish(), "differs from the bucket at offset 2");
+    bench.agree(|agreed| agreed.isr = [1, 3].into());
+    bench.step().unwrap();
+    bench.finish().unwrap();
+    bench.log(2, [log(0..1, 1), log(1..2, 2)].concat());
+    assert_violation(bench.finish(), "differs from the bucket at offset 1");
+}
+
+#[test]
 fn an_object_stays_unchanged_until_the_log_start_has_passed_it() {
     let (mut bench, bucket) = tiered(Objects);
     let paths = bucket.record_paths();
