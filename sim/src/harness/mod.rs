@@ -16,7 +16,7 @@ use crate::faults::bucket::BucketFaults;
 use crate::faults::fault_log::FaultEvent;
 use crate::faults::inject::Injector;
 use crate::faults::plan::PlannedFault;
-use crate::history::{Event, EventKind, TopicSettings};
+use crate::history::{Attempt, Event, EventKind, Outcome, TopicSettings};
 use crate::invariants;
 use crate::invariants::Violation;
 use crate::invariants::i19_liveness::{self, LeaderWaits, converged, converged_except};
@@ -39,7 +39,7 @@ use fault_history::FaultHistory;
 use owners::Owners;
 use progress::Progress;
 use schedule::Schedule;
-use serving::Serving;
+use serving::{Predecessor, Serving};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
@@ -195,6 +195,7 @@ impl Harness<'_> {
             self.watcher.event(&event);
             self.owners.follow(&event);
             self.admission.follow(&event);
+            self.excuse_gap(&event);
             match (&front, &mut self.serving, &mut self.front_serving) {
                 _ if is(&[workload::transactions::NAME]) => {
                     self.transactions.follow(client.as_ref().expect("its name is known"), &event.kind);
@@ -233,6 +234,26 @@ impl Harness<'_> {
             let waiting = self.injector.awaiting_operator(&self.world);
             serving.for_each(|serving| serving.excuse(&waiting));
         }
+    }
+
+    /// Excuses the unknown outcome of a record whose partition has lost the producer's previous one, see [`serving`].
+    fn excuse_gap(&mut self, event: &Event) {
+        let EventKind::Sent { attempt, outcome: Outcome::Unknown(_), .. } = &event.kind else { return };
+        if self.serving.is_none() || !self.follows_lost_record(*attempt) {
+            return;
+        }
+        let front = self.front_serving.as_mut().map(|(serving, _)| serving);
+        for serving in self.serving.iter_mut().chain(front) {
+            serving.excuse_record(*attempt);
+        }
+    }
+
+    fn follows_lost_record(&self, record: Attempt) -> bool {
+        let Some(predecessor) = Predecessor::of(record, &self.history) else { return false };
+        let Some(doubtful) = self.world.doubtful(&predecessor.tp) else { return false };
+        let Some(leader) = self.leader_of(&predecessor.tp) else { return false };
+        let Ok(bytes) = self.world.views()[&leader].logs.read(&predecessor.tp) else { return false };
+        invariants::batch::parse(&bytes).is_ok_and(|log| predecessor.is_lost(&doubtful, &log))
     }
 
     fn report_faults(&mut self) {

@@ -3,9 +3,17 @@
 //!
 //! A cluster can look healthy and still not serve a client that is stuck on an old address, epoch or
 //! generation. Only that client's own progress shows it.
+//!
+//! Some effects of a fault reach a producer only with its next record, however late that comes. A connection to a
+//! machine that has lost power ends then, so the first attempt gets no response. If the partition has also lost the
+//! producer's previous record, it refuses the retry for the gap in the sequence numbers. New numbers could write the
+//! record twice, so the producer must report an unknown outcome.
 
 use crate::history::{Acks, Attempt, Event, EventKind, Outcome, Session, Tp};
+use crate::invariants::batch::Batch;
+use crate::workload::produce::attempt_of;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// Acknowledged records that each topic with a producer must reach.
@@ -33,7 +41,8 @@ struct SendAttempt {
     idempotent: bool,
     /// The record was in flight while its partition waited for the operator, or when an older record, sent
     /// before the cluster converged, ended with an unknown outcome. The producer gives up its sequence
-    /// numbers then, so records sent under them cannot be retried either.
+    /// numbers then, so records sent under them cannot be retried either. The same holds if the partition
+    /// has lost the record's [`Predecessor`].
     excused: bool,
 }
 
@@ -49,6 +58,47 @@ impl SendAttempt {
             Outcome::Unknown(_) => self.acks != Acks::All || !self.idempotent || self.excused,
         }
     }
+}
+
+/// The last record that a producer had acknowledged in the partition of one of its later records.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Predecessor {
+    pub(super) tp: Tp,
+    attempt: Attempt,
+    offset: i64,
+}
+
+impl Predecessor {
+    /// Finds the predecessor of a record that has no outcome in `history` yet.
+    pub(super) fn of(record: Attempt, history: &[Event]) -> Option<Predecessor> {
+        let (session, tp) = destination_of(record, history)?;
+        for (at, event) in history.iter().enumerate().rev() {
+            if let EventKind::Sent { session: sender, attempt, outcome } = &event.kind
+                && let Outcome::Acknowledged(offset) = outcome
+                && *sender == session
+                && destination_of(*attempt, &history[..at]) == Some((session, tp))
+            {
+                return Some(Predecessor { tp: tp.clone(), attempt: *attempt, offset: (*offset)? });
+            }
+        }
+        None
+    }
+
+    /// Whether a new history of its partition has lost it. `doubtful`: the offsets in which the histories may differ.
+    pub(super) fn is_lost(&self, doubtful: &Range<i64>, log: &[Batch]) -> bool {
+        let mut records = log.iter().filter_map(|batch| batch.values.as_ref()).flatten();
+        let stored = records.find(|(offset, _)| *offset == self.offset);
+        doubtful.contains(&self.offset)
+            && stored.and_then(|(_, value)| attempt_of(value)) != Some(self.attempt)
+    }
+}
+
+/// The producer and the partition of a record.
+fn destination_of(record: Attempt, history: &[Event]) -> Option<(Session, &Tp)> {
+    history.iter().rev().find_map(|event| match &event.kind {
+        EventKind::Send { session, attempt, tp, .. } if *attempt == record => Some((*session, tp)),
+        _ => None,
+    })
 }
 
 impl Serving {
@@ -79,6 +129,13 @@ impl Serving {
     /// Records in flight to these partitions may end without an acknowledgement.
     pub fn excuse(&mut self, partitions: &BTreeSet<Tp>) {
         for sent in self.sent.values_mut().filter(|sent| partitions.contains(&sent.tp)) {
+            sent.excused = true;
+        }
+    }
+
+    /// This record may end with an unknown outcome.
+    pub(super) fn excuse_record(&mut self, record: Attempt) {
+        if let Some(sent) = self.sent.get_mut(&record) {
             sent.excused = true;
         }
     }
@@ -149,6 +206,8 @@ impl Serving {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::invariants::batch::{made, parse};
+    use crate::workload::produce::value_of;
 
     fn event(kind: EventKind) -> Event {
         Event { at_us: 0, kind }
@@ -242,6 +301,57 @@ mod tests {
         serving.refused_none().unwrap();
         send(&mut serving, 2, Acks::All);
         end(&mut serving, 2, unknown());
+        serving.refused_none().unwrap_err();
+    }
+
+    #[test]
+    fn the_predecessor_is_the_last_acknowledged_record_of_the_same_producer_and_partition() {
+        let mut history = Vec::new();
+        for (number, producer, partition) in [(1, 1, 0), (2, 1, 0), (3, 1, 1), (4, 2, 0), (5, 1, 0)] {
+            let session = Session(producer);
+            let attempt = Attempt(number);
+            history.push(event(EventKind::Send {
+                session,
+                attempt,
+                tp: Tp::new("t", partition),
+                acks: Acks::All,
+                idempotent: true,
+                once: true,
+                key: None,
+            }));
+            if number == 1 {
+                assert_eq!(Predecessor::of(attempt, &history), None);
+            }
+            if number < 5 {
+                let outcome = Outcome::Acknowledged(Some(10 + number as i64));
+                history.push(event(EventKind::Sent { session, attempt, outcome }));
+            }
+        }
+        let expected = Predecessor { tp: Tp::new("t", 0), attempt: Attempt(2), offset: 12 };
+        assert_eq!(Predecessor::of(Attempt(5), &history), Some(expected));
+    }
+
+    #[test]
+    fn a_predecessor_is_lost_only_if_a_new_history_lacks_it() {
+        let predecessor = Predecessor { tp: Tp::new("t", 0), attempt: Attempt(2), offset: 12 };
+        for (stored, is_lost) in [(Attempt(2), false), (Attempt(9), true)] {
+            let log = parse(&made::batch(12, 1, (-1, -1, -1), &[&value_of(stored, 40)])).unwrap();
+            assert_eq!(predecessor.is_lost(&(10..20), &log), is_lost);
+        }
+        assert!(predecessor.is_lost(&(10..20), &[]));
+        assert!(!predecessor.is_lost(&(13..20), &[]), "retention leaves no gap in the sequence numbers");
+    }
+
+    #[test]
+    fn an_excused_record_may_end_unknown_but_must_not_fail() {
+        let mut serving = Serving::default();
+        for number in [1, 2] {
+            send(&mut serving, number, Acks::All);
+            serving.excuse_record(Attempt(number));
+        }
+        end(&mut serving, 1, Outcome::Unknown("a gap".to_owned()));
+        serving.refused_none().unwrap();
+        end(&mut serving, 2, Outcome::Failed("a gap".to_owned()));
         serving.refused_none().unwrap_err();
     }
 
