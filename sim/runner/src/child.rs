@@ -4,12 +4,13 @@
 use super::outcome::Outcome;
 use super::spec::RunSpec;
 use super::verdict::Verdict;
+use super::wall::cpu_time;
 use std::collections::VecDeque;
 use std::ffi::OsString;
 use std::io::{self, BufRead, BufReader, Read};
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::sync::mpsc;
+use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::time::Duration;
 
 /// Last lines of a child's standard error that are kept, and the length to which each is cut.
@@ -17,6 +18,8 @@ const LAST_LINES: usize = 40;
 const LINE_BYTES: u64 = 2_000;
 /// Most bytes read from a child's standard output. A report has a few kilobytes.
 const REPORT_BYTES: u64 = 16 << 20;
+/// Interval between checks of a child's deadline.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// Additional output of a run.
 #[derive(Clone, Debug, Default)]
@@ -26,7 +29,7 @@ pub struct Extras {
     pub timeline: Option<PathBuf>,
 }
 
-/// Runs `spec` in a new process and waits for its end, at most until `deadline`.
+/// Runs `spec` in a new process and waits for its end, or kills it when its [`Usage`] reaches `deadline`.
 pub fn carry_out(spec: &RunSpec, extras: &Extras, deadline: Duration) -> Outcome {
     let mut args: Vec<OsString> = vec!["run".into(), "--json".into()];
     args.extend(spec.args().into_iter().map(OsString::from));
@@ -65,7 +68,7 @@ struct Ended {
 
 fn judge(spec: &RunSpec, ended: Ended, deadline: Duration) -> Outcome {
     if !ended.in_time {
-        let what = format!("still running after {deadline:?} of the wall clock; killed");
+        let what = format!("still running after {deadline:?} of CPU time, or blocked for that long; killed");
         return Outcome::without_report(spec.clone(), Verdict::Deadline, what, ended.last_lines);
     }
     match serde_json::from_slice::<Outcome>(&ended.stdout) {
@@ -94,7 +97,7 @@ fn finish(command: &mut Command, deadline: Duration) -> io::Result<Ended> {
             bytes
         });
         let last_lines = scope.spawn(move || last_lines(stderr));
-        let in_time = is_over.recv_timeout(deadline).is_ok();
+        let in_time = ends_in_time(&child, &is_over, deadline);
         if !in_time {
             child.kill()?;
         }
@@ -106,6 +109,44 @@ fn finish(command: &mut Command, deadline: Duration) -> io::Result<Ended> {
             in_time,
         })
     })
+}
+
+fn ends_in_time(child: &Child, is_over: &Receiver<()>, deadline: Duration) -> bool {
+    let mut usage = Usage::default();
+    while is_over.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
+        usage.update(cpu_time(child.id()).unwrap_or_default());
+        if usage.reaches(deadline) {
+            return false;
+        }
+    }
+    true
+}
+
+/// The time that counts towards a child's deadline. An endless loop uses CPU time, and a deadlock uses none at all. A
+/// child that only has to share its core does neither, so the machine's load does not decide a verdict.
+///
+/// On a system that does not report CPU time, every child seems to be blocked, so its real time counts.
+#[derive(Debug, Default)]
+struct Usage {
+    cpu: Duration,
+    /// Time since `cpu` last grew.
+    blocked: Duration,
+}
+
+impl Usage {
+    /// Takes the child's CPU time at one check.
+    fn update(&mut self, cpu: Duration) {
+        if cpu > self.cpu {
+            self.cpu = cpu;
+            self.blocked = Duration::ZERO;
+        } else {
+            self.blocked += CHECK_EVERY;
+        }
+    }
+
+    fn reaches(&self, deadline: Duration) -> bool {
+        self.cpu >= deadline || self.blocked >= deadline
+    }
 }
 
 fn last_lines(from: impl Read) -> Vec<String> {
@@ -158,9 +199,22 @@ mod tests {
     }
 
     #[test]
-    fn a_child_over_its_deadline_is_killed() {
-        let outcome = shell("echo begun >&2; exec sleep 1000", Duration::from_millis(300));
-        assert_eq!(outcome.verdict, Verdict::Deadline);
+    fn a_child_that_blocks_or_loops_is_killed_at_its_deadline() {
+        for script in ["exec sleep 1000", "while :; do :; done"] {
+            assert_eq!(shell(script, Duration::from_millis(300)).verdict, Verdict::Deadline, "{script}");
+        }
+    }
+
+    #[test]
+    fn a_child_on_a_busy_machine_gets_all_its_cpu_time() {
+        let mut usage = Usage::default();
+        // The child gets one millisecond in two checks, so it runs for hours of real time.
+        for check in 0..2 * LONG.as_millis() as u64 {
+            usage.update(Duration::from_millis(check / 2));
+            assert!(!usage.reaches(LONG), "{usage:?}");
+        }
+        usage.update(LONG);
+        assert!(usage.reaches(LONG));
     }
 
     #[test]

@@ -197,7 +197,7 @@ pub struct Workers {
     #[arg(long, short = 'j', value_name = "J", value_parser = clap::value_parser!(u16).range(1..=1024))]
     jobs: Option<u16>,
 
-    /// Wall-clock seconds after which a run is killed and counted as failed.
+    /// Seconds of CPU time after which a run is killed and counted as failed. So is a run that uses none for that long.
     #[arg(long, value_name = "SECONDS", default_value_t = 600, value_parser = clap::value_parser!(u64).range(1..))]
     pub deadline: u64,
 }

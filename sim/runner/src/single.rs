@@ -40,10 +40,10 @@ pub fn carry_out(command: &Run) -> io::Result<Outcome> {
         limits: spec.limits(),
     };
     let stopwatch = Stopwatch::start();
-    let cpu_before = cpu_time();
+    let cpu_before = cpu_time(std::process::id());
     let ran = catch_unwind(AssertUnwindSafe(|| run(options, &mut watchers)));
     let wall = stopwatch.elapsed();
-    let cpu_after = cpu_time();
+    let cpu_after = cpu_time(std::process::id());
     trace.finish()?;
 
     let panics = panics.lock().clone();

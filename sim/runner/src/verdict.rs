@@ -14,7 +14,7 @@ pub enum Verdict {
     NotProvoked,
     /// The cluster did not recover.
     Liveness,
-    /// The run took too much wall time and was killed.
+    /// The run took too much CPU time, or was blocked, and was killed.
     Deadline,
     /// A host or the run's own process died without a fault that explains it.
     Crash,

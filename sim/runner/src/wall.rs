@@ -19,9 +19,9 @@ impl Stopwatch {
     }
 }
 
-/// CPU time of this process's first thread, which executes the run. `None` on systems other than Linux.
-pub fn cpu_time() -> Option<Duration> {
-    let stat = std::fs::read_to_string("/proc/self/schedstat").ok()?;
+/// CPU time of a process's first thread, which executes its run. `None` on systems other than Linux.
+pub fn cpu_time(process: u32) -> Option<Duration> {
+    let stat = std::fs::read_to_string(format!("/proc/{process}/schedstat")).ok()?;
     Some(Duration::from_nanos(stat.split_whitespace().next()?.parse().ok()?))
 }
 

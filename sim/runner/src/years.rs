@@ -41,7 +41,7 @@ pub fn walk(options: &Years) -> io::Result<Verdict> {
         write_file(path, &report.plot())?;
     }
     say(&report.to_string())?;
-    let seconds = cpu_time().unwrap_or_else(|| stopwatch.elapsed()).as_secs_f64();
+    let seconds = cpu_time(std::process::id()).unwrap_or_else(|| stopwatch.elapsed()).as_secs_f64();
     say(&format!("The walk took {seconds:.1} s of one core, with commit {COMMIT}."))?;
     Ok(verdict(report.worst_rule()))
 }
