@@ -8,14 +8,18 @@ use kafka_protocol::error::ResponseError::*;
 use kafka_protocol::messages::alter_partition_reassignments_request::{
     ReassignablePartition, ReassignableTopic,
 };
+use kafka_protocol::messages::create_topics_request::CreatableReplicaAssignment;
 use kafka_protocol::messages::delete_records_request::{DeleteRecordsPartition, DeleteRecordsTopic};
 use kafka_protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
 use kafka_protocol::messages::fetch_response::PartitionData;
 use kafka_protocol::messages::*;
 use std::time::Duration;
 use strandline_kafka::acl::{ALLOW, DENY, LITERAL, READ, TOPIC, rule};
-use strandline_kafka::requests::{fetch, metadata_of, produce, topic_name};
-use strandline_record::{BatchBuilder, BatchHeader, Compression, DecodeLimits, decode_batch};
+use strandline_kafka::requests::{create_topic, fetch, metadata_of, produce, topic_name};
+use strandline_record::{
+    BatchBuilder, BatchHeader, BatchIter, BatchLimits, Compression, DecodeLimits, decode_batch,
+    validate_batch,
+};
 use strandline_testbed::block_on;
 use tokio::time::Instant;
 
@@ -331,6 +335,91 @@ fn a_lost_leadership_ends_the_wait() {
         let reassign =
             async { assert_eq!(wire.ask(0, &request).await.responses[0].partitions[0].error_code, 0) };
         assert_eq!(consumer.woken_by(reassign).await.error_code, NotLeaderOrFollower.code());
+    });
+}
+
+/// A node closes a connection on which it only refers the client to other nodes.
+#[test]
+fn an_empty_response_of_a_session_shows_that_its_connection_leads_to_the_right_node() {
+    let mut nodes = cluster(2, 8);
+    nodes.iter_mut().for_each(|node| node.start());
+    block_on(async {
+        common::client(&nodes[0], 2).await;
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(wire.ask(7, &create_topic("t", 2, 1, &[])).await.topics[0].error_code, 0);
+        let partitions = wire.ask(12, &metadata_of("t")).await.topics.remove(0).partitions;
+        assert_ne!(partitions[0].leader_id, partitions[1].leader_id);
+        let mut at_leader = Wire::introduced(&nodes[partitions[0].leader_id.0 as usize - 1]).await;
+        write(&mut at_leader, 0).await;
+        let mut consumer = Consumer::at_end(at_leader, 1).await;
+
+        let for_other_node = produce("t", 1, -1, batch(&["a"]));
+        for _ in 0..10 {
+            let refused = consumer.wire.ask(9, &for_other_node).await;
+            assert_eq!(refused.responses[0].partition_responses[0].error_code, NotLeaderOrFollower.code());
+            assert!(consumer.poll(vec![], 1_000).await.is_empty());
+        }
+    });
+}
+
+#[test]
+fn a_response_keeps_its_batches_if_their_log_is_truncated_while_it_is_sent() {
+    // Together they are more than a connection buffers.
+    const BATCHES: i64 = 3;
+    let mut nodes = cluster(3, 8);
+    nodes[0].config.tail_cache_bytes = 0;
+    let view = nodes[0].start_observed();
+    nodes[1..].iter_mut().for_each(|node| node.start());
+    block_on(async {
+        common::client(&nodes[0], 3).await;
+        let unclean = [("min.insync.replicas", "1"), ("unclean.leader.election.enable", "true")];
+        let mut topic = create_topic("t", -1, -1, &unclean);
+        let replicas = vec![BrokerId(1), BrokerId(2)];
+        topic.topics[0].assignments = vec![CreatableReplicaAssignment::default().with_broker_ids(replicas)];
+        let mut wire = Wire::introduced(&nodes[0]).await;
+        assert_eq!(wire.ask(7, &topic).await.topics[0].error_code, 0);
+        write(&mut wire, 0).await;
+
+        // Only node 1 has these records when a consumer asks for them, and does not read the response.
+        nodes[1].kill();
+        let value = "x".repeat(600_000);
+        for _ in 0..BATCHES {
+            assert_eq!(
+                wire.produce_until_taken(9, &produce("t", 0, -1, batch(&[&value]))).await.error_code,
+                0
+            );
+        }
+        let mut request = fetch("t", 0, 1).with_max_bytes(8 << 20);
+        request.topics[0].partitions[0].partition_max_bytes = 8 << 20;
+        wire.send(12, &request).await;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+
+        // Node 2 is elected without them, and node 1 follows it.
+        nodes[0].hang(Duration::from_secs(60));
+        nodes[1].start();
+        let mut at_third = Wire::introduced(&nodes[2]).await;
+        let began = Instant::now();
+        while at_third.ask(12, &metadata_of("t")).await.topics[0].partitions[0].leader_id != BrokerId(2) {
+            assert!(began.elapsed() < Duration::from_secs(50), "node 2 was not elected");
+            tokio::time::sleep(Duration::from_millis(500)).await;
+        }
+        write(&mut Wire::introduced(&nodes[1]).await, 0).await;
+        nodes[0].hang(Duration::ZERO);
+        let began = Instant::now();
+        while view.get().unwrap().partitions()[0].log_end.get() != 2 {
+            assert!(began.elapsed() < Duration::from_secs(20), "node 1 has not truncated its log");
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+
+        let (_, mut response) = wire.receive::<FetchRequest>(12).await;
+        let records = only(response.responses.remove(0).partitions).records.unwrap();
+        let mut offsets = Vec::new();
+        for sent in BatchIter::new(&records) {
+            let header = validate_batch(sent.unwrap().1, BatchLimits::log(usize::MAX)).unwrap();
+            assert!(header.size_in_bytes() > value.len());
+            offsets.push(header.base_offset().get());
+        }
+        assert_eq!(offsets, Vec::from_iter(1..=BATCHES));
     });
 }
 
