@@ -63,6 +63,7 @@ pub struct Global {
         long,
         global = true,
         value_name = "TIME",
+        env = "STRANDLINE_TIMEOUT",
         default_value = "15s",
         value_parser = parse_time,
         help_heading = "Global options"
