@@ -8,7 +8,7 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::process::Stdio;
 use std::sync::mpsc;
 use std::time::Duration;
-use strandline_client::{Client, ErrorKind, Record};
+use strandline_client::{ErrorKind, Record};
 
 fn address() -> String {
     format!("127.0.0.1:{}", free_ports(1))
@@ -84,7 +84,7 @@ fn each_command_names_the_node_its_address_the_setting_and_a_listener_that_works
 
 #[tokio::test]
 async fn the_sdk_explains_the_address_of_another_node_than_that_of_its_bootstrap_address() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let closed = address();
     let mut flags = NodeFlags::cluster::<2>(dir.path(), &[]);
     flags[1] = flags[1].with(&["--advertise-grpc", &closed]);
@@ -97,7 +97,7 @@ async fn the_sdk_explains_the_address_of_another_node_than_that_of_its_bootstrap
     });
     cli.ok(&["topic", "create", "t", "--partitions", "2", "--replication", "1"]);
 
-    let client = Client::builder().bootstrap(cli.bootstrap.as_str()).connect().await.unwrap();
+    let client = crate::common::client_builder().bootstrap(cli.bootstrap.as_str()).connect().await.unwrap();
     let topic = client.topic("t").await.unwrap();
     let partition = topic.partitions.iter().find(|partition| partition.leader == Some(2)).unwrap().partition;
     let producer = client.producer().delivery_timeout(Duration::from_secs(2)).build().unwrap();
@@ -126,7 +126,10 @@ async fn the_address_of_a_node_that_is_down_is_not_blamed() {
         let dev = Dev::start_with(3, &["--no-restart"]);
         dev.cli().ok(&["topic", "create", "t", "--partitions", "3", "--replication", "1"]);
         // This client knows the nodes, but has never reached one at its advertised address.
-        let client = Client::builder().bootstrap(format!("localhost:{}", dev.grpc_port)).build().unwrap();
+        let client = crate::common::client_builder()
+            .bootstrap(format!("localhost:{}", dev.grpc_port))
+            .build()
+            .unwrap();
         let topic = client.topic("t").await.unwrap();
         let partition =
             topic.partitions.iter().find(|partition| partition.leader == Some(3)).unwrap().partition;
@@ -185,7 +188,8 @@ async fn the_address_of_a_proxy_that_has_failed_for_a_moment_is_not_blamed() {
     let (sender, passed_on) = mpsc::channel();
     std::thread::spawn(move || run_proxy(&listener, &node, &sender));
 
-    let client = Client::builder().bootstrap(single.cli.bootstrap.as_str()).connect().await.unwrap();
+    let client =
+        crate::common::client_builder().bootstrap(single.cli.bootstrap.as_str()).connect().await.unwrap();
     let checked = async {
         while passed_on.try_recv().is_err() && client.unreachable_advertised_address().is_none() {
             let _ = client.refresh().await;

@@ -18,7 +18,11 @@ use strandline_client::{
 const TOPICS: [(&str, i32); 4] = [("orders", 3), ("payments", 1), ("state", 1), ("trimmed", 2)];
 
 fn client(bootstrap: &str) -> Client {
-    Client::builder().bootstrap(bootstrap).operation_timeout(Duration::from_secs(60)).build().unwrap()
+    crate::common::client_builder()
+        .bootstrap(bootstrap)
+        .operation_timeout(Duration::from_secs(60))
+        .build()
+        .unwrap()
 }
 
 /// The records of a partition with offsets below `end`. Leader epochs differ between clusters.
@@ -164,7 +168,7 @@ async fn a_restored_cluster_has_the_same_records_offsets_and_configuration() {
     let last = Record::to("orders").partition(2).value("the last before the backup");
     let last = acknowledged.send_and_wait(last).await.unwrap().offset.unwrap();
     acknowledged.close().await.unwrap();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let backup = directory.path().join("backup");
     let path = backup.to_str().unwrap();
     let said = old.cli().json(&["cluster", "backup", path]);
@@ -199,7 +203,8 @@ async fn a_restored_cluster_has_the_same_records_offsets_and_configuration() {
     for node in [2, 3] {
         old.kill(node);
     }
-    let cut_off = Client::builder().bootstrap(old.bootstrap()).operation_timeout(Duration::from_secs(1));
+    let cut_off =
+        crate::common::client_builder().bootstrap(old.bootstrap()).operation_timeout(Duration::from_secs(1));
     let cut_off = cut_off.build().unwrap().admin();
     let listed = async {
         loop {
@@ -256,7 +261,7 @@ fn a_backup_of_all_topics_needs_the_right_to_see_all() {
     cluster.add_user("alice", "x");
     cluster.admin(&["acl", "add", "--user", "alice", "--cluster", "--allow", "describe,describe-configs"]);
     cluster.admin(&["acl", "add", "--user", "alice", "--topic", "orders", "--allow", "read"]);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let backup = ["cluster", "backup", directory.path().to_str().unwrap()];
     cluster.refuses("alice", "x", &backup, 6, &["may see only 1 of 2 topics", "--topic '*' --allow read"]);
     let said = cluster.ok_as("alice", "x", &[&["--json"], &backup[..], &["--topic", "orders"]].concat());
@@ -279,7 +284,7 @@ fn users_log_in_after_a_restore_with_their_rules_and_the_settings_are_back() {
         "replica.copy.bytes.per.second=1MiB",
     ]);
     old.admin(&["cluster", "suspend-replacement"]);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let passwords = |name: &str| directory.path().join(name).join("passwords.json");
 
@@ -327,7 +332,7 @@ async fn a_topic_that_is_deleted_during_a_backup_is_left_out() {
     let admin = client(&single.cli.bootstrap).admin();
     let limits = BTreeMap::from([("consumer_byte_rate".to_owned(), 50_000)]);
     admin.set_quota(&Quota { user: Some(QuotaName::Default), client_id: None, limits }).await.unwrap();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let mut backup = single.cli.command(&["cluster", "backup", directory.path().to_str().unwrap()]);
     let backup = backup.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let file = directory.path().join("topics/scratch/0.batches");
@@ -351,7 +356,7 @@ fn restored_records_are_kept_as_long_as_in_the_old_cluster() {
     let topic = ["topic", "create", "t", "--partitions", "1"];
     old.cli.ok(&topic);
     old.cli.produce_ok(&["t"], "kept\n");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     old.cli.ok(&["cluster", "backup", path]);
     let restore = ["cluster", "restore", path];
@@ -394,7 +399,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
     cli.refuses(&["cluster", "can-stop", "9"], "", 3, &["node 9 is not in the cluster"]);
     old.kill(3);
     wait_for("the loss to show", || cli.json(&["cluster", "status"])["leaderless"].as_u64() == Some(2));
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     cli.refuses(&["cluster", "backup", path], "", 8, &["lacks the records of 2 partitions", "scratch-"]);
     drop(old);
@@ -409,7 +414,7 @@ fn a_backup_lacks_only_what_cannot_be_read_and_keeps_the_intended_replicas() {
         "{said}"
     );
     assert_eq!(new.cli().read("safe"), "kept\n");
-    let again = tempfile::tempdir().unwrap();
+    let again = crate::common::tempdir().unwrap();
     new.cli().ok(&["cluster", "backup", again.path().to_str().unwrap()]);
     assert_eq!(
         read_manifest(again.path())["topics"][0]["awaited_replicas"],
@@ -465,7 +470,7 @@ fn a_restore_beside_healthy_topics_shows_its_plan_and_endangers_none() {
     }
     cli.ok(&["topic", "alter", "orders", "--config", "retention.bytes=1"]);
     cli.ok(&["group", "reset", "g", "--topic", "audit", "--to", "earliest", "--create"]);
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let parent = directory.path().to_str().unwrap();
     let path = format!("{parent}/monday");
     cli.ok(&["cluster", "backup", &path]);

@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const QUIET: Duration = Duration::from_millis(500);
 
 fn client(bootstrap: &str) -> Client {
-    Client::builder().bootstrap(bootstrap).build().unwrap()
+    crate::common::client_builder().bootstrap(bootstrap).build().unwrap()
 }
 
 fn tp() -> TopicPartition {
@@ -270,7 +270,7 @@ async fn a_backup_has_the_committed_records_at_their_offsets_and_waits_for_open_
     fill(&client).await;
     let held = hold(&client).await;
     client.admin().set_group_offsets("ahead", [(tp(), OffsetAndMetadata::new(12))].into()).await.unwrap();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = directory.path().join("backup").to_str().unwrap().to_owned();
     let backup = tokio::task::spawn_blocking({
         let cli = cli.clone();

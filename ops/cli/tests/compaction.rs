@@ -2,7 +2,7 @@
 
 use crate::common::{Dev, partitions, wait_for};
 use std::collections::BTreeMap;
-use strandline_client::{Client, Record};
+use strandline_client::Record;
 
 /// Numbered lines with twenty keys in turn.
 fn lines(range: std::ops::Range<usize>) -> String {
@@ -50,7 +50,7 @@ async fn only_the_last_value_of_each_key_remains_on_every_leader() {
     assert_eq!(last_values(&dev), expected);
 
     // A deleted key disappears, and then its tombstone.
-    let client = Client::builder().bootstrap(dev.bootstrap()).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(dev.bootstrap()).build().unwrap();
     let producer = client.producer().build().unwrap();
     let delivered = producer.send_and_wait(Record::to("t").key("key-3")).await.unwrap();
     assert_eq!(delivered.offset, Some(6000));

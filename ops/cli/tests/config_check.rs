@@ -29,7 +29,7 @@ const BUCKET: &str = "--remote-log-location=s3://b --remote-log-endpoint=http://
 
 #[test]
 fn the_check_refuses_what_serve_refuses_with_the_same_words() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let archive =
         "[ingest.archive]\nlocation = 's3://b'\nendpoint = 'http://127.0.0.1:0'\ncredentials = 'environment'";
     std::fs::write(directory.path().join("ingest.toml"), archive).unwrap();
@@ -60,7 +60,7 @@ fn the_check_refuses_a_data_directory_that_is_a_file_or_belongs_to_another_node(
 
 #[test]
 fn obstacles_that_may_pass_are_warnings_and_nothing_is_created() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let line = format!(
         "config check --listen-kafka={} {TOKENS}=keys.json --super-users=User:admin \
@@ -105,7 +105,7 @@ fn serve_provider(mut stream: TcpStream, tls: Arc<ServerConfig>) -> io::Result<(
 
 #[test]
 fn keys_are_read_through_a_proxy_a_firewall_and_a_redirect() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
     std::fs::write(directory.path().join("ca.pem"), made.cert.pem()).unwrap();
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).unwrap();

@@ -24,7 +24,7 @@ struct Import {
 
 impl Import {
     fn of(file: impl AsRef<[u8]>, more: &[&str]) -> Import {
-        let directory = tempfile::tempdir().unwrap();
+        let directory = crate::common::tempdir().unwrap();
         std::fs::write(directory.path().join("server.properties"), file).unwrap();
         let output =
             run(directory.path(), &[&["--json", "config", "import", "server.properties"], more].concat());

@@ -15,7 +15,7 @@ fn values(cli: &Cli, topic: &str, key: &str) -> serde_json::Value {
 fn a_number_beyond_its_limits_reads_back_as_declared_after_apply_and_after_a_restore() {
     let original = Single::start(&[]);
     let cli = &original.cli;
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let file = directory.path().join("topics.yaml");
     let declaration =
         "topics:\n  - name: t\n    config:\n      max.message.bytes: 100MiB\n      segment.bytes: 100\n";

@@ -49,7 +49,7 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
 
 #[test]
 fn status_can_stop_and_the_doctor_agree_on_a_rack_that_is_needed() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let flags = flags.map(|node| node.with(&["--broker-rack", if node.id == 3 { "b" } else { "a" }]));
     let _nodes = flags.each_ref().map(Node::start);
@@ -81,7 +81,7 @@ fn wait_for_node_down(cli: &Cli, text: &str) -> String {
 
 #[test]
 fn the_doctor_says_that_a_node_was_refused_with_an_empty_directory_until_it_returns() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let [_one, _two, mut three] = flags.each_ref().map(Node::start);
     let cli = Cli::of(&flags[..2]);

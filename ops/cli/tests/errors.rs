@@ -8,7 +8,7 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
-use strandline_client::{Client, ErrorCode, Record, TopicPartition};
+use strandline_client::{ErrorCode, Record, TopicPartition};
 
 fn numbers(range: std::ops::Range<usize>) -> String {
     range.map(|n| format!("line {n}\n")).collect()
@@ -127,7 +127,7 @@ fn a_data_directory_of_another_node_or_cluster_or_in_use_is_left_alone() {
 fn a_port_in_use_is_named_before_anything_is_touched() {
     let taken = TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let port = taken.local_addr().unwrap().port();
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::new(1, dir.path().join("node"), &["--form-cluster", "1=127.0.0.1:7170"]);
     let says = [format!("127.0.0.1:{port}"), "choose another port".to_owned()];
     let says = says.each_ref().map(String::as_str);
@@ -147,7 +147,7 @@ fn a_port_in_use_is_named_before_anything_is_touched() {
 
 #[test]
 fn a_bad_configuration_is_explained_and_an_unknown_key_corrected() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let cli = Cli { bootstrap: String::new() };
     let data = dir.path().join("data");
     let serve = ["serve", "--node-id", "1", "--data-dir", data.to_str().unwrap()];
@@ -313,7 +313,7 @@ fn the_port_of_another_listener_is_refused_at_once() {
 
 #[test]
 fn a_node_that_logs_in_json_says_in_json_why_it_has_not_started() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let cli = Cli { bootstrap: String::new() };
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = taken.local_addr().unwrap().to_string();
@@ -381,7 +381,7 @@ async fn an_offset_that_is_gone_is_an_error_and_not_a_silent_jump() {
     let cli = &single.cli;
     // Deleted on request.
     let lines = filled(cli, "deleted", &[]);
-    let client = Client::builder().bootstrap(&cli.bootstrap).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap();
     let start = client.admin().delete_records(&TopicPartition::new("deleted", 0), Some(40)).await.unwrap();
     assert_eq!(start, 40);
     let from = |topic: &'static str, from: &'static str| ["consume", topic, "--from", from, "--exit-at-end"];
@@ -452,11 +452,12 @@ async fn a_full_disk_makes_the_node_read_only_until_there_is_space_again() {
     let free = free_bytes(place.path());
     let filler_bytes = (free / 4).min(2 << 30);
     let reserved = (free - filler_bytes / 2).to_string();
-    let mut single = Single::start(&["--disk-reserved-bytes", &reserved, "--journal-file-bytes", "4MiB"]);
+    let flags = ["--disk-reserved-bytes", &reserved, "--journal-file-bytes", "4MiB"];
+    let mut single = Single::start_in(tempfile::tempdir().unwrap(), &flags);
     let kept = filled(&single.cli, "kept", &[]);
 
     let filler = Filler::new(&place.path().join("filler"), filler_bytes);
-    let client = Client::builder().bootstrap(&single.cli.bootstrap).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(&single.cli.bootstrap).build().unwrap();
     single.cli.ok(&["topic", "create", "big", "--partitions", "1"]);
     let timeout = Duration::from_secs(3);
     let producer = client.producer().delivery_timeout(timeout).build().unwrap();
@@ -564,7 +565,7 @@ fn with_fewer_replicas_than_the_minimum_writes_are_refused_and_other_topics_go_o
 
 #[test]
 fn nodes_that_stop_cleanly_report_no_fault_of_raft_or_the_controller() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags[0].grpc) };
     let nodes = flags.each_ref().map(Node::start);

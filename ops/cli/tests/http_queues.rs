@@ -7,7 +7,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::{Value, json};
 use std::sync::Mutex;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 use strandline_client::{Quota, QuotaName};
 
 const QUEUE: &str = "/v1/queues/mail/senders";
@@ -207,7 +207,7 @@ fn a_malformed_request_is_explained_and_changes_nothing() {
 
 #[test]
 fn a_full_list_is_an_error_until_a_record_is_finished() {
-    let (_dev, worker) = start(1, &["--ordered"]);
+    let (dev, worker) = start(1, &["--ordered"]);
     for _ in 0..10 {
         worker.post(RECORDS, (0..1000).map(|n| json!({ "key": "busy", "value": n })).collect()).expect(200);
     }
@@ -216,9 +216,9 @@ fn a_full_list_is_an_error_until_a_record_is_finished() {
     let release = json!([{ "receipt": first["receipt"], "outcome": "release", "delayMs": HOUR_MS }]);
     worker.acknowledge(release).expect(200);
     wait_for("the list to fill", || worker.receive("wait_ms=200").status != 200);
-    let began = Instant::now();
-    refused(worker.receive(""), 409, "queue-full", "offset 0");
-    assert!(began.elapsed().as_secs() < 14, "the refusal waited for the request's timeout");
+    // If the refusal waited for this gateway's timeout, the test's own would pass first.
+    let patient = crate::common::Gateway::start_with(&dev.bootstrap(), &["--http-request-timeout-ms", "10m"]);
+    refused(Worker::at(patient.address.clone()).receive(""), 409, "queue-full", "offset 0");
     assert_eq!(worker.get(QUEUE).expect(200)["partitions"][0]["blockingOffset"], 0);
     // A late accept counts, because no other worker holds the record.
     worker.accept(first).expect(200);

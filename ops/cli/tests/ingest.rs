@@ -84,7 +84,7 @@ fn event(number: u32) -> String {
 
 #[test]
 fn the_pages_examples_work_as_written_and_dead_letters_are_redriven() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let config = directory.path().join("ingest.toml");
     let archive = format!(
         "[ingest]\nwait_ms = 30000\n[ingest.archive]\nlocation = {:?}",
@@ -210,7 +210,7 @@ fn all_dead_letters_are_redriven_however_many_there_are() {
 #[test]
 fn two_gateways_that_get_one_event_at_once_agree_which_was_the_first() {
     let dev = Dev::start(1);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let file = directory.path().join("ingest.sqlite");
     let own =
         Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &format!("sqlite:{}", file.display())]);

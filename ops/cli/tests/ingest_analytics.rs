@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
-use strandline_client::{Client, Quota, QuotaName, TopicPartition};
+use strandline_client::{Quota, QuotaName, TopicPartition};
 
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -144,7 +144,7 @@ fn a_stream_has_each_event_once_on_any_gateway_and_says_what_is_missing() {
     assert_eq!(live.event()["partition"], 6);
 
     runtime().block_on(async {
-        let client = Client::builder().bootstrap(dev.bootstrap()).build().expect("a client");
+        let client = crate::common::client_builder().bootstrap(dev.bootstrap()).build().expect("a client");
         client
             .admin()
             .delete_records(&TopicPartition::new("ingest.events", 6), None)

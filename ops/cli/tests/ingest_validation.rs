@@ -65,7 +65,7 @@ impl Cluster {
 #[test]
 fn what_a_schema_rejects_is_kept_and_resubmitted_once() {
     let dev = Dev::start(1);
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let store = format!("sqlite:{}", directory.path().join("store.sqlite").display());
     let second = Gateway::start_with(&dev.bootstrap(), &["--ingest-store", &store]);
     let cluster = Cluster { gateways: [dev.http(1), second.address.clone()], dev };

@@ -10,7 +10,7 @@ const WEEK: &str = "604800000";
 
 /// Runs `config check` with a file, variables and flags. Returns the values, or the message.
 fn check(file: &str, env: &[(&str, &str)], flags: &str) -> Result<BTreeMap<String, String>, String> {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = directory.path().join("node.toml");
     std::fs::write(&path, format!("broker.id = 1\nlog.dir = \"d\"\n{file}")).unwrap();
     let mut command = Command::new(BIN);
@@ -128,7 +128,7 @@ fn a_mount_point_needs_no_repair_and_other_entries_are_named() {
 
 #[test]
 fn whoami_names_the_user_of_a_certificate_before_logins_are_required() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let mut flags = certificate_flags(directory.path());
     flags.extend(
         ["--tls-listeners=grpc", "--tls-optional-listeners=grpc", "--tls-client-auth=requested"]

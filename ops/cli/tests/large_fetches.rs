@@ -35,7 +35,9 @@ fn count_pipes(node: &Single) -> usize {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs splice")]
 fn a_late_reader_gets_intact_batches_of_a_topic_that_was_deleted_meanwhile() {
     let kafka = format!("127.0.0.1:{}", free_ports(1));
-    let node = Single::start(&["--listen-kafka", &kafka, "--tail-cache-bytes", "0"]);
+    // Pages of a file system in memory are not pinned.
+    let on_disk = tempfile::tempdir().unwrap();
+    let node = Single::start_in(on_disk, &["--listen-kafka", &kafka, "--tail-cache-bytes", "0"]);
     node.cli.ok(&["topic", "create", "t", "--partitions", "1"]);
     wait_for("the Kafka listener", || TcpStream::connect(&kafka).is_ok());
     let mut stream = TcpStream::connect(&kafka).unwrap();

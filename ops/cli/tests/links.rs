@@ -1,13 +1,13 @@
 //! `strandline migrate` and `strandline mirror` between two real clusters. A second Strandline cluster stands in for
 //! Kafka; `ops/tests/migrate` moves from real brokers, and `ops/docs/check` runs the pages of the manual.
 
-use crate::common::{BIN, Cli, Dev, assert_says, http, run_with_input, signal, wait_for};
+use crate::common::{Cli, Dev, assert_says, http, run_with_input, signal, wait_for};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader};
 use std::ops::Range;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 /// The Kafka listener of a cluster with one node.
@@ -213,7 +213,7 @@ fn strays_stop_the_way_back_and_can_be_added() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn users_of_a_dump_keep_their_credentials() {
     let dev = Dev::start(1);
-    let admin = strandline_client::Client::builder().bootstrap(dev.bootstrap().as_str()).connect().await;
+    let admin = crate::common::client_builder().bootstrap(dev.bootstrap().as_str()).connect().await;
     let admin = admin.expect("it answers").admin();
     admin.add_user("ann", "secret").await.expect("she is new");
     let credentials = admin.export_users().await.expect("it is allowed").remove(0).credentials;
@@ -266,13 +266,8 @@ fn a_promotion_loses_what_status_has_said_and_the_old_primary_keeps_it() {
     let cut = east.json(&["mirror", "rejoin", "--from", &west.bootstrap, "--dry-run"]);
     assert_eq!((&cut["deleted_records"], east.read("orders")), (&json!(120 - safe), lines(0..120)), "{cut}");
     east.ok(&["mirror", "rejoin", "--from", &west.bootstrap]);
-    // Less than the interval of the catalog's thorough rounds. A stall counts as one second.
-    let mut waited = Duration::ZERO;
-    let mut checked = std::time::Instant::now();
-    wait_for("the warning to end", || {
-        waited += checked.elapsed().min(Duration::from_secs(1));
-        checked = std::time::Instant::now();
-        assert!(waited < Duration::from_secs(9), "the warning outlasts the rejoin");
+    // Less than the interval of the catalog's thorough rounds.
+    crate::common::wait_within("the warning to end", Duration::from_secs(9), || {
         !warns(&west) && !warns(&east)
     });
     assert_eq!(east.json(&["mirror", "lost"])["ranges"][0]["first_offset"], safe);
@@ -316,7 +311,7 @@ fn a_secured_mirror_gets_users_and_rules_and_shows_no_password() {
     let file =
         |dev: &Dev, name: &str| dev.data_dir().join("client").join(name).to_string_lossy().into_owned();
     let run = |dev: &Dev, args: &[&str], input: &str| {
-        let mut command = Command::new(BIN);
+        let mut command = crate::common::program();
         command.args(["--client-config", &file(dev, "env")]).args(args);
         let output = run_with_input(command, input);
         assert!(output.status.success(), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
@@ -358,7 +353,7 @@ fn check_names_missing_rights_and_rules_and_a_fence_that_locks_the_link_out_is_l
     let old = Dev::start_with(1, &["--secure", "--", "--allow-everyone-if-no-acl-found", "true"]);
     let new = Dev::start_with(1, &["--secure"]);
     let run = |dev: &Dev, line: &str, code: i32| {
-        let mut command = Command::new(BIN);
+        let mut command = crate::common::program();
         command.current_dir(old.data_dir()).arg("--client-config").arg(dev.data_dir().join("client/env"));
         command.args(line.split(' '));
         let output = run_with_input(command, "");

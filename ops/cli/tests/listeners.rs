@@ -7,7 +7,6 @@ use crate::secure::certificate_flags;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
-use std::time::{Duration, Instant};
 
 const EVENT: &str = r#"{"client":"a","amount":1,"ts":1705314600}"#;
 
@@ -44,7 +43,7 @@ fn diagnose(cli: &Cli) -> (Vec<String>, String) {
 
 #[test]
 fn gateways_serve_although_no_advertised_address_is_reachable_and_show_those_of_their_listener() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let closed = address();
     let inside = [0; 3].map(|_| address());
     let outside = [0; 3].map(|_| address());
@@ -94,7 +93,7 @@ fn gateways_serve_although_no_advertised_address_is_reachable_and_show_those_of_
 
 #[test]
 fn ingestion_gives_up_after_the_request_timeout() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let http = address();
     let mut flags = NodeFlags::cluster::<3>(dir.path(), &[]);
     flags[0] = flags[0].with(&["--listen-http", &http, "--http-request-timeout-ms", "2s"]);
@@ -102,16 +101,15 @@ fn ingestion_gives_up_after_the_request_timeout() {
     wait_ready(&http);
     wait_for("the pipeline", || post(&http, "/api/events", EVENT).status == 200);
     nodes[1..].iter().for_each(|node| signal(node.pid(), libc::SIGSTOP));
-    let began = Instant::now();
     let answer = post(&http, "/api/events", &EVENT.replace("\"a\"", "\"b\""));
-    // The pipeline's producer would wait for 12 s.
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    // The pipeline's producer would wait for 12 s, and give another reason.
+    assert!(answer.body.contains("within http.request.timeout.ms"), "{}", answer.body);
     assert!([503, 504].contains(&answer.status), "{}", answer.body);
 }
 
 #[test]
 fn each_listener_has_its_own_certificate_and_logins() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let own = dir.path().join("own");
     let password = dir.path().join("password");
     std::fs::write(&password, "a long secret").unwrap();
@@ -149,7 +147,7 @@ fn each_listener_has_its_own_certificate_and_logins() {
 
 #[test]
 fn an_anonymous_http_listener_does_not_open_the_others() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let open = address();
     let guarded = address();
     let [flags] =
@@ -168,7 +166,7 @@ fn an_anonymous_http_listener_does_not_open_the_others() {
 fn the_doctor_finds_addresses_that_lead_elsewhere_and_leaves_other_networks_alone() {
     let stranger_kafka = address();
     let _stranger = Single::start(&["--listen-kafka", &stranger_kafka]);
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let kafka = [0; 3].map(|_| address());
     let closed = [0; 3].map(|_| address());
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]).map(|node| {

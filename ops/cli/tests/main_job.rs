@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io::Write;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
-use strandline_client::{AutoOffsetReset, Client, Record, TopicPartition};
+use strandline_client::{AutoOffsetReset, Record, TopicPartition};
 use strandline_effort::quick_or_whole;
 
 /// Generates unique lines with repeated keys.
@@ -198,8 +198,12 @@ fn scattered_records_in_many_partitions_are_read_without_delay() {
     dev.ok(&["topic", "create", "wide", "--partitions", &PARTITIONS.to_string()]);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {
-        let client = Client::builder().bootstrap(dev.bootstrap()).build().unwrap();
-        let mut consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Earliest).build().unwrap();
+        // A fetch that waited on empty partitions alone would outlast the test.
+        let fetch_max_wait = 2 * common::GUARD;
+        let client = common::client_builder().bootstrap(dev.bootstrap()).request_timeout(2 * fetch_max_wait);
+        let client = client.build().unwrap();
+        let consumer = client.consumer().auto_offset_reset(AutoOffsetReset::Earliest);
+        let mut consumer = consumer.fetch_max_wait(fetch_max_wait).build().unwrap();
         consumer.assign((0..PARTITIONS).map(|partition| TopicPartition::new("wide", partition))).unwrap();
         let producer = client.producer().build().unwrap();
         let written_at = std::cell::Cell::new(None::<Instant>);
@@ -214,7 +218,7 @@ fn scattered_records_in_many_partitions_are_read_without_delay() {
         let reading = async {
             let mut missing: BTreeSet<String> = (0..RECORDS).map(|n| n.to_string()).collect();
             while !missing.is_empty() {
-                let is_late = written_at.get().is_some_and(|at| at.elapsed() > Duration::from_secs(15));
+                let is_late = written_at.get().is_some_and(|at| at.elapsed() > common::GUARD);
                 assert!(!is_late, "written, and not read: {missing:?}");
                 for record in consumer.poll(100, Duration::from_millis(200)).await.unwrap() {
                     missing.remove(&*String::from_utf8_lossy(&record.value.unwrap()));

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
-use strandline_client::{Client, Delivery, ErrorCode, Record, TopicPartition};
+use strandline_client::{Delivery, ErrorCode, Record, TopicPartition};
 
 fn status(cli: &Cli) -> Value {
     cli.json(&["cluster", "status"])
@@ -49,7 +49,7 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     cli.ok(&["topic", "create", "new", "--partitions", "8", "--replication", "3"]);
     cli.produce_ok(&["new"], &text);
     assert!(replicas(&cli, "new").contains(&4));
-    let client = Client::builder().bootstrap(&cli.bootstrap).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap();
     client.admin().reassign(&TopicPartition::new("t", 0), vec![4, 1, 2]).await.unwrap();
     wait_for("partition 0 to have moved", || {
         let moved = &partitions(&cli, "t")[0];
@@ -95,7 +95,8 @@ async fn a_fourth_node_joins_takes_replicas_and_is_drained_and_removed() {
     wait_for("the new node 4 to serve", || serves(&cli, 4));
 
     // A client that knows only the removed node still learns the result, even after that node is gone.
-    let client = Client::builder().bootstrap(format!("127.0.0.1:{}", again.grpc)).build().unwrap();
+    let client =
+        crate::common::client_builder().bootstrap(format!("127.0.0.1:{}", again.grpc)).build().unwrap();
     let steps: Vec<_> = client.admin().remove_node(4).await.unwrap().collect().await;
     assert!(steps.last().unwrap().as_ref().unwrap().done, "{steps:?}");
     wait_for("Raft to have forgotten node 4 again", || {
@@ -171,7 +172,7 @@ async fn leadership_is_transferred_on_request_and_by_a_node_that_stops() {
     cli.refuses(&to, "", 6, &["node 9 is not a voter"]);
 
     // Leadership of partitions, by a node that stops while records arrive. The metadata leader is the hardest case.
-    let client = Client::builder().bootstrap(&cli.bootstrap).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap();
     let producer = client.producer().linger(Duration::ZERO).build().unwrap();
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();

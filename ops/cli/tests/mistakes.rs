@@ -78,7 +78,7 @@ fn a_node_that_is_given_the_client_port_of_another_says_so() {
 
 #[test]
 fn a_node_and_its_clients_read_certificates_as_editors_and_secret_stores_save_them() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::tempdir().expect("a directory");
     let flags = certificate_flags(dir.path());
     let read = |name: &str| std::fs::read_to_string(dir.path().join(name)).expect("a file");
     let write = |name: &str, content: &[u8]| std::fs::write(dir.path().join(name), content).expect("a file");

@@ -153,7 +153,7 @@ fn a_new_node_gets_its_share_and_is_drained_and_replicas_and_leaders_move_on_com
 #[test]
 fn a_new_node_gets_its_share_without_a_command_unless_balancing_is_paused_or_a_person_has_chosen() {
     let flags = ["--auto-balance-delay-ms", "1000", "--leader-imbalance-check-interval-seconds", "1"];
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let first = NodeFlags::cluster::<3>(dir.path(), &flags);
     let _nodes = first.each_ref().map(Node::start);
     let cli = Cli::of(&first);
@@ -188,7 +188,7 @@ fn a_new_node_gets_its_share_without_a_command_unless_balancing_is_paused_or_a_p
 
 #[test]
 fn waiting_for_a_healthy_cluster_may_begin_before_a_node_serves() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::new(1, dir.path(), &[]);
     let flags = flags.with(&["--form-cluster", &format!("1=127.0.0.1:{}", flags.peer)]);
     let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags.grpc) };

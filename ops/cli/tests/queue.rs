@@ -218,7 +218,7 @@ fn administration_needs_the_rights_of_kafka_and_changes_are_audited() {
 async fn redrive_fails_if_the_group_cannot_be_described() {
     let single = Single::start(&[]);
     single.cli.ok(&words("queue create mail g --partitions 1"));
-    let client = strandline_client::Client::builder().bootstrap(&single.cli.bootstrap).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(&single.cli.bootstrap).build().unwrap();
     let letters = ("errors.deadletterqueue.topic.name".to_owned(), "dlq.g".to_owned());
     client.admin().alter_group_configs("missing", [letters].into(), Vec::new()).await.unwrap();
     let output = single.cli.run(&words("queue redrive missing"));

@@ -15,7 +15,11 @@ const CREATE: [&str; 5] = ["topic", "create", "jobs", "--partitions", "1"];
 const DELAYS: [&str; 2] = ["--config", "delivery.delay.max.ms=86400000"];
 
 fn client(cli: &Cli) -> Client {
-    Client::builder().bootstrap(&cli.bootstrap).operation_timeout(Duration::from_secs(120)).build().unwrap()
+    crate::common::client_builder()
+        .bootstrap(&cli.bootstrap)
+        .operation_timeout(Duration::from_secs(120))
+        .build()
+        .unwrap()
 }
 
 fn jobs() -> TopicPartition {
@@ -140,7 +144,7 @@ fn a_backup_without_rights_on_a_share_group_is_incomplete() {
     allow(&["--cluster"], "describe,describe-configs");
     allow(&["--subject", "*"], "describe,describe-configs");
     allow(&["--topic", "*"], "read,describe-configs");
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let [first, second] = ["first", "second"].map(|name| directory.path().join(name).display().to_string());
     let says = ["no group settings for some groups", "no queues for some groups"];
     cluster.refuses("alice", "x", &["cluster", "backup", &first, "--no-passwords"], 8, &says);
@@ -159,7 +163,7 @@ async fn the_data_of_an_earlier_release_takes_queues_only_after_the_upgrade() {
     client(&source.cli).admin().reset_queue("workers", [(jobs(), 1)].into()).await.unwrap();
     let path = back_up(&source);
 
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let data = dir.path().join("data");
     let own_backup = dir.path().join("backup").display().to_string();
     std::fs::create_dir(&data).unwrap();

@@ -1,12 +1,12 @@
 //! Deleted records leave a line in the log of their leader.
 
 use crate::common::{Single, wait_for};
-use strandline_client::{Client, Record, TopicPartition};
+use strandline_client::{Record, TopicPartition};
 
 #[tokio::test]
 async fn the_log_of_a_node_says_which_records_were_deleted_and_why() {
     let node = Single::start(&["--log-retention-check-interval-ms", "50"]);
-    let client = Client::builder().bootstrap(node.cli.bootstrap.clone()).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(node.cli.bootstrap.clone()).build().unwrap();
     let producer = client.producer().build().unwrap();
     for (topic, first_ms) in
         [("seconds", 1_700_000_000), ("asked", 1_700_000_000_000), ("large", 1_700_000_000_000)]

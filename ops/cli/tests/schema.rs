@@ -20,7 +20,7 @@ struct Files(tempfile::TempDir);
 
 impl Files {
     fn new() -> Files {
-        Files(tempfile::tempdir().expect("a directory"))
+        Files(crate::common::tempdir().expect("a directory"))
     }
 
     /// Writes a file and returns its path.

@@ -14,7 +14,7 @@ fn only_new_records_with_a_wrong_id_are_refused() {
 }
 
 fn records_from_before_the_check_are_restored(dev: &Dev) {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let backup = dir.path().join("backup").display().to_string();
     dev.ok(&["topic", "create", "old", "--partitions", "1"]);
     dev.cli().produce_ok(&["old"], "no id\n");

@@ -285,7 +285,7 @@ fn a_topic_of_another_registry_is_replayed() {
     ];
     cli.ok(&["topic", "create", "_schemas", "--partitions", "1"]);
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client = strandline_client::Client::builder().bootstrap(&cli.bootstrap).build().unwrap();
+        let client = crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap();
         let producer = client.producer().build().unwrap();
         for (key, value) in records {
             let record = strandline_client::Record::to("_schemas").key(key.to_string());
@@ -320,7 +320,7 @@ fn a_topic_of_another_registry_is_replayed() {
 
 #[test]
 fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rules() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).display().to_string();
     let mut flags = certificate_flags(directory.path());
     flags.extend(["--tls-listeners".to_owned(), "http".to_owned()]);
@@ -338,7 +338,7 @@ fn a_source_with_https_and_logins_is_read_and_a_backup_restores_it_with_its_rule
     let url = format!("https://{}/", source.http());
     let ca = path("ca.pem");
     let password = path("password");
-    let other = tempfile::tempdir().unwrap();
+    let other = crate::common::tempdir().unwrap();
     certificate_flags(other.path());
     let other = other.path().join("ca.pem").display().to_string();
     cli.refuses(&["schema", "import", "--from", &url, "--from-ca-file", &other], "", 1, &["TLS failed"]);

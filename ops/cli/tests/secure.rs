@@ -13,7 +13,7 @@ use std::time::Duration;
 
 /// Runs a command with the settings of a directory that `dev --secure` wrote.
 fn with_settings(dir: &Path, args: &[&str], input: &str) -> (bool, String) {
-    let mut command = Command::new(BIN);
+    let mut command = crate::common::program();
     command.arg("--client-config").arg(dir.join("env")).args(args);
     let output = run_with_input(command, input);
     let text = [output.stdout, output.stderr].concat();
@@ -117,7 +117,7 @@ fn the_secured_deployments_name_existing_settings_and_a_node_starts_with_them() 
     }
 
     // The steps of the first container, and then a node, with their files in a directory of this test.
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::tempdir().expect("a directory");
     let here = |text: &str| text.replace("/etc/strandline", &dir.path().display().to_string());
     let (_, script) = compose.split_once("- |\n").expect("a script");
     let (script, _) = script.split_once("    volumes:").expect("its end");
@@ -145,7 +145,7 @@ fn the_secured_deployments_name_existing_settings_and_a_node_starts_with_them() 
     node.args(["--listen-kafka", &format!("127.0.0.1:{clients}")]);
     node.args(["--listen-http", &format!("127.0.0.1:{}", clients + 1)]);
     let mut node = node.stderr(Stdio::null()).spawn().expect("it starts");
-    let mut list = Command::new(BIN);
+    let mut list = crate::common::program();
     list.args(["topic", "list", "--bootstrap", &format!("127.0.0.1:{}", flags.grpc)]).envs(settings);
     // Each attempt waits for the node.
     let mut last = String::new();
@@ -165,7 +165,7 @@ fn the_secured_deployments_name_existing_settings_and_a_node_starts_with_them() 
 
 #[test]
 fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::tempdir().expect("a directory");
     let certificate = certificate_flags(dir.path());
     let ca = dir.path().join("ca.pem");
     let http = free_ports(4);
@@ -198,7 +198,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
     (0..3).for_each(serves);
     let password = dir.path().join("password");
     std::fs::write(&password, "x").expect("it is written");
-    let mut add = Command::new(BIN);
+    let mut add = crate::common::program();
     add.args(["user", "add", "alice", "--new-password-file"]).arg(&password).arg("--ca-file").arg(&ca);
     add.args(["--bootstrap", &format!("127.0.0.1:{}", flags[1].grpc)]);
     wait_for("the cluster to add a user", || add.status().expect("it runs").success());
@@ -223,7 +223,7 @@ fn gateways_serve_with_https_alone_and_while_nodes_begin_to_demand_logins() {
 
 #[test]
 fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::tempdir().expect("a directory");
     let certificate = certificate_flags(dir.path());
     let issued = Command::new(BIN).args(["cert", "client", "billing", "--dir"]).arg(dir.path()).output();
     assert!(issued.expect("it runs").status.success());
@@ -239,7 +239,7 @@ fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() 
     flags.more.extend(certificate);
     let node = Node::start(&flags);
 
-    let mut list = Command::new(BIN);
+    let mut list = crate::common::program();
     list.args(["topic", "list", "--bootstrap", &format!("127.0.0.1:{}", flags.grpc), "--ca-file"]);
     list.arg(file("ca.pem")).arg("--client-certificate").arg(file("billing.pem"));
     list.arg("--client-key").arg(file("billing.key"));
@@ -283,7 +283,7 @@ fn a_node_names_a_certificate_without_a_user_and_logs_each_kind_of_disconnect() 
 #[test]
 fn the_load_generator_uses_a_kafka_listener_with_or_without_tls_and_logs_in_only_with_it() {
     for listeners in ["grpc", "grpc,kafka"] {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = crate::common::tempdir().expect("a directory");
         let kafka = format!("127.0.0.1:{}", free_ports(1));
         let flags = NodeFlags::new(1, dir.path().join("node"), &[]);
         let form = format!("1=127.0.0.1:{}", flags.peer);
@@ -315,7 +315,7 @@ fn the_load_generator_uses_a_kafka_listener_with_or_without_tls_and_logs_in_only
 
 #[test]
 fn nodes_of_a_running_cluster_change_to_tls_one_by_one_and_back() {
-    let dir = tempfile::tempdir().expect("a directory");
+    let dir = crate::common::tempdir().expect("a directory");
     let certificate = certificate_flags(dir.path());
     let tls: Vec<&str> =
         ["--tls-listeners", "peer"].into_iter().chain(certificate.iter().map(String::as_str)).collect();

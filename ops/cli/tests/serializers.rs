@@ -62,7 +62,8 @@ fn order_schema(kind: SchemaType) -> SchemaContent {
 fn typed_records_are_written_and_read_with_schemas_of_the_registry() {
     let single = Single::start(&[]);
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
-        let client = Client::builder().bootstrap(&single.cli.bootstrap).connect().await.unwrap();
+        let client =
+            crate::common::client_builder().bootstrap(&single.cli.bootstrap).connect().await.unwrap();
         let codec = Codec::new(client.schemas());
         each_type_passes_through_a_topic(&client, &codec).await;
         strategies_name_the_subject(&client, &codec).await;

@@ -5,7 +5,6 @@ use crate::access::Secured;
 use crate::common::{Cli, Dev, Single, signal, wait_for};
 use serde_json::{Value, json};
 use std::time::Duration;
-use strandline_client::Client;
 
 const LIMIT: Duration = Duration::from_secs(90);
 
@@ -122,7 +121,8 @@ async fn a_node_cannot_stop_while_another_one_hangs() {
     let leader = cli.json(&["cluster", "status"])["raft"]["leader"].clone();
     let pid = dev.pid(if leader == 3 { 2 } else { 3 }).unwrap();
     // Some requests go to the node that hangs.
-    let client = Client::builder().bootstrap(dev.bootstrap()).request_timeout(Duration::from_secs(5));
+    let client =
+        crate::common::client_builder().bootstrap(dev.bootstrap()).request_timeout(Duration::from_secs(5));
     let admin = client.operation_timeout(LIMIT).connect().await.unwrap().admin();
     signal(pid, libc::SIGSTOP);
     let found = admin.can_stop(1).await;

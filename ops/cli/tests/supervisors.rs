@@ -19,7 +19,7 @@ struct Setup {
 
 impl Setup {
     fn new(more: &[&str]) -> Setup {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = crate::common::tempdir().expect("a directory");
         let http = format!("127.0.0.1:{}", free_ports(1));
         let [flags] = NodeFlags::cluster(dir.path(), more);
         Setup { flags: flags.with(&["--listen-http", &http]), http, dir }

@@ -17,7 +17,7 @@ struct Source {
 }
 
 fn client(cli: &Cli) -> Client {
-    Client::builder().bootstrap(&cli.bootstrap).build().unwrap()
+    crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap()
 }
 
 fn tp() -> TopicPartition {
@@ -351,7 +351,7 @@ async fn a_lost_object_costs_a_backup_only_its_own_records() {
 
 #[test]
 fn wrong_settings_stop_a_node_and_the_secret_is_never_shown() {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let [node] = NodeFlags::cluster(directory.path(), &["--remote-log-endpoint=http://127.0.0.1:0"]);
     node.refused(2, &["remote.log.location", "must be given"]);
     node.with(&["--remote-log-location=ftp://b"]).refused(2, &["must be a directory, s3://"]);

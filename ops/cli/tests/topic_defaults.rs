@@ -1,7 +1,7 @@
 //! Defaults of topics that change while the cluster runs (KIP-226), and their way through backups and mirrors.
 
 use crate::common::{Cli, Dev, Single, wait_for};
-use strandline_client::{Client, Record};
+use strandline_client::Record;
 
 const DAY_MS: i64 = 86_400_000;
 const QUICK_RETENTION: [&str; 2] = ["--log-retention-check-interval-ms", "50"];
@@ -29,7 +29,7 @@ fn config(cli: &Cli, topic: &str, key: &str) -> (String, bool) {
 /// Writes the record `old` with a timestamp of some days ago.
 fn write_old(cli: &Cli, topic: &str, days: i64) {
     tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let client = Client::builder().bootstrap(cli.bootstrap.clone()).build().unwrap();
+        let client = crate::common::client_builder().bootstrap(cli.bootstrap.clone()).build().unwrap();
         let timestamp_ms = jiff::Timestamp::now().as_millisecond() - days * DAY_MS;
         let record = Record::to(topic).value("old").timestamp_ms(timestamp_ms);
         client.producer().build().unwrap().send_and_wait(record).await.unwrap();
@@ -147,7 +147,7 @@ fn a_restore_brings_the_defaults_before_the_records_and_spares_other_topics() {
     old.cli.produce_ok(&["t"], &large);
     old.kill();
     old.start_again();
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     old.cli.ok(&["cluster", "backup", path]);
     let restore = |new: &Single| {

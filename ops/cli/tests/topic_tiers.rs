@@ -59,7 +59,7 @@ fn a_recovery_that_ignores_the_bucket_gives_up_the_later_uploads() {
 
 /// Recovers a node that has record `a` and has missed the upload of `b` and `c`, writes `d`, and reads all.
 fn records_after_recovery(ignores_bucket: bool) -> String {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = crate::common::tempdir().unwrap();
     let bucket = dir.path().join("bucket").display().to_string();
     let more = [words(FAST), vec!["--remote-log-location", &bucket]].concat();
     let flags: [NodeFlags; 3] = NodeFlags::cluster(dir.path(), &more);

@@ -127,7 +127,7 @@ fn a_session_writes_only_from_the_gateways_pages_and_other_callers_from_anywhere
 
 #[test]
 fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_logins() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let password = directory.path().join("password").display().to_string();
     std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
     let admin = ["--super-users", "User:admin", "--super-user-password-file", &password];
@@ -153,7 +153,7 @@ fn a_new_gateway_asks_all_nodes_before_it_serves_and_opens_when_none_demands_log
 
 #[test]
 fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let flags = NodeFlags::cluster::<2>(directory.path(), &[]);
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);
@@ -173,7 +173,7 @@ fn the_gateway_of_an_open_cluster_serves_without_a_majority() {
 
 #[test]
 fn gateways_demand_logins_as_soon_as_one_node_of_the_cluster_does() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let flags = NodeFlags::cluster::<2>(directory.path(), &[]);
     let address = format!("127.0.0.1:{}", free_ports(1));
     let first = flags[0].with(&["--listen-http", &address]);

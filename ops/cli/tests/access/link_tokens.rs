@@ -11,7 +11,6 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
-use strandline_client::Client;
 use strandline_client::links::{LinkSasl, LinkSettings};
 
 const SECRET: &str = "the-client-secret";
@@ -112,7 +111,11 @@ fn a_link_logs_in_with_a_token_that_it_fetches_and_shows_no_secret() {
 async fn a_link_logs_in_with_a_fixed_token_unless_a_stranger_has_signed_it() {
     let (_old, from, token) = old_cluster();
     let new = Dev::start(1);
-    let client = Client::builder().bootstrap(new.bootstrap().as_str()).connect().await.expect("it answers");
+    let client = crate::common::client_builder()
+        .bootstrap(new.bootstrap().as_str())
+        .connect()
+        .await
+        .expect("it answers");
     let links = client.admin().links();
     let mut settings = LinkSettings::new("old", [from]);
     settings.login.sasl = Some(LinkSasl::token(&Provider::new().token("admin", 3600)));

@@ -4,7 +4,7 @@ use crate::common::{Cli, Gateway, Node, NodeFlags, free_ports, wait_for};
 use std::path::Path;
 use std::process::{Output, Stdio};
 use std::time::Duration;
-use strandline_client::{Client, ClientBuilder, Credentials, ErrorCode, ErrorKind, Record};
+use strandline_client::{ClientBuilder, Credentials, ErrorCode, ErrorKind, Record};
 
 mod bottlenecks;
 mod decoding;
@@ -37,7 +37,7 @@ impl Secured {
 
     /// Starts the node with more flags. They may name files in the directory that `more` gets.
     pub fn start_with(more: impl FnOnce(&Path) -> Vec<String>) -> Secured {
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = crate::common::tempdir().expect("a directory");
         let password = directory.path().join("admin.password");
         std::fs::write(&password, ADMIN_PASSWORD).expect("it is written");
         let mut flags = NodeFlags::new(1, directory.path().join("node"), &[]);
@@ -134,7 +134,7 @@ impl Secured {
     }
 
     pub fn client(&self, user: &str, password: &str) -> ClientBuilder {
-        Client::builder()
+        crate::common::client_builder()
             .bootstrap(self.bootstrap())
             .credentials(Credentials::password(user, password))
             .operation_timeout(LIMIT)

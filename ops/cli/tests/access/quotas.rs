@@ -5,7 +5,7 @@ use crate::common::{Node, NodeFlags, free_ports, http, wait_for};
 use crate::secure::certificate_flags;
 use serde_json::json;
 use std::time::{Duration, Instant};
-use strandline_client::{Client, Quota, QuotaName, Record, Tls};
+use strandline_client::{Quota, QuotaName, Record, Tls};
 
 /// Bytes per second.
 const RATE: u64 = 500_000;
@@ -82,7 +82,7 @@ async fn a_user_over_its_quota_is_slowed_down_without_errors() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_quota_of_any_user_holds_over_http_without_logins() {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = crate::common::tempdir().expect("a directory");
     let address = format!("127.0.0.1:{}", free_ports(1));
     let flags = NodeFlags::new(1, directory.path().join("node"), &["--listen-http", &address]);
     let form = format!("1=127.0.0.1:{}", flags.peer);
@@ -93,7 +93,7 @@ async fn the_quota_of_any_user_holds_over_http_without_logins() {
     wait_for("the node", || {
         http::try_request(&address, "GET", "/readyz", &[], "").is_ok_and(|answer| answer.status == 200)
     });
-    let client = Client::builder().bootstrap(format!("127.0.0.1:{}", flags.grpc));
+    let client = crate::common::client_builder().bootstrap(format!("127.0.0.1:{}", flags.grpc));
     let client = client.tls(Tls::new().ca_file(directory.path().join("ca.pem"))).connect().await;
     let limits = [("producer_byte_rate".to_owned(), RATE)].into();
     let quota = Quota { user: Some(QuotaName::Default), client_id: None, limits };

@@ -74,7 +74,12 @@ pub(super) fn start(provider: &Provider, more: &[&str]) -> Secured {
 async fn connect_in_time(cluster: &Secured, credentials: impl Fn() -> Credentials) -> Client {
     let begun = Instant::now();
     loop {
-        match Client::builder().bootstrap(cluster.bootstrap()).credentials(credentials()).connect().await {
+        match crate::common::client_builder()
+            .bootstrap(cluster.bootstrap())
+            .credentials(credentials())
+            .connect()
+            .await
+        {
             Ok(client) => return client,
             Err(error) => {
                 assert!(error.to_string().contains("the token expired") && begun.elapsed() < LIMIT, "{error}")

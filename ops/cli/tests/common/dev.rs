@@ -1,6 +1,6 @@
 //! `strandline dev` on free ports in its own directory.
 
-use super::{BIN, Cli, GUARD, capture_errors, free_ports, process_state, signal, time, wait_for};
+use super::{BIN, Cli, GUARD, capture_errors, free_ports, machine, process_state, signal, time, wait_for};
 use serde_json::Value;
 use std::io::{BufRead, BufReader, Read};
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ impl Dev {
     }
 
     pub fn start_with_env(nodes: u16, flags: &[&str], env: &[(&str, &str)]) -> Dev {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        let dir = machine::tempdir().expect("a temporary directory");
         let grpc_port = free_ports(nodes * 4);
         Dev::start_in(dir, grpc_port, nodes, flags, env)
     }
@@ -40,7 +40,7 @@ impl Dev {
     pub fn restart_with(mut self, nodes: u16) -> Dev {
         signal(self.child.id() as i32, libc::SIGINT);
         assert!(self.child.wait().expect("it can be waited for").success());
-        let dir = std::mem::replace(&mut self.dir, tempfile::tempdir().expect("a temporary directory"));
+        let dir = std::mem::replace(&mut self.dir, machine::tempdir().expect("a temporary directory"));
         drop(self);
         Dev::start_in(dir, free_ports(nodes * 4), nodes, &[], &[])
     }
@@ -52,6 +52,7 @@ impl Dev {
         flags: &[&str],
         env: &[(&str, &str)],
     ) -> Dev {
+        machine::admit_servers(usize::from(nodes));
         let mut child = Command::new(BIN)
             .envs(time::STEADY.iter().chain(env).copied())
             .args(["dev", "--restart-after", "50ms", "--nodes", &nodes.to_string()])

@@ -2,9 +2,11 @@
 
 mod dev;
 pub mod http;
+mod machine;
 mod time;
 
 pub use dev::Dev;
+pub use machine::tempdir;
 pub use time::{GUARD, wait_for, wait_within};
 
 use serde_json::Value;
@@ -16,8 +18,21 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
+use strandline_client::{Client, ClientBuilder};
 
 pub const BIN: &str = env!("CARGO_BIN_EXE_strandline");
+
+/// The program, with the tests' time limit for a command.
+pub fn program() -> Command {
+    let mut command = Command::new(BIN);
+    command.envs(time::PATIENT.iter().copied());
+    command
+}
+
+/// The builder of an SDK client, with the tests' time limit for a call.
+pub fn client_builder() -> ClientBuilder {
+    Client::builder().operation_timeout(time::OPERATION_TIMEOUT)
+}
 
 /// Returns the first of `count` consecutive free ports. No other test gets them, in this process or another. They are
 /// below the range from which the system takes the local ports of outgoing connections.
@@ -65,7 +80,7 @@ impl Cli {
     }
 
     pub fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new(BIN);
+        let mut command = program();
         command.args(args).env("STRANDLINE_BOOTSTRAP", &self.bootstrap);
         command
     }
@@ -231,6 +246,11 @@ pub struct NodeFlags {
 impl NodeFlags {
     /// Flags of a node on free ports.
     pub fn new(id: u64, dir: impl Into<PathBuf>, more: &[&str]) -> NodeFlags {
+        machine::admit_servers(1);
+        NodeFlags::admitted(id, dir, more)
+    }
+
+    fn admitted(id: u64, dir: impl Into<PathBuf>, more: &[&str]) -> NodeFlags {
         let grpc = free_ports(2);
         let more = more.iter().map(|flag| (*flag).to_owned()).collect();
         NodeFlags { id, dir: dir.into(), grpc, peer: grpc + 1, more }
@@ -238,8 +258,10 @@ impl NodeFlags {
 
     /// Flags of `N` nodes that form a cluster, with their data in `dir`.
     pub fn cluster<const N: usize>(dir: &Path, more: &[&str]) -> [NodeFlags; N] {
-        let nodes: [NodeFlags; N] =
-            std::array::from_fn(|n| NodeFlags::new(n as u64 + 1, dir.join(format!("node-{}", n + 1)), more));
+        machine::admit_servers(N);
+        let nodes: [NodeFlags; N] = std::array::from_fn(|n| {
+            NodeFlags::admitted(n as u64 + 1, dir.join(format!("node-{}", n + 1)), more)
+        });
         let form = nodes.each_ref().map(|node| format!("{}=127.0.0.1:{}", node.id, node.peer)).join(",");
         nodes.map(|node| node.with(&["--form-cluster", &form]))
     }
@@ -303,8 +325,9 @@ impl Gateway {
     }
 
     pub fn start_with(bootstrap: &str, flags: &[&str]) -> Gateway {
+        machine::admit_servers(1);
         let address = format!("127.0.0.1:{}", free_ports(1));
-        let directory = tempfile::tempdir().expect("a directory");
+        let directory = tempdir().expect("a directory");
         let mut child = Command::new(BIN)
             .envs(time::STEADY.iter().copied())
             .current_dir(directory.path())
@@ -337,7 +360,10 @@ pub struct Single {
 
 impl Single {
     pub fn start(flags: &[&str]) -> Single {
-        let dir = tempfile::tempdir().expect("a temporary directory");
+        Single::start_in(tempdir().expect("a temporary directory"), flags)
+    }
+
+    pub fn start_in(dir: tempfile::TempDir, flags: &[&str]) -> Single {
         let [flags] = NodeFlags::cluster(dir.path(), flags);
         let cli = Cli { bootstrap: format!("127.0.0.1:{}", flags.grpc) };
         let mut single = Single { node: None, flags, cli, dir };

@@ -5,9 +5,17 @@ use std::time::{Duration, Instant};
 /// A guard against hangs: far longer than anything takes on a busy machine.
 pub const GUARD: Duration = Duration::from_secs(120);
 
+/// The time limit of one command, one HTTP request and one call of the SDK. Two of them fit into [`GUARD`].
+pub const OPERATION_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The environment of commands. A test's `--timeout` overrides it.
+pub const PATIENT: &[(&str, &str)] = &[("STRANDLINE_TIMEOUT", "60s")];
+
 /// The environment of nodes and gateways, in which a stall of the machine starts no election, fences no node,
-/// makes no disk or node slow, and begins no balancing. A killed node is still noticed at once. A test's flags override it.
+/// makes no disk or node slow, ends no request, and begins no balancing. A killed node is still noticed at once. A test's
+/// flags override it.
 pub const STEADY: &[(&str, &str)] = &[
+    ("STRANDLINE_HTTP_REQUEST_TIMEOUT_MS", "60000"),
     ("STRANDLINE_RAFT_HEARTBEAT_MS", "200"),
     ("STRANDLINE_RAFT_ELECTION_MIN_MS", "1000"),
     ("STRANDLINE_RAFT_ELECTION_MAX_MS", "2000"),
@@ -22,17 +30,25 @@ pub const STEADY: &[(&str, &str)] = &[
     ("STRANDLINE_INGEST_CONFIG", concat!(env!("CARGO_MANIFEST_DIR"), "/tests/common/ingest.toml")),
 ];
 
+/// A check that takes longer than this has met a stall of the machine, which has stalled the nodes as well.
+const CHECK_COUNTS_MAX: Duration = Duration::from_secs(1);
+
 #[track_caller]
 pub fn wait_for(what: &str, done: impl FnMut() -> bool) {
     wait_within(what, GUARD, done);
 }
 
-/// Like [`wait_for`], where the product is at fault after `limit`. That must be many times its usual time.
+/// Like [`wait_for`], where the product is at fault after `limit`, because a slower mechanism would bring the same
+/// outcome later. Stalls of the machine do not count towards `limit`.
 #[track_caller]
 pub fn wait_within(what: &str, limit: Duration, mut done: impl FnMut() -> bool) {
     let began = Instant::now();
+    let mut checked = began;
+    let mut counted = Duration::ZERO;
     while !done() {
-        assert!(began.elapsed() < limit, "waited {limit:?} for {what}");
+        counted += checked.elapsed().min(CHECK_COUNTS_MAX);
+        checked = Instant::now();
+        assert!(counted < limit && began.elapsed() < GUARD, "waited {:?} for {what}", began.elapsed());
         // Many conditions start a process, so a long wait checks less often.
         std::thread::sleep(
             (began.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(300)),

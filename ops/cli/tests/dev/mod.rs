@@ -132,7 +132,7 @@ fn as_process_1_it_reaps_orphans_and_stops_at_sigterm() {
 #[test]
 #[cfg_attr(not(target_os = "linux"), ignore = "needs 127.0.0.2")]
 fn clients_get_the_host_and_the_names_that_were_asked_for() {
-    let volume = tempfile::tempdir().unwrap();
+    let volume = crate::common::tempdir().unwrap();
     let kafka = format!("127.0.0.3:{}", free_ports(1));
     std::fs::create_dir(volume.path().join("lost+found")).unwrap();
     // The advertised name works only outside, as behind a port mapping.

@@ -93,7 +93,7 @@ fn copies_respond_like_the_original_with_postgresql() {
 }
 
 fn copy_every_feature(new_store: &dyn Fn(&str) -> String) {
-    let directory = tempfile::tempdir().unwrap();
+    let directory = crate::common::tempdir().unwrap();
     let receiver = Receiver::start(|body| Some(if body["type"] == "event.failed" { 500 } else { 200 }));
     let file = gateway_file(directory.path(), &receiver);
     let east = Site::start(&file, &new_store("east"));

@@ -3,7 +3,7 @@
 use super::*;
 use crate::common::{GUARD, assert_says};
 use crate::ingest_archive::set_rules;
-use strandline_client::{Client, Record, Transaction};
+use strandline_client::{Record, Transaction};
 
 const MARKER: &str = "ingest.restoring";
 const REMEDY: &str = "strandline topic delete ingest.restoring";
@@ -133,7 +133,7 @@ fn a_new_store_waits_for_a_link_that_is_behind_and_an_old_one_does_not() {
 
 /// Keeps a link from catching up with the rules: it copies nothing from an open transaction on.
 async fn block_rules(primary: &Dev) -> Transaction {
-    let client = Client::builder().bootstrap(primary.bootstrap()).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(primary.bootstrap()).build().unwrap();
     let producer =
         client.producer().transactional_id("block").transaction_timeout(5 * GUARD).build().unwrap();
     let transaction = producer.begin().await.unwrap();

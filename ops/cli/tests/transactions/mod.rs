@@ -12,7 +12,7 @@ use strandline_client::{AutoOffsetReset, Client, ErrorCode, ErrorKind, Producer,
 const SOON: Duration = Duration::from_secs(60);
 
 fn client(cli: &Cli) -> Client {
-    Client::builder().bootstrap(&cli.bootstrap).build().unwrap()
+    crate::common::client_builder().bootstrap(&cli.bootstrap).build().unwrap()
 }
 
 /// Begins a transaction whose one record is in the log.

@@ -3,7 +3,7 @@
 use super::Site;
 use crate::common::wait_for;
 use serde_json::{Value, json};
-use strandline_client::{Client, Record};
+use strandline_client::Record;
 
 #[test]
 fn a_purge_deletes_the_records_and_keeps_the_offsets() {
@@ -74,7 +74,7 @@ async fn an_open_transaction_is_listed_with_the_groups_that_wait_for_it() {
     site.create("t", 1);
     site.write("t", [json!({ "timestamp": 1, "value": 1 })]);
     site.send("POST", "/v1/groups/billing/reset", &json!({ "topic": "t", "to": "latest" })).expect(200);
-    let client = Client::builder().bootstrap(site.dev.bootstrap()).build().unwrap();
+    let client = crate::common::client_builder().bootstrap(site.dev.bootstrap()).build().unwrap();
     let producer = client.producer().transactional_id("copier").build().unwrap();
     let transaction = producer.begin().await.unwrap();
     let record = Record::to("t").timestamp_ms(2).value("open");

@@ -4,7 +4,7 @@ use super::{Site, times};
 use crate::common::{Dev, http, wait_for};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
-use strandline_client::{Client, TopicPartition};
+use strandline_client::TopicPartition;
 
 #[test]
 fn records_of_all_partitions_come_in_the_order_of_their_timestamps() {
@@ -77,7 +77,7 @@ fn a_search_that_ends_with_its_budget_is_not_complete_and_can_be_continued() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn offsets_that_are_deleted_during_a_search_are_counted_once() {
     let site = Site::start(&[]);
-    let client = Client::builder().bootstrap(site.dev.bootstrap()).connect().await.unwrap();
+    let client = crate::common::client_builder().bootstrap(site.dev.bootstrap()).connect().await.unwrap();
     for (order, left, deleted) in [("newest", 60..90, 60), ("oldest", 60..100, 50)] {
         site.create(order, 1);
         site.write(order, (0..100).map(|n| json!({ "timestamp": n, "value": n })));
