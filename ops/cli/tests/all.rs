@@ -79,3 +79,4 @@ mod topic_defaults;
 mod topic_tiers;
 mod traces;
 mod transactions;
+mod unexamined;

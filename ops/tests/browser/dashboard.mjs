@@ -9,7 +9,7 @@ import { launch } from "./page.mjs";
 
 const [binary, shots] = process.argv.slice(2);
 const PATIENCE = 30_000;
-/// A diagnosis takes more than half a minute while nodes hang.
+/// While nodes hang, the next verdict takes more than half a minute.
 const DIAGNOSIS_PATIENCE = 180_000;
 const TOPIC = "orders";
 const PARTITIONS = 24;
