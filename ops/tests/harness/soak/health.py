@@ -20,6 +20,8 @@ class Health:
         self.findings = findings
         # The time of the last success, by party and partition. It is empty while the load starts and ends.
         self.progress: dict[tuple[str, str], float] = {}
+        # The parties that have had a success.
+        self.started: set[str] = set()
         # The seconds for which each party may make no progress.
         self.limits: dict[str, int] = {}
         # The start of the last write that was acknowledged, by partition.
@@ -34,8 +36,10 @@ class Health:
         self.outage_since = math.inf
         self.down_since = math.inf
         self.is_dead_node_reported = False
+        # The time of each party's last stall that was reported.
+        self.stalled_at: dict[str, float] = {}
         # The findings and alerts that still last, and are not reported again.
-        self.lasting: set[tuple[str, str]] = set()
+        self.lasting: set[str] = set()
         self.firing: set[str] = set()
         self.alerts: Counter[str] = Counter()
         self.statuses: Counter[str] = Counter()
@@ -76,8 +80,11 @@ class Health:
                 self._advance(party_of(operation), {request["topic"]}, operation.end)
 
     def _advance(self, party: str, partitions: set[str], now: float) -> None:
+        if partitions:
+            self.started.add(party)
         for partition in partitions:
             if (party, partition) in self.progress:
+                self._check_wait(party, partition, now)
                 self.longest_waits[party] = max(round(now - self.progress[party, partition], 1), self.longest_waits.get(party, 0))
                 self.progress[party, partition] = now
 
@@ -91,34 +98,37 @@ class Health:
         if verdict == "healthy" and self.down_since < now and not self.is_dead_node_reported:
             self.is_dead_node_reported = True
             self.findings.add("false-healthy", f"the status is healthy, but a node has been down since {self.down_since:.1f} s")
-        found = self._compare_with_probe(now) | self._find_stalls(now) if self.progress else {}
+        for party, partition in self.progress:
+            self._check_wait(party, partition, now)
+        found = self._compare_with_probe(now) if self.progress else {}
         if operation.outcome != OK:
-            found["no-status", ""] = f"a majority runs, but: {status['why']}"
-        for (kind, subject), evidence in found.items():
-            if (kind, subject) not in self.lasting:
+            found["no-status"] = f"a majority runs, but: {status['why']}"
+        for kind, evidence in found.items():
+            if kind not in self.lasting:
                 self.findings.add_timed(kind, evidence)
         self.lasting = set(found)
 
-    def _compare_with_probe(self, now: float) -> dict[tuple[str, str], str]:
-        """The evidence, by kind and subject."""
+    def _compare_with_probe(self, now: float) -> dict[str, str]:
+        """The evidence, by kind."""
         found = {}
         failed = [attempt for attempt in self.failed_probes if self.healthy_since <= attempt.start and attempt.end <= now]
         # A single attempt may have met a leadership that was moving, or a dead bootstrap address.
         if len(failed) > 1 and failed[-1].end - failed[0].start > CONTRADICTION_SECONDS:
-            found["false-healthy", ""] = f"the status is healthy, but the probe has failed since {failed[0].start:.0f} s, last in {failed[-1].response['why']}"
+            found["false-healthy"] = f"the status is healthy, but the probe has failed since {failed[0].start:.0f} s, last in {failed[-1].response['why']}"
         if all(sent > self.outage_since + CONTRADICTION_SECONDS for sent in self.written.values()):
-            found["false-outage", ""] = f"the status has shown an outage since {self.outage_since:.0f} s, but all partitions take writes"
+            found["false-outage"] = f"the status has shown an outage since {self.outage_since:.0f} s, but all partitions take writes"
         return found
 
-    def _find_stalls(self, now: float) -> dict[tuple[str, str], str]:
+    def _check_wait(self, party: str, partition: str, now: float) -> None:
         """The status plays no part. The probe only tells where to look for the cause."""
-        found = {}
-        for (party, partition), last in self.progress.items():
-            if now - last > self.limits[party]:
-                probe = "fails too" if self.failed_probes else f"has been served since {self.served_since:.0f} s"
-                found["stall", party] = (f"{party} has made no progress in {partition} since {last:.0f} s, "
+        last = self.progress[party, partition]
+        is_reported = last < self.stalled_at.get(party, -math.inf)
+        if now - last <= self.limits[party] or is_reported:
+            return
+        self.stalled_at[party] = now
+        probe = "fails too" if self.failed_probes else f"has been served since {self.served_since:.0f} s"
+        self.findings.add_timed("stall", f"{party} has made no progress in {partition} since {last:.0f} s, "
                                          f"and its limit is {self.limits[party]} s; the probe {probe}")
-        return found
 
     def _check_alerts(self, firing: list[dict[str, str]]) -> None:
         """Nobody helps the cluster, so a critical alert is either needless or shows that the cluster needs a person."""

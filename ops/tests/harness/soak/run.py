@@ -58,6 +58,7 @@ class Run:
         """
         until = time.monotonic() + seconds
         self._watch(CALM_SECONDS)
+        self._await_applications()
         parties = {worker.party: expected_progress(worker) for worker in self.applications}
         limits = {worker.party: limit_of(worker) for worker in self.applications}
         self.recorder.note("expect", parties=parties, limits=limits)
@@ -92,6 +93,13 @@ class Run:
             if not Scanner(self.workload, SDK).scan(topic):
                 self.recorder.note("finding", kind="incomplete", evidence=f"the final read of {topic} failed")
         self.recorder.note("finished")
+
+    def _await_applications(self) -> None:
+        """On a busy machine, a JVM may need a minute to start, and would miss the first events."""
+        parties = {worker.party for worker in self.applications}
+        started = self.judge.health.started
+        if not self._watch(RECOVERY_SECONDS, lambda: parties <= started):
+            raise RuntimeError(f"these applications have had no success, although nothing has failed: {sorted(parties - started)}")
 
     def _inflict(self, events: Events, kind: str) -> None:
         say(f"{kind}, at {self.recorder.now():.0f} s of the history")

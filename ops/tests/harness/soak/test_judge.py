@@ -282,6 +282,10 @@ class Status(HistoryCase):
         self.serve(EVENTS[1:], 50, healthy=False)
         self.assertEqual(self.judge.findings.counts, {"stall": 2})
 
+    def test_a_stall_is_found_if_it_ends_before_the_next_status(self) -> None:
+        self.probe(OK, seconds=PROBE_SECONDS + 1)
+        self.expect("stall")
+
     def test_slowness_is_only_listed_if_speed_is_not_judged(self) -> None:
         self.recorder.note("about", is_speed_judged=False)
         self.serve([], 130, probe=FAIL)
