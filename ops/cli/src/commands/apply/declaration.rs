@@ -42,7 +42,7 @@ impl Declaration {
         Declaration::parse(path, &text)
     }
 
-    fn parse(path: &Path, text: &str) -> Result<Declaration, Failure> {
+    pub(super) fn parse(path: &Path, text: &str) -> Result<Declaration, Failure> {
         let mut declaration = Declaration { name: file::name(path), ..Declaration::default() };
         let directory = path.parent().unwrap_or(path);
         let format = Format::of_path(path).unwrap_or_else(|| Format::of_text(text));

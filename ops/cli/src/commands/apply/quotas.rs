@@ -149,3 +149,33 @@ pub fn export(cluster: &ClusterState, selected: &Prefixes) -> Vec<Node> {
     }
     entries
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::apply::Declaration;
+    use std::path::Path;
+    use strandline_client::Client;
+
+    /// Nodes of earlier releases refuse to replace a quota.
+    #[tokio::test]
+    async fn a_quota_is_replaced_only_if_it_loses_a_rate() {
+        let client = Client::builder().bootstrap("127.0.0.1:1").build().unwrap();
+        let file = Declaration::parse(Path::new("f"), "quotas: [{user: a, producer_byte_rate: 2}]").unwrap();
+        for (existing_key, is_replaced) in
+            [(None, false), (Some(Quota::PRODUCER_BYTE_RATE), false), (Some(Quota::CONSUMER_BYTE_RATE), true)]
+        {
+            let mut cluster = ClusterState::default();
+            if let Some(key) = existing_key {
+                let user = Some(QuotaName::Named("a".to_owned()));
+                cluster.quotas.push(Quota { user, client_id: None, limits: [(key.to_owned(), 1)].into() });
+            }
+            let comparison =
+                Comparison { client: &client, file: &file, cluster: &cluster, pruned: &file.prefixes };
+            let mut planned = Plan::default();
+            plan(&comparison, &mut planned);
+            let replaces = matches!(planned.changes[0].operation, Operation::ReplaceQuota(_));
+            assert_eq!(replaces, is_replaced, "{existing_key:?}");
+        }
+    }
+}
