@@ -31,7 +31,7 @@ class Part(NamedTuple):
 def arguments(about: str | None, parts: dict[str, Part], minutes: float, records: int) -> argparse.Namespace:
     parser = argument_parser(about, epilog="parts:\n" + "\n".join(f"  {name:16}{part.about}" for name, part in parts.items()))
     parser.add_argument("--parts", metavar="A,B,C", help="only these; see below")
-    parser.add_argument("--minutes", type=float, default=minutes, help="duration of the faults (%(default)s)")
+    parser.add_argument("--minutes", type=float, default=minutes, help="least duration of the faults; with 0, each kind happens once (%(default)s)")
     parser.add_argument("--records", type=int, default=records, help="records of franz-go's test (%(default)s)")
     parser.add_argument("--librdkafka", type=lambda path: Path(path).resolve(), metavar="DIRECTORY",
                         help="librdkafka's sources with a finished tests/test-runner")

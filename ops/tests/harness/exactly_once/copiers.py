@@ -23,7 +23,7 @@ FREEZE = 13
 
 
 def torment(bed: Bed, feed: Feed, programs: Sequence[Program], outputs: Sequence[History]) -> None:
-    """Brings about faults for `bed.minutes`. After each round of them, all outputs must grow again."""
+    """Brings about each round of faults once, and further ones until `bed.minutes` have passed. After each, all outputs must grow again."""
     def freeze() -> None:
         # The program wakes up as a zombie: others have its partitions, and its transaction has expired.
         program = random.choice(programs)
@@ -42,10 +42,10 @@ def torment(bed: Bed, feed: Feed, programs: Sequence[Program], outputs: Sequence
     plan: list[list[Callable[[], None]]] = [[one], [client], [client, one], [freeze], [two], [one, client], [three], [client, client]]
     rounds = itertools.cycle(plan)
     until, reported = time.monotonic() + bed.minutes * 60, time.monotonic()
-    while True:
+    for rounds_done in itertools.count():
         for output in outputs:
             bed.advance(output, feed.repeater.check)
-        if time.monotonic() > until:
+        if rounds_done >= len(plan) and time.monotonic() > until:
             return
         if time.monotonic() > reported + 60:
             reported = time.monotonic()

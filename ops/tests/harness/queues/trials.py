@@ -16,6 +16,8 @@ from .jobs import CLIENTS, PLANS, Queue
 from .judge import DELIVERY_LIMIT, Jobs, judge
 
 SHORT_LOCK_MS = 5000
+# In each round of faults. A round without any freezes a worker.
+KILLED_NODES = [1, 1, 0, 1, 2, 1, 3]
 
 
 def verdict(jobs: Jobs) -> str:
@@ -84,11 +86,11 @@ def await_progress(programs: list[Program], feed: Repeater) -> None:
 
 
 def torment(bed: Bed, queue: Queue) -> None:
-    """Sends up to 30 jobs a second for `bed.minutes`. After each round of faults, every worker must work again."""
+    """Sends up to 30 jobs a second, through each round of faults and for at least `bed.minutes`. After each round, every worker must work again."""
     feed = Repeater(bed, lambda _: queue.send(queue.mixed(3)))
     await_progress(queue.workers, feed)
     until, victims = time.monotonic() + bed.minutes * 60, itertools.cycle(queue.workers)
-    for nodes in itertools.cycle([1, 1, 0, 1, 2, 1, 3]):
+    for rounds_done, nodes in enumerate(itertools.cycle(KILLED_NODES), 1):
         time.sleep(random.uniform(0, 4))
         bed.restart_program(next(victims))
         if nodes:
@@ -100,7 +102,7 @@ def torment(bed: Bed, queue: Queue) -> None:
             time.sleep(SHORT_LOCK_MS / 1000 + 2)
             frozen.process.send_signal(signal.SIGCONT)
         await_progress(queue.workers, feed)
-        if time.monotonic() > until:
+        if rounds_done >= len(KILLED_NODES) and time.monotonic() > until:
             break
     feed.stop()
 
