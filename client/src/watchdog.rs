@@ -2,10 +2,12 @@
 //!
 //! hyper's own pings cover only connections that it regards as busy, and it miscounts after a GOAWAY: one remaining call
 //! looks like none. If a stopping broker's last segments are then lost, that call waits for its whole timeout, which for a
-//! join is over five minutes. hyper can ping idle connections too, but it checks its timer before it reads the answer, so
-//! it would end the connections of a runtime that stands still between two calls.
+//! join is over five minutes.
 //!
-//! A broker pings every connection after five quiet seconds, so a working connection is never silent for long.
+//! A broker pings every connection after five quiet seconds, so a working connection is never silent for long. The
+//! watchdog counts silent intervals, and not the time since the last byte: after a pause of this process, a timer can
+//! fire before the runtime has seen what has arrived meanwhile. A pause of any length counts as one interval. hyper's
+//! pings of idle connections lack that, and would end the connections of a paused process.
 
 use crate::connection::Io;
 use std::io::{self, IoSlice};
@@ -15,31 +17,30 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
-/// Longest time without a byte from the broker: three of its pings.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The first one began before the last byte, so these are 15 to 20 s of silence: at least three of the broker's pings.
+const SILENT_INTERVALS_MAX: u32 = 4;
 
-/// A byte stream whose reads fail after [`SILENCE_MAX`] without data.
+/// A byte stream whose reads fail when [`SILENT_INTERVALS_MAX`] intervals have ended without data.
 pub(crate) struct Watchdog {
     io: Box<dyn Io>,
-    last_read: Instant,
-    /// Moved only when it fires, which is cheaper than at each read.
-    timer: Pin<Box<Sleep>>,
+    /// The intervals that have ended since the last read.
+    silent_intervals: u32,
+    interval: Pin<Box<Sleep>>,
 }
 
 impl Watchdog {
     pub(crate) fn new(io: Box<dyn Io>) -> Self {
-        Watchdog { io, last_read: Instant::now(), timer: Box::pin(sleep(SILENCE_MAX)) }
+        Watchdog { io, silent_intervals: 0, interval: Box::pin(sleep(INTERVAL)) }
     }
 
     fn poll_silence(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        loop {
-            ready!(self.timer.as_mut().poll(cx));
-            let deadline = self.last_read + SILENCE_MAX;
-            if deadline <= self.timer.deadline() {
-                return Poll::Ready(());
-            }
-            self.timer.as_mut().reset(deadline);
+        while self.silent_intervals < SILENT_INTERVALS_MAX {
+            ready!(self.interval.as_mut().poll(cx));
+            self.silent_intervals += 1;
+            self.interval.as_mut().reset(Instant::now() + INTERVAL);
         }
+        Poll::Ready(())
     }
 }
 
@@ -50,11 +51,12 @@ impl AsyncRead for Watchdog {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if let Poll::Ready(result) = Pin::new(&mut self.io).poll_read(cx, buffer) {
-            self.last_read = Instant::now();
+            self.silent_intervals = 0;
             return Poll::Ready(result);
         }
         ready!(self.poll_silence(cx));
-        let message = format!("the broker has sent nothing for {SILENCE_MAX:?}");
+        let silence = INTERVAL * (SILENT_INTERVALS_MAX - 1);
+        let message = format!("the broker has sent nothing for {silence:?}");
         Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, message)))
     }
 }
@@ -96,6 +98,8 @@ mod tests {
     use tokio::time::timeout;
 
     const SECOND: Duration = Duration::from_secs(1);
+    const SILENCE_MIN: Duration = Duration::from_secs(15);
+    const SILENCE_MAX: Duration = Duration::from_secs(20);
     /// An HTTP/2 SETTINGS frame without settings.
     const SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
     /// The GOAWAY frame that begins a graceful shutdown: all streams go on, and there is no error (RFC 9113, 6.8).
@@ -129,17 +133,23 @@ mod tests {
         let (near, mut broker) = duplex(16);
         let mut watched = Watchdog::new(Box::new(near));
         for _ in 0..3 {
-            timeout(SILENCE_MAX - SECOND, watched.read_u8()).await.unwrap_err();
+            timeout(SILENCE_MIN - SECOND, watched.read_u8()).await.unwrap_err();
             broker.write_u8(7).await.unwrap();
             assert_eq!(watched.read_u8().await.unwrap(), 7);
         }
 
-        broker.write_u8(8).await.unwrap();
-        sleep(10 * SILENCE_MAX).await;
-        assert_eq!(watched.read_u8().await.unwrap(), 8, "a client that has stood still reads what has come");
-
         let begun = Instant::now();
         assert_eq!(watched.read_u8().await.unwrap_err().kind(), io::ErrorKind::TimedOut);
-        assert_eq!(begun.elapsed(), SILENCE_MAX);
+        assert!((SILENCE_MIN..=SILENCE_MAX).contains(&begun.elapsed()), "{:?}", begun.elapsed());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_paused_process_keeps_its_connection_although_its_timer_fires_before_it_sees_the_data() {
+        let (near, mut broker) = duplex(16);
+        let mut watched = Watchdog::new(Box::new(near));
+        sleep(10 * SILENCE_MAX).await;
+        timeout(SECOND, watched.read_u8()).await.expect_err("the read still waits");
+        broker.write_u8(8).await.unwrap();
+        assert_eq!(watched.read_u8().await.unwrap(), 8);
     }
 }
