@@ -70,13 +70,21 @@ fn parse(words: &[OsString]) -> Result<cli::Cli, clap::Error> {
 }
 
 /// Reads the command line with one parser, and warns of options without effect.
-fn parse_with(mut command: clap::Command, words: &[OsString]) -> Result<cli::Cli, clap::Error> {
+fn parse_with(command: clap::Command, words: &[OsString]) -> Result<cli::Cli, clap::Error> {
+    let mut command = command.mut_args(without_empty_timeout);
     let matches = command.try_get_matches_from_mut(words)?;
     let cli = cli::Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command))?;
     for warning in idle_options::warnings(&command, &matches) {
         output::Output { json: cli.global.json }.remark(&warning);
     }
     Ok(cli)
+}
+
+/// Lets an empty `STRANDLINE_TIMEOUT` count as unset. Compose makes one of `${NAME:-}`.
+fn without_empty_timeout(option: clap::Arg) -> clap::Arg {
+    let value = option.get_env().and_then(std::env::var_os);
+    let is_empty = value.is_some_and(|value| value.is_empty());
+    if option.get_id() == "timeout" && is_empty { option.env(None) } else { option }
 }
 
 /// Disables transparent huge pages. An idle node touches a little of many 2 MiB pages, which kept 87 MB

@@ -577,3 +577,20 @@ fn nodes_that_stop_cleanly_report_no_fault_of_raft_or_the_controller() {
         assert!(!log.contains("queue is full") && !log.contains("raft stopped"), "{log}");
     }
 }
+
+#[test]
+fn a_variable_sets_the_timeout_unless_it_is_empty_and_is_no_key_of_a_node() {
+    let nobody = Cli { bootstrap: format!("127.0.0.1:{}", free_ports(1)) };
+    let run = |args: &[&str], timeout: &str| {
+        let output = nobody.command(args).env("STRANDLINE_TIMEOUT", timeout).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    let (code, message) = run(&["topic", "list"], "soon");
+    assert!(code == Some(2) && message.contains("'soon' for '--timeout"), "{code:?}: {message}");
+    for timeout in ["", "30s"] {
+        let (code, message) = run(&["config", "list", "node.id"], timeout);
+        assert_eq!(code, Some(0), "{message}");
+        let (_, message) = run(&["config", "check"], timeout);
+        assert!(!message.contains("TIMEOUT") && !message.contains("--timeout"), "{message}");
+    }
+}
