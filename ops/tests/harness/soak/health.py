@@ -61,6 +61,8 @@ class Health:
             case "probe":
                 self.failed_probes.append(operation)
                 self.served_since = operation.end
+                if operation.response.get("is_wrong"):
+                    self.findings.add("lost-write", f"the probe: {operation.response['why']}")
             case "status":
                 self._check_status(operation)
             case "alerts":

@@ -33,6 +33,10 @@ NULL_TEXT = struct.pack(">h", -1)
 ONE_ELEMENT = struct.pack(">i", 1)
 
 
+class WrongResult(Exception):
+    """A response contradicts what the cluster has acknowledged."""
+
+
 class Probe(CommandWorker):
     """Writes and reads the applications' partitions, commits a transaction, and commits an offset as a member of a group."""
     role = "probe"
@@ -54,6 +58,9 @@ class Probe(CommandWorker):
                 self._use_cluster(attempt)
         except Refused as error:
             recorder.complete(operation, FAIL, {"why": str(error)})
+            return
+        except WrongResult as error:
+            recorder.complete(operation, FAIL, {"why": str(error), "is_wrong": True})
             return
         self.successes += 1
         recorder.complete(operation, OK, {})
@@ -149,7 +156,7 @@ class Attempt:
             if found and value in found[0].body:
                 return
             if found:
-                raise Refused(f"offset {offset} has another record")
+                raise WrongResult(f"offset {offset} of {partition} has another record than the one that was acknowledged")
         raise Refused(f"offset {offset} cannot be read")
 
     def transact(self, name: str, partition: str) -> int:
@@ -206,7 +213,7 @@ class Attempt:
         _metadata = response.text()
         check("OffsetFetch", response)
         if committed != offset:
-            raise Refused(f"OffsetFetch: {committed} after a commit of {offset}")
+            raise WrongResult(f"the group {name} has the offset {committed} after a commit of {offset}")
 
         response = coordinator.call(LEAVE_GROUP, 3, group + ONE_ELEMENT + member + instance)
         skip_throttle(response)

@@ -14,6 +14,9 @@ WARM_SECONDS = RETENTION_SECONDS + 60
 # The shortest time over which growth is judged.
 JUDGED_SECONDS_MIN = 450
 GROWTH_MAX = 0.10
+# Processes of this age have filled their caches, so their mean memory shows a leak that is far below the noise of a restart.
+SETTLED_SECONDS = 3600
+SETTLED_GROWTH_MAX_MIB = 0.5
 
 
 class Resource(NamedTuple):
@@ -80,6 +83,8 @@ class Resources:
             resource = RESOURCES[name]
             thirds = mean.thirds(since)
             growing = {"the mean": thirds} if thirds and has_grown(resource, thirds) else {}
+            if name == "heap" and self._is_settled(name) and thirds[2] - thirds[1] > SETTLED_GROWTH_MAX_MIB:
+                growing["the mean"] = thirds
             lives = self._lives(name, since) if resource.ends_with_process else {}
             growing |= {process: life for process, life in lives.items() if has_grown(resource, life) and is_steady(life)}
             for subject, medians in growing.items():
@@ -87,6 +92,9 @@ class Resources:
             figures[name] = {"title": resource.title, "flat": not growing if thirds else None, "medians": thirds, "processes": lives,
                              "peak": round(max(max(series.values) for series in self.processes[name].values()), 1)}
         return figures
+
+    def _is_settled(self, name: str) -> bool:
+        return all(series.times[-1] - series.times[0] >= SETTLED_SECONDS for series in self.processes[name].values())
 
     def _lives(self, name: str, since: float) -> dict[str, list[float]]:
         lives = {process: series.thirds(max(since, series.times[0] + WARM_SECONDS)) for process, series in self.processes[name].items()}

@@ -265,6 +265,12 @@ class Status(HistoryCase):
         self.assertEqual(self.judge.findings.counts, {"false-healthy": 1})
         self.assertIn("JoinGroup: error 16", str(self.judge.findings.evidence))
 
+    def test_one_wrong_result_of_the_probe_is_a_loss(self) -> None:
+        attempt = self.recorder.invoke("wire.probe.1", "probe", {})
+        self.recorder.complete(attempt, FAIL, {"why": "the group probe-1 has the offset 3 after a commit of 9", "is_wrong": True})
+        self.serve([], 5)
+        self.expect("lost-write")
+
     def test_single_failures_of_the_probe_do_not_contradict_the_status(self) -> None:
         for _ in range(3):
             self.serve([], 5)
@@ -344,6 +350,13 @@ class Growth(HistoryCase):
     def test_restarts_hide_no_leak(self) -> None:
         self.assertFalse(self.is_flat("heap", lambda age: (30 + age) * MIB, life=15))
         self.expect("growth")
+
+    def test_a_slow_leak_is_found_if_no_process_restarts(self) -> None:
+        self.assertFalse(self.is_flat("heap", lambda age: (41 + 0.06 * age) * MIB, minutes=80, life=80))
+        self.expect("growth")
+
+    def test_memory_that_levels_off_is_flat(self) -> None:
+        self.assertTrue(self.is_flat("heap", lambda age: (41 + 0.06 * min(age, 50)) * MIB, minutes=80, life=80))
 
     def test_open_files_may_grow_until_retention_deletes(self) -> None:
         self.assertTrue(self.is_flat("files", lambda age: 100 + 40 * min(age, 6), life=15))
