@@ -11,7 +11,7 @@ STORED_RESULTS = ("*.md", "*.svg", "ops/bench/comparison.json", "ops/tests/resul
 def clean_commit(root: Path, run: str) -> str | None:
     """Returns the hash of HEAD, or None if a file that matters to this run differs from it."""
     excluded = [] if run == VERDICT else [f":!{pattern}" for pattern in STORED_RESULTS]
-    if git(root, "status", "--porcelain", "--", ".", *excluded):
+    if git(root, "status", "--porcelain", "--untracked-files=normal", "--", ".", *excluded):
         return None
     return git(root, "rev-parse", "HEAD")
 

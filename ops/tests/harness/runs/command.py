@@ -1,10 +1,13 @@
 """The command line of `.ci/full`."""
 import argparse
+import dataclasses
+import fcntl
 import os
 import random
 import shlex
 import signal
 from pathlib import Path
+from typing import TextIO
 
 from ..script import program, say
 from .checkout import clean_commit
@@ -30,7 +33,7 @@ def argument_parser(about: str | None) -> argparse.ArgumentParser:
     parser.add_argument("--program", type=program, metavar="FILE",
                         help="try this `strandline` and the programs next to it, instead of building them")
     parser.add_argument("--released", action="append", default=[], metavar="COMMIT=FILE",
-                        help="take this as the program of a release, instead of building it")
+                        help="try this as the program of a release, instead of building it")
     search = parser.add_argument_group("options of the search")
     search.add_argument("--from", dest="seed", type=int, metavar="SEED", help="the first seed, to repeat a run (random)")
     search.add_argument("--minutes", type=int, metavar="N", help="the length of long-soak (60) and of flat-memory (80), and the time limit of fresh-seeds (none)")
@@ -85,41 +88,56 @@ def step_variables(options: argparse.Namespace) -> dict[str, str]:
     return variables
 
 
-def carry_out(root: Path, options: argparse.Namespace, steps: list[Step], commit: str | None, records: Records) -> None:
-    """Runs the steps. SIGINT and SIGTERM interrupt them."""
+def carry_out(root: Path, options: argparse.Namespace, chosen: list[Step], commit: str | None, records: Records) -> None:
+    """Runs the steps that are due. SIGINT, SIGTERM and SIGHUP interrupt them."""
     given = search_options(options)
     seed = FIXED_SEED
-    if steps[0].run == SEARCH:
+    if chosen[0].run == SEARCH:
         seed = int(given.setdefault("from", str(1000 * random.randrange(1 << 30))))
         say(f"the seeds begin at {seed}; --from {seed} repeats them")
     typed = shlex.join(word for name, value in given.items() for word in (f"--{name}", value))
     runner = Runner(root, commit, records, root / "target/full/findings", seed, typed, step_variables(options), options.lanes, say)
-    for name in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(name, lambda *_: runner.interrupted.set())
-    runner.run(steps)
+    for name in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+        if signal.getsignal(name) is not signal.SIG_IGN:
+            signal.signal(name, lambda *_: runner.interrupted.set())
+
+    if commit is None:
+        records.clear()
+    due = chosen
+    if options.continues:
+        # The programs in `target` may since have been built from other files.
+        due = [step for step in chosen if step.kind is Kind.BUILDS or records.result(step.name) is not Result.PASSED]
+    if options.minutes:
+        due = [dataclasses.replace(step, budget_seconds=max(step.budget_seconds, 60 * options.minutes)) for step in due]
+    runner.run(due)
+
+
+def lock(directory: Path) -> TextIO:
+    """Returns a file that keeps other runs of this checkout out until it is closed. Raises ValueError if one is under way."""
+    directory.mkdir(parents=True, exist_ok=True)
+    file = (directory / "lock").open("w")
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        file.close()
+        raise ValueError("another run is under way in this checkout; wait for it, or interrupt it") from None
+    return file
 
 
 def judge(root: Path, options: argparse.Namespace, steps: list[Step]) -> bool:
     """Runs the chosen steps and prints the table. Returns whether they all have passed. Raises ValueError for wrong options."""
-    names = options.names or [VERDICT]
-    chosen = choose(steps, names)
+    chosen = choose(steps, options.names or [VERDICT])
     run = chosen[0].run
     if run != SEARCH and search_options(options):
         raise ValueError(f"only the search takes --{next(iter(search_options(options)))}, so that a commit has one {run}")
 
-    commit = None if options.program else clean_commit(root, run)
+    commit = None if options.program or options.released else clean_commit(root, run)
     if commit is None and (options.continues or options.results):
-        raise ValueError("results belong to a commit; commit the changes of this checkout, and leave out --program")
+        raise ValueError("results belong to a commit; commit the changes of this checkout, and leave out --program and --released")
     records = Records(root / "target/full" / (commit or "trial") / run)
-
     if not options.results:
-        if commit is None or (run in names and not options.continues):
-            records.clear()
-        due = chosen
-        if options.continues:
-            # The programs in `target` may since have been built from other files.
-            due = [step for step in chosen if step.kind is Kind.BUILDS or records.result(step.name) is not Result.PASSED]
-        carry_out(root, options, due, commit, records)
+        with lock(root / "target/full"):
+            carry_out(root, options, chosen, commit, records)
 
     print(f"\n{table(records, chosen)}")
     print(conclusion(records, [step for step in steps if step.run == run], commit))

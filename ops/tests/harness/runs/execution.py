@@ -4,6 +4,7 @@ Where Linux schedules by session (autogroups), a step with many threads then can
 """
 import contextlib
 import os
+import re
 import signal
 import subprocess
 import tempfile
@@ -15,7 +16,16 @@ from typing import NamedTuple
 from .records import Result
 from .steps import Kind, Step
 
-SCRIPT = 'set -euo pipefail; . .ci/common; . .ci/steps/common; . ".ci/steps/$0"; "step_$1"'
+# The first line interrupts the step if the runner is killed.
+SCRIPT = """(tail --pid="$PPID" --follow /dev/null; kill -INT 0) & disown
+set -euo pipefail
+. .ci/common
+. .ci/steps/common
+. ".ci/steps/$0"
+"step_$1"
+"""
+# Variables that would change what a step builds or tests. Steps do not inherit them.
+WITHHELD = re.compile(r"STEP_.*|TEST_.*|PROPTEST_.*|KAFKA_ANSWERS_FROM|DASHBOARD_DIST|GIT_COMMIT|RUSTFLAGS|CARGO_(BUILD_)?TARGET(_DIR)?|CARGO_PROFILE_.*")
 # For a script to stop its servers and to remove its network namespaces.
 CLEAN_UP_SECONDS = 30
 POLL_SECONDS = 0.1
@@ -33,8 +43,9 @@ def execute(root: Path, step: Step, variables: dict[str, str], log: Path, interr
     command = ["env", "--default-signal=INT", "bash", "-c", SCRIPT, step.run, step.name]
     if step.kind is Kind.COMPUTES:
         command = ["nice", f"-n{NICENESS}", *command]
+    inherited = {name: value for name, value in os.environ.items() if not WITHHELD.fullmatch(name)}
     with tempfile.TemporaryDirectory(prefix=f"strandline-{step.name}-", ignore_cleanup_errors=True) as work, log.open("w") as output:
-        process = subprocess.Popen(command, cwd=root, env=os.environ | variables | {"STEP_WORK": work}, start_new_session=True,
+        process = subprocess.Popen(command, cwd=root, env=inherited | variables | {"STEP_WORK": work}, start_new_session=True,
                                    stdin=subprocess.DEVNULL, stdout=output, stderr=subprocess.STDOUT)
         try:
             if step.kind is Kind.COMPUTES:

@@ -2,7 +2,6 @@
 import dataclasses
 import json
 import shutil
-import threading
 from dataclasses import dataclass
 from enum import StrEnum
 from pathlib import Path
@@ -34,36 +33,29 @@ class Attempt:
 
 
 class Records:
-    """The attempts in one directory, and their logs. Threads may share it."""
+    """The attempts in one directory, and their logs. Each attempt has its own files."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._file = directory / "results.jsonl"
-        self._lock = threading.Lock()
 
     def clear(self) -> None:
-        """Starts anew. The previous results stay next to the directory, with `.old` in their name."""
-        if self.directory.exists():
-            old = self.directory.with_suffix(".old")
-            shutil.rmtree(old, ignore_errors=True)
-            self.directory.rename(old)
+        shutil.rmtree(self.directory, ignore_errors=True)
 
     def add(self, attempt: Attempt) -> None:
         """Stores an attempt. It replaces one with the same step and number."""
         self.directory.mkdir(parents=True, exist_ok=True)
-        with self._lock, self._file.open("a") as file:
-            file.write(json.dumps(dataclasses.asdict(attempt)) + "\n")
+        file = self.directory / f"{attempt.step}-{attempt.number}.json"
+        unfinished = file.with_suffix(".new")
+        unfinished.write_text(json.dumps(dataclasses.asdict(attempt)) + "\n")
+        unfinished.replace(file)
 
     def attempts(self, step: str) -> list[Attempt]:
         """Returns the attempts of a step, oldest first."""
-        with self._lock:
-            lines = self._file.read_text().splitlines() if self._file.exists() else []
-        by_number = {}
-        for line in lines:
-            fields = json.loads(line)
-            if fields["step"] == step:
-                by_number[fields["number"]] = Attempt(**fields | {"result": Result(fields["result"])})
-        return list(by_number.values())
+        attempts = []
+        for file in self.directory.glob(f"{step}-[0-9]*.json"):
+            fields = json.loads(file.read_text())
+            attempts.append(Attempt(**fields | {"result": Result(fields["result"])}))
+        return sorted(attempts, key=lambda attempt: attempt.number)
 
     def result(self, step: str) -> Result:
         """Returns the result of all attempts together. A later attempt never hides a failure."""

@@ -60,7 +60,8 @@ class Runner:
         variables = self.variables | {"STEP_SEED": str(self.seed), "STEP_ARTIFACTS": str(artifacts)}
         outcome = execute(self.root, step, variables, log, self.interrupted)
         if self.commit is not None and clean_commit(self.root, step.run) != self.commit:
-            outcome = Outcome(Result.STOPPED, "the checkout changed during the step")
+            result = Result.FAILED if outcome.result is Result.FAILED else Result.STOPPED
+            outcome = Outcome(result, "the checkout changed during the step")
             self.interrupted.set()
         seconds = time.time() - began
         self.records.add(Attempt(step.name, number, outcome.result, began, seconds, outcome.note))

@@ -32,7 +32,7 @@ def conclusion(records: Records, steps: list[Step], commit: str | None) -> str:
     subject = f"{steps[0].run} of {commit[:12]}"
     if counts[Result.PASSED] < len(steps):
         return f"{subject}: NOT green; {counted}"
-    after_build = [attempt for step in steps if step.kind is not Kind.BUILDS for attempt in records.attempts(step.name)]
+    after_build = [records.attempts(step.name)[-1] for step in steps if step.kind is not Kind.BUILDS]
     return f"{subject}: all green; {len(steps)} steps, {running_seconds(after_build) / 60:.0f} minutes after the build"
 
 

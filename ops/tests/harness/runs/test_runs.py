@@ -7,6 +7,7 @@ import sys
 import tempfile
 import unittest
 from pathlib import Path
+from unittest import mock
 
 from ..cluster import wait
 from ..script import ROOT
@@ -57,6 +58,10 @@ class Runs(unittest.TestCase):
         self.assertEqual(process.returncode, code, output)
         return output
 
+    def await_pid(self) -> str:
+        file = self.root / "target/pid"
+        return wait("the step to name its process", lambda: file.read_text().strip() if file.exists() else None, 120)
+
     def calls(self) -> list[str]:
         return sorted((self.root / "target/calls").read_text().splitlines())
 
@@ -87,11 +92,10 @@ class Runs(unittest.TestCase):
     def test_an_interrupted_run_ends_its_processes_and_continues_at_the_same_commit(self) -> None:
         self.script("last", "sleep 600 & echo $! > target/pid; wait")
         process = self.start()
-        pid_file = self.root / "target/pid"
-        pid = wait("the last step", lambda: pid_file.exists() and pid_file.read_text().strip(), 120)
+        pid = self.await_pid()
         process.send_signal(signal.SIGTERM)
         self.assertIn("3 passed, 1 stopped", process.communicate(timeout=120)[0])
-        wait("its process to end", lambda: not is_running(str(pid)), 120)
+        wait("its process to end", lambda: not is_running(pid), 120)
         self.script("last", "")
         self.assertIn("all green", self.full("--continue"))
         self.assertEqual(self.calls(), ["build 0", "last 0"])
@@ -108,10 +112,31 @@ class Runs(unittest.TestCase):
         self.full(code=1)
         self.script("first", "")
         self.assertRegex(self.full("--continue", code=1), r"FLAKY +first")
-        self.assertIn("all green", self.full())
+        self.assertRegex(self.full(code=1), r"FLAKY +first")
+
+    def test_a_step_that_has_passed_need_not_continue(self) -> None:
+        self.full("first")
+        self.full("first", "--continue")
+        self.assertEqual(self.calls(), [])
+
+    def test_a_second_run_is_refused_and_a_killed_runner_leaves_no_step_behind(self) -> None:
+        self.script("last", "sh -c 'echo $$ > target/pid; exec sleep 600'")
+        process = self.start()
+        pid = self.await_pid()
+        self.assertIn("another run is under way", self.full(code=2))
+        process.kill()
+        process.communicate()
+        wait("the step to end", lambda: not is_running(pid), 120)
+        self.assertRegex(self.full("--results", code=1), r"STOPPED +last")
+
+    def test_the_callers_variables_do_not_change_what_is_tested(self) -> None:
+        self.script("first", '[ -z "${CARGO_TARGET_DIR:-}${TEST_SPEED:-}${STEP_RELEASED_a:-}" ]')
+        with mock.patch.dict(os.environ, CARGO_TARGET_DIR="other", TEST_SPEED="reported", STEP_RELEASED_a="other"):
+            self.full("first")
 
     def test_changed_files_and_a_given_program_count_for_no_commit(self) -> None:
         self.assertIn("a trial", self.full("--program", sys.executable))
+        self.assertIn("a trial", self.full("--released", f"e06956c7={sys.executable}"))
         (self.root / "new.md").write_text("")
         self.assertIn("a trial", self.full())
         self.assertIn("results belong to a commit", self.full("--continue", code=2))
@@ -122,6 +147,11 @@ class Runs(unittest.TestCase):
         self.script("build", "touch new.rs")
         self.assertIn("the checkout changed during the step", self.full(code=1))
         self.assertEqual(self.calls(), ["build 0"])
+
+    def test_a_failure_stays_one_if_it_also_changes_the_checkout(self) -> None:
+        self.script("seeds", "touch new.rs; false")
+        self.assertRegex(self.full("search", code=1), r"FAILED +seeds")
+        self.assertIn("command", self.full("--findings"))
 
     def test_a_finding_has_the_commit_and_the_command_that_repeat_it(self) -> None:
         self.script("seeds", "false")
