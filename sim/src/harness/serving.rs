@@ -69,16 +69,31 @@ pub(super) struct Predecessor {
 }
 
 impl Predecessor {
-    /// Finds the predecessor of a record that has no outcome in `history` yet.
+    /// Finds the predecessor of a record that has no outcome in `history` yet. A record that was sent after an unknown
+    /// outcome has none, because the producer has given up its sequence numbers then.
     pub(super) fn of(record: Attempt, history: &[Event]) -> Option<Predecessor> {
         let (session, tp) = destination_of(record, history)?;
+        let mut is_before_its_send = false;
         for (at, event) in history.iter().enumerate().rev() {
-            if let EventKind::Sent { session: sender, attempt, outcome } = &event.kind
-                && let Outcome::Acknowledged(offset) = outcome
-                && *sender == session
-                && destination_of(*attempt, &history[..at]) == Some((session, tp))
-            {
-                return Some(Predecessor { tp: tp.clone(), attempt: *attempt, offset: (*offset)? });
+            match &event.kind {
+                EventKind::Send { attempt, .. } if *attempt == record => is_before_its_send = true,
+                EventKind::Sent { session: sender, attempt, outcome }
+                    if *sender == session
+                        && destination_of(*attempt, &history[..at]) == Some((session, tp)) =>
+                {
+                    match outcome {
+                        Outcome::Acknowledged(offset) => {
+                            return Some(Predecessor {
+                                tp: tp.clone(),
+                                attempt: *attempt,
+                                offset: (*offset)?,
+                            });
+                        }
+                        Outcome::Unknown(_) if is_before_its_send => return None,
+                        _ => {}
+                    }
+                }
+                _ => {}
             }
         }
         None
@@ -329,6 +344,35 @@ mod tests {
         }
         let expected = Predecessor { tp: Tp::new("t", 0), attempt: Attempt(2), offset: 12 };
         assert_eq!(Predecessor::of(Attempt(5), &history), Some(expected));
+    }
+
+    #[test]
+    fn a_gap_explains_only_the_records_that_were_in_flight_at_the_first_unknown_outcome() {
+        let session = Session(1);
+        let send = |number| {
+            let tp = Tp::new("t", 0);
+            let attempt = Attempt(number);
+            event(EventKind::Send {
+                session,
+                attempt,
+                tp,
+                acks: Acks::All,
+                idempotent: true,
+                once: true,
+                key: None,
+            })
+        };
+        let end = |number, outcome| event(EventKind::Sent { session, attempt: Attempt(number), outcome });
+        let history = [
+            send(1),
+            end(1, Outcome::Acknowledged(Some(11))),
+            send(2),
+            send(3),
+            end(2, Outcome::Unknown("a gap".to_owned())),
+            send(4),
+        ];
+        assert!(Predecessor::of(Attempt(3), &history).is_some());
+        assert_eq!(Predecessor::of(Attempt(4), &history), None);
     }
 
     #[test]
