@@ -7,6 +7,8 @@ if MODE not in ("judged", "reported"):
 
 # How much slower a machine may be on which other steps run.
 BUSY_FACTOR = 4
+# Several timeouts of Kafka's protocol last five minutes. A client that needs one of them is stuck, and not slow.
+BUSY_SECONDS_MAX = 240
 
 
 def is_speed_judged() -> bool:
@@ -23,4 +25,6 @@ def is_fast_enough(is_within_limit: bool, miss: str) -> bool:
 
 def patience(seconds: float) -> float:
     """The time to wait for something that takes less than `seconds` on a quiet machine. Only a hang takes longer."""
-    return seconds if is_speed_judged() else BUSY_FACTOR * seconds
+    if is_speed_judged() or seconds >= BUSY_SECONDS_MAX:
+        return seconds
+    return min(BUSY_FACTOR * seconds, BUSY_SECONDS_MAX)

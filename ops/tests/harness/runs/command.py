@@ -36,7 +36,8 @@ def argument_parser(about: str | None) -> argparse.ArgumentParser:
                         help="try this as the program of a release, instead of building it")
     search = parser.add_argument_group("options of the search")
     search.add_argument("--from", dest="seed", type=int, metavar="SEED", help="the first seed, to repeat a run (random)")
-    search.add_argument("--minutes", type=int, metavar="N", help="the length of long-soak (60) and of flat-memory (80), and the time limit of fresh-seeds (none)")
+    search.add_argument("--minutes", type=int, metavar="N",
+                        help="the length of long-soak (60) and of flat-memory (80), and the time limit of fresh-seeds (none)")
     search.add_argument("--librdkafka", type=absolute, metavar="DIRECTORY", help="librdkafka's sources with a finished tests/test-runner")
     search.add_argument("--advisories", metavar="REPOSITORY", help="the path or URL of a clone of RustSec's advisory-db")
     return parser
