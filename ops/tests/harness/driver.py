@@ -47,7 +47,10 @@ class Driver:
 
     def ask(self, do: str, timeout: float = 60, **request: Any) -> dict[str, Any]:
         """Returns the client's answer; raises NotAvailable or ClientFailed."""
-        timeout = patience(timeout)
+        return self.ask_within(patience(timeout), do, **request)
+
+    def ask_within(self, timeout: float, do: str, **request: Any) -> dict[str, Any]:
+        """As `ask`, with the same timeout on a busy machine. It is for callers that replace a client which hangs."""
         try:
             self.input.write(json.dumps({"do": do, **request}) + "\n")
             self.input.flush()

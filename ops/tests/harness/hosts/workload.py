@@ -98,7 +98,7 @@ class Worker:
 
     def ask(self, call: str, request: dict[str, Any]) -> dict[str, Any]:
         assert self.driver
-        return self.driver.ask("open" if call == "open" else "session", self.time_limit(call), call=call, **request)
+        return self.driver.ask_within(self.time_limit(call), "open" if call == "open" else "session", call=call, **request)
 
     def time_limit(self, call: str) -> float:
         return CALL_SECONDS
