@@ -27,7 +27,10 @@ pub struct BackupArgs {
     directory: PathBuf,
     #[command(flatten)]
     parts: Parts,
-    /// Leave out the records that are in the bucket; `restore DIRECTORY --from-bucket` restores both
+    /// Leave out the records that are in the bucket; `restore DIRECTORY --from-bucket` restores both.
+    ///
+    /// Topics whose uploads are disabled are copied whole. If the bucket cannot be listed, the backup has all
+    /// records that are on the disks, and warns of that.
     #[arg(long)]
     no_remote: bool,
 }
@@ -39,13 +42,29 @@ pub struct RestoreArgs {
     directory: Option<PathBuf>,
     #[command(flatten)]
     parts: Parts,
-    /// Restore one topic under this name, beside the original; groups and queues are not changed
+    /// Restore one topic under this name, beside the original; groups and queues are not changed.
+    ///
+    /// It needs --topic unless the backup has only one topic, and it also works with --from-bucket. The
+    /// records keep their schema ids, so the cluster that wrote them can decode them.
     #[arg(long = "as", value_name = "NAME")]
     new_name: Option<String>,
-    /// Only check the files and the cluster, and show what would happen to each topic
+    /// Only check the files and the cluster, and show what would happen to each topic.
+    ///
+    /// The action is `create` for a missing topic, `fill` for one that has the backup's settings and never
+    /// had a record, `complete` for a tiered one that has its records from the bucket, and otherwise
+    /// `refuse`. Records in a bucket are not counted. A failed check has the exit code of the restore, but
+    /// records that the backup lacks and limits that would be raised are only warnings.
     #[arg(long)]
     dry_run: bool,
-    /// The old cluster's remote.log.location, for the records of tiered topics; also works without a backup
+    /// The old cluster's remote.log.location, for the records of tiered topics; also works without a backup.
+    ///
+    /// With a backup, objects are found by the ids of the cluster and the topic. Topics get the backup's
+    /// settings, unless a later object records a longer retention. Offsets that the bucket has deleted since
+    /// the backup become a gap, and lost objects cause the exit code 8.
+    ///
+    /// Without a backup, if several topics have had a name, the command lists their directories; pass one to
+    /// --topic. A later restore of a backup refuses a topic with records from another source, and does not
+    /// set a retention that could delete restored records.
     #[arg(long, value_name = "LOCATION")]
     from_bucket: Option<String>,
     /// Leave out older records of the bucket: an age such as 7d, or a time such as 2026-01-31T12:00:00Z

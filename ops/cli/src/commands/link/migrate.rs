@@ -34,6 +34,25 @@ Exits with 8 if something is lacking, and with 4 if the old cluster cannot be as
     /// The nodes do the copying. The command shows it until the copy has caught up, and Ctrl-C ends only the display.
     /// Clients can read the copied topics here, and write to them after the cutover. For a link that exists, the
     /// command replaces all settings.
+    ///
+    /// A topic whose name begins with `__` or `_redpanda.` is copied only if --topic names it without `*`. A
+    /// copy has as many replicas as the original, but at most one on each node. If the old cluster names no
+    /// replicas, the copy gets `default.replication.factor`. Records keep their timestamps, keys, values,
+    /// headers and compression. Formats from before Kafka 0.11 are converted. --since does not apply to
+    /// compacted topics.
+    ///
+    /// Until a topic is open, the link follows its settings, and those defaults of the old cluster that keep
+    /// more records or compress them. If the old cluster reports no retention, the copy has no limit. The
+    /// configuration of the brokers is not copied.
+    ///
+    /// The link follows ACLs and quotas until all topics are open, and again when the old cluster gets a new
+    /// topic. It removes only entries that it has added, and none because its filters have changed. Quotas
+    /// need Kafka 2.6 or later.
+    ///
+    /// An open topic that you delete here is copied again only with --again. If you create a new topic of
+    /// that name, delete the old cluster's topic, or the new one cannot be copied back. An old cluster
+    /// without topic ids, such as Redpanda, can hide that a topic was deleted and created again within two
+    /// seconds. The link then notices it only because the records differ.
     #[command(after_help = "\
 Examples:
     strandline migrate start --from kafka-1:9092
@@ -52,6 +71,20 @@ Examples:
 Exits with 8 if a partition has stopped, and with 3 if there is no link.")]
     Status(StatusArgs),
     /// List both clusters again, and compare their topics, records, group offsets, settings and permissions
+    ///
+    /// It fails if a cluster lacks topics, partitions or records, if a copy has stopped or has missed
+    /// records, if there are strays, or if deleted keys may still have values. It also fails if a group
+    /// without members has different offsets, if a share group could skip jobs, or if settings, ACLs or
+    /// quotas that the link follows differ. A topic that was deleted in the cluster that accepted its writes
+    /// is only a note. `cutover`, `back` and `finish` make the same comparison, but fail only for what
+    /// matters to their step.
+    ///
+    /// The comparison waits up to 15 seconds for a link that is behind, and as long as a quota of the old
+    /// cluster demands. It ignores records that are written meanwhile, or that are behind an open
+    /// transaction. The link remembers missed records and deleted keys until --accept-losses or a new copy.
+    ///
+    /// With --all, the last value of each key of a compacted topic is compared too. That takes one more pass
+    /// for every 150 000 keys whose older values only one cluster has removed.
     #[command(after_help = "\
 Examples:
     strandline migrate verify
@@ -64,6 +97,16 @@ Exits with 1 if a cluster lacks something or records differ, and with 4 if a par
     /// Stop the source's producers, or point them to the target, where they wait. A topic opens when the source has
     /// had no writes for the time of --quiet and the copy is complete. The command waits for that, and Ctrl-C ends
     /// only the display.
+    ///
+    /// It is refused if a selected topic is missing here, or if deleted keys may still have values. A topic
+    /// does not open while it lacks partitions, records or offsets, or while a share group could skip jobs.
+    /// With Kafka 2.8 or later, `status` names the producers that still write to the old cluster.
+    ///
+    /// Before you use --fence on a cluster with `allow.everyone.if.no.acl.found`, add ACLs for the topics'
+    /// readers, or the new ACL locks them out. If it locks out the link's own user, the link removes it and
+    /// undoes the cutover. Before Kafka 2.3 it cannot detect that, so run --no-fence. If the request that
+    /// adds the ACL reaches Kafka only after `back` or `finish`, delete the ACL yourself. A managed service
+    /// may offer no super user.
     #[command(after_help = "\
 Examples:
     strandline migrate cutover
@@ -75,6 +118,11 @@ Exits with 6 if the cutover is refused, and with 8 if a partition has stopped.")
     ///
     /// Start the producers in the old cluster only when the command has ended: the old cluster then has every
     /// record. Ctrl-C ends only the display.
+    ///
+    /// It changes nothing if the reverse replication of a topic has stopped. Otherwise it waits up to a
+    /// minute for the old cluster to catch up. It fails if records or the offsets of groups are missing
+    /// there, if there are strays, if a share group could skip jobs, or if the ACL of --fence cannot be
+    /// removed within 30 seconds.
     #[command(after_help = "\
 Examples:
     strandline migrate back
@@ -85,6 +133,19 @@ Exits with 6 if no rollback is possible, and with 8 if a partition has stopped o
     /// Show where a consumer group runs, or return it to the old cluster
     ///
     /// A group migrates by itself, with its first join or commit.
+    ///
+    /// Once a second, the link copies a group's offsets from the cluster in which it runs to the other one. A
+    /// group without members here returns as soon as it has members or a newer commit in the old cluster. A
+    /// join is refused if the link's user may list the group there, but not describe it; grant that, or
+    /// exclude the group.
+    ///
+    /// A reset in the old cluster is copied, and the offset -2 of KafkaJS becomes the log start offset. A
+    /// copied offset is removed only if the old cluster responds that it has none for that partition. --back
+    /// also sends offsets that are lower than those in the old cluster.
+    ///
+    /// Of a share group, the link copies the settings and the start offsets. It raises the offsets in the old
+    /// cluster only while the group has no members there. If that cluster is Strandline, and both run 0.4.0
+    /// or later, its SDK and HTTP workers keep their locks and their finished jobs.
     #[command(after_help = "\
 Examples:
     strandline migrate group billing
@@ -96,6 +157,10 @@ With --back, exits with 6 if the group has members in this cluster.")]
     ///
     /// Kafka does not give out their keys, so this reads them from a dump of its metadata. Users that exist here stay as
     /// they are.
+    ///
+    /// With KRaft, run `kafka-dump-log.sh --cluster-metadata-decoder --files` on the newest snapshot of
+    /// `__cluster_metadata-0` and the segments after it. With ZooKeeper, run `kafka-configs.sh --zookeeper
+    /// HOST --describe --entity-type users`. The dump is a secret; delete it afterwards.
     #[command(after_help = "\
 Examples:
     strandline migrate users metadata.txt                    output of kafka-dump-log --cluster-metadata-decoder
@@ -130,12 +195,20 @@ Examples:
 Exits with 8 if a node that may keep more does not respond.")]
     Lost(LostArgs),
     /// Print the records that were written to the old cluster after the cutover, or add them to this one
+    ///
+    /// It reads only up to the first open transaction. A repeated --add adds no record twice, unless
+    /// retention has removed the first records of a failed attempt from the old cluster.
     #[command(after_help = "\
 Examples:
     strandline migrate strays
     strandline migrate strays orders --add")]
     Strays(StraysArgs),
     /// End the link, and with it the option of a rollback; its topics become ordinary ones
+    ///
+    /// It fails while a group has members in the old cluster, or if there are strays. It also fails if this
+    /// cluster lacks records, current offsets, settings, ACLs or quotas, if deleted keys may still have
+    /// values, or if a share group could skip jobs. With --force, topics that are not open keep what was
+    /// copied, and accept writes.
     #[command(after_help = "\
 Examples:
     strandline migrate finish

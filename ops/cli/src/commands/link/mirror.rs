@@ -61,6 +61,13 @@ Exits with 1 if a cluster lacks something or records differ, and with 4 if a par
     ///
     /// Closes the topics in the primary, waits until the copy is complete, and opens them here. If the command fails or
     /// is interrupted, run it again in the cluster that is to be the primary.
+    ///
+    /// It compares both clusters before each of these steps, and copies settings, users, ACLs, quotas and
+    /// schemas once more. The primary refuses changes of them while its topics are closed. A topic that is
+    /// created during a switch of all topics is switched after the others.
+    ///
+    /// If you switch only some topics, their settings are copied in the new direction. For users, ACLs and
+    /// all else that belongs to no topic, a cluster remains the primary until its last topic is switched.
     #[command(
         after_help = "Example:\n    strandline mirror switch --bootstrap west-1:7070 --from east-1:7070"
     )]
@@ -78,6 +85,13 @@ Examples:
     ///
     /// Records that only this cluster has are cut from its topics, and `mirror lost` prints them. The command waits until
     /// the copy has caught up, and Ctrl-C ends only the display.
+    ///
+    /// It refuses to run unless the other cluster was promoted and this one was not. To override that, for
+    /// example to undo a promotion, name the topics. It also refuses until the new primary has all partitions
+    /// of this cluster. A topic that was deleted in the new primary stays here, read-only.
+    ///
+    /// If you promote this cluster before a compacted partition has been copied again, `mirror lost` also
+    /// lists the records that are still missing.
     #[command(
         after_help = "Example:\n    strandline mirror rejoin --bootstrap east-1:7070 --from west-1:7070"
     )]
@@ -95,6 +109,12 @@ Examples:
     #[command(after_help = "Example:\n    strandline mirror skip orders:3 81250")]
     Skip(SkipArgs),
     /// List or print the records that this cluster has truncated because the primary does not have them
+    ///
+    /// A truncation can remove more records than differ, and the link fetches those again. The list may
+    /// include such records although they are back, aborted records whose marker was cut, and the upper part
+    /// of a divided batch twice. The extra records are deleted without a comparison with those that come
+    /// back. While the primary's log ends below the truncation, `status` counts the difference as behind, and
+    /// a switch waits.
     #[command(after_help = "\
 Examples:
     strandline mirror lost

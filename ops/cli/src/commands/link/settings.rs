@@ -45,7 +45,11 @@ pub(super) struct CopyArgs {
 /// The login of the nodes at the other cluster's Kafka listeners.
 #[derive(Debug, clap::Args)]
 pub(super) struct KafkaLoginArgs {
-    /// Properties file of Kafka's tools with the TLS and SASL settings for the other cluster; the nodes store them
+    /// Properties file of Kafka's tools with the TLS and SASL settings for the other cluster; the nodes store them.
+    ///
+    /// The names of librdkafka work too. A SCRAM credential may have up to 16 384 iterations. A token
+    /// endpoint must use https, with a CA that the node's system trusts or that is in `tls.ca.file`.
+    /// OAUTHBEARER is tested only against Strandline.
     #[arg(long, value_name = "FILE")]
     pub from_config: Option<PathBuf>,
     /// Path of such a file on every node, so that the cluster stores no password

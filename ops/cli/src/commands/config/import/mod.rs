@@ -35,6 +35,19 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 /// The report says for each line whether it was taken, converted, not needed, not supported or invalid. Passwords are
 /// neither printed nor written. A listener that needs TLS or authentication in Kafka needs them in the result too.
 ///
+/// If any listener requires authentication, gRPC and HTTP require it too. If the brokers authenticated each
+/// other, the nodes need certificates. JKS and PKCS#12 stores become names of PEM files, without which the
+/// node does not start; the report shows how to create them. Users and ACLs are copied by `strandline
+/// migrate`.
+///
+/// If the broker is a voter, `controller.quorum.voters` becomes `form.cluster`, and the controller's listener
+/// becomes `listen.peer`. With ZooKeeper or separate controllers, set `form.cluster` yourself. Broker 0
+/// becomes node 1000. If the broker keeps running on the same machine, override `log.dirs` and the listeners.
+/// Add `listen.http` for the dashboard, the metrics and the schema registry.
+///
+/// A missing setting gets Strandline's default, except for `listeners` and `auto.create.topics.enable`. If
+/// `log.cleanup.policy` lacks `delete`, the node gets no retention limit.
+///
 /// The exit code is 8 if the file was written and something is left to do, and 2 if nothing was written.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
