@@ -7,7 +7,7 @@ from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
 from comparison.drawing import picture
 from comparison.load import FROM_DISK_MAX
-from comparison.measures import compiling_share, turns_of
+from comparison.measures import turns_of
 from comparison.plot import plot
 from comparison.results import COSTS_WITH_KAFKA, FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
@@ -21,19 +21,15 @@ README = DOCS.parent.parent / "README.md"
 HEADLINE_ROWS = {
     ("produce-1k", "mb_per_s", "kafka"): "Produce, 1 KiB records",
     ("produce-1k", "mb_per_s", "kafka-sync"): "The same, with Kafka syncing each write",
-    ("produce-100", "mb_per_s", "kafka"): "Produce, 100 B records",
-    ("consume-memory", "mb_per_s", "kafka"): "Consume fresh records",
-    ("consume-disk", "mb_per_s", "kafka"): "Consume from disk",
     ("latency", "p50_ms", "kafka"): "Latency at 500 records/s, p50",
-    ("latency", "p99_ms", "kafka"): "Latency at 500 records/s, p99",
-    ("produce-1k", "cpu_s_per_gb", "kafka"): "CPU time of client and nodes",
-    ("produce-100", "written_per_byte", "kafka"): "Write amplification, 100 B records",
-    ("bulk-produce", "mb_per_s", "kafka"): "Produce with a thin client",
-    ("bulk-produce", "nodes_s_per_gb", "kafka"): "CPU time of the nodes alone, writing",
-    ("bulk-consume", "mb_per_s", "kafka"): "Consume with a thin client",
-    ("bulk-consume", "nodes_s_per_gb", "kafka"): "CPU time of the nodes alone, reading",
-    ("beside-bulk", "p50_ms", "kafka"): "Small writes beside bulk, p50",
-    ("beside-bulk", "p99_ms", "kafka"): "Small writes beside bulk, p99",
+    ("consume-memory", "mb_per_s", "kafka"): "Consume fresh records",
+    ("bulk-consume", "mb_per_s", "kafka"): "The same, with a client that needs little CPU",
+}
+# Costs that the manual shows only if Strandline loses them, by measure and figure. A run prints them all.
+MINOR_COSTS = {
+    ("bulk-produce", "client_s_per_gb"), ("bulk-consume", "client_s_per_gb"), ("produce-100", "client_s_per_gb"),
+    ("bulk-consume", "peak_mib"), ("beside-bulk", "longest_ms"), ("beside-bulk", "mb_per_s"),
+    ("produce-100", "nodes_s_per_gb"), ("latency", "nodes_ms_per_write"),
 }
 
 
@@ -79,18 +75,18 @@ def table(head: list[str], rows: list[list[str]]) -> str:
 
 
 def tables(found: Results) -> str:
-    return others_table(found) + shares_table(found) + readers_table(found) + costs_table(found)
+    return others_table(found) + shares_table(found) + readers_table(found) + costs_table(found, COSTS_WITH_KAFKA)
 
 
 def others_table(found: Results) -> str:
     rows = []
     for each in OTHERS:
         ours, theirs = found.ours(each), found.theirs(each)
-        ratio, verdict = found.ratio(each), found.verdict(each)
+        verdict = outcome(found, each)
         if ours and theirs and verdict:
             unit = UNITS[each.figure]
-            rows.append([each.title, with_range(ours, unit), f"{each.other}: {with_range(theirs, unit)}", with_range(ratio, " ×") if ratio else "", verdict])
-    return table(["Measure", "Strandline", "Compared with", "Ratio", "Strandline is"], rows)
+            rows.append([each.title, with_range(ours, unit), f"{each.other}: {with_range(theirs, unit)}", verdict])
+    return table(["Measure", "Strandline", "Compared with", "Strandline is"], rows)
 
 
 def shares_table(found: Results) -> str:
@@ -125,10 +121,10 @@ def outcome(found: Results, each: Comparison) -> str:
     return verdict or ""
 
 
-def costs_table(found: Results) -> str:
+def costs_table(found: Results, comparisons: Sequence[Comparison]) -> str:
     """A column for each system. Empty without those measures."""
     rows = []
-    for each in COSTS_WITH_KAFKA:
+    for each in comparisons:
         rounds = found.counted_rounds(each)
         spreads = [found.spread(each.measure, system, each.figure, rounds) for system in NAMES]
         if any(spreads):
@@ -178,11 +174,14 @@ def round_names(found: Results) -> list[str]:
 
 def costs_section(found: Results) -> str:
     """Empty without those measures."""
-    costs = costs_table(found)
+    shown = [each for each in COSTS_WITH_KAFKA if (each.measure, each.figure) not in MINOR_COSTS or found.verdict(each) == Verdict.WORSE]
+    costs = costs_table(found, shown)
     if not costs:
         return ""
-    setting = ("Unless a row names librdkafka, its load comes from a [thin client](../internals/benchmarks.md#measure-the-nodes-apart-from-the-client), "
-               "which leaves the processors to the brokers. The nodes' CPU time and peak resident memory are the sums of all three.")
+    setting = ("This load comes from a [thin client](../internals/benchmarks.md#measure-the-nodes-apart-from-the-client), "
+               "which leaves the processors to the brokers. CPU time and peak resident memory are the sums of all nodes.")
+    if "librdkafka" in costs:
+        setting += " Rows that name librdkafka have that client instead."
     return f"### The nodes apart from the client\n\n{paragraph(setting)}{costs}"
 
 
@@ -224,8 +223,8 @@ def steady_section(found: Results) -> str:
     runs = found.steady
     if not runs:
         return ""
-    setting = ("A client sends small requests at a fixed rate. Latency is the time from when a request was due to its acknowledgement. "
-               "Steal is the share of processor time that the host withheld from the virtual machine. Each row is one run.")
+    setting = ("`strandline bench load` sends requests of ten records at a fixed rate. "
+               "Steal is the share of processor time that the host withheld. Each row is one run.")
     if any(run.system == NO_BROKER for run in runs):
         setting += (" *No broker* is the disk alone: three threads append the same bytes to one log each and sync them, "
                     "without network, protocol, checksums or a client.")
@@ -250,8 +249,8 @@ def crowd_section(found: Results) -> str:
     runs = found.crowd
     if not runs:
         return ""
-    setting = ("Each service has its own topic, with 6 partitions and 3 replicas. Its franz-go client writes and reads records of 300 bytes, "
-               "and its consumer group commits at most once a second. Latency is the time from sending a record to receiving it. "
+    setting = ("Each service has a topic with 6 partitions, a franz-go client with records of 300 bytes, "
+               "and a group that commits at most once a second. Latency runs from sending to receiving. "
                f"Cores and resident memory are the sums of the three nodes, measured for {runs[0].seconds:.0f} s. Each row is one run.")
     return f"## With many small services\n\n{paragraph(setting + origin(found, runs))}{crowd_table(runs)}"
 
@@ -272,7 +271,7 @@ def sick_section(found: Results) -> str:
     runs = found.sick
     if not runs:
         return ""
-    setting = ("librdkafka writes 100 records a second to 12 partitions with 3 replicas, and commits offsets five times a second. "
+    setting = ("librdkafka writes 100 records a second to 12 partitions, and commits offsets five times a second. "
                f"The metadata leader is [sick](slow-nodes.md) for {sick.SECONDS} s. The percentiles leave out the first {sick.SETTLED_SECONDS} s of the fault; "
                "the longest write includes them. The disk faults delay only syncs. Strandline's connections pass through the proxies of "
                "`strandline dev --faults`. Each row is one run.")
@@ -317,30 +316,20 @@ def cold_rounds_remark(found: Results) -> str:
 def comparison_section(found: Results) -> str:
     rounds = "The results are those of one round." if len(found.all_rounds) == 1 else (
         f"Each result is the median of {len(found.all_rounds)} rounds, with the lowest and the highest in parentheses.")
-    setting = (f"In a round, each system gets a turn under the same load. {rounds} Strandline syncs each write to disk before it acknowledges it; "
-               "[by default, Kafka and NATS do not](#what-an-acknowledgement-meant).")
+    setting = (f"In a round, three nodes of each system get [the same load](../internals/benchmarks.md#compare-with-other-brokers). {rounds} "
+               "Strandline syncs each write to disk before it acknowledges it; [by default, Kafka and NATS do not](#what-an-acknowledgement-means).")
     setting += cold_rounds_remark(found)
-    reading = ("A ratio above 1 favours Strandline. It is taken within each round, so its median can differ from the ratio of the medians. "
+    reading = ("A ratio is the median of the rounds' ratios, and favours Strandline above 1. "
                f"Strandline is *{Verdict.WORSE}* if it lost every round, and *{Verdict.BETTER}* only if its whole range beats the other system's. "
-               f"Otherwise the two are *{Verdict.EQUAL}*, or *{Verdict.UNCLEAR}* if the ratios differ by a factor of more than {RATIO_SPREAD_MAX}.")
+               f"Ratios that differ by a factor of more than {RATIO_SPREAD_MAX} are *{Verdict.UNCLEAR}*. "
+               f"`{FILE.relative_to(DOCS.parent.parent)}` has every turn, and `ops/bench/compare --redraw` prints them.")
     return (f"## Compared with other brokers\n\n{paragraph(setting)}![The ratios as bars](../images/{PICTURE.name})\n\n"
             f"{others_table(found)}{paragraph(reading)}{cache_misses(found)}{shares_table(found)}{readers_table(found)}")
 
 
-def variation_section(found: Results) -> str:
-    file = f"`{FILE.relative_to(DOCS.parent.parent)}`"
-    text = paragraph(f"This table and {file} contain every turn of the run. Where Kafka had several turns in a round, the cell lists them all, "
-                     "and its best result counts. An empty cell is a measurement that failed.")
-    text += rounds_table(found)
-    if compiling := max(map(compiling_share, found.rounds), default=0):
-        text += paragraph(f"In Kafka's last turn of each warm round, the JIT compilers used at most {100 * compiling:.0f} % "
-                          "of its processor time ([the rule](../internals/benchmarks.md#which-results-are-published)).")
-    return f"### How much the rounds vary\n\n{text}"
-
-
 def sections(found: Results) -> str:
     """The generated part of the manual's page."""
-    parts = (machine_section, comparison_section, costs_section, variation_section, crowd_section, steady_section, sick_section)
+    parts = (machine_section, comparison_section, costs_section, crowd_section, steady_section, sick_section)
     return "".join(section(found) for section in parts)
 
 
@@ -349,11 +338,12 @@ def headline(found: Results) -> str:
     if not found.has_headline:
         raise SystemExit("the README needs produce-1k for strandline and kafka, which this run lacks")
     lines = [f"| | Strandline | Apache Kafka {found.versions['kafka']} | Strandline is |", "|---|---:|---:|---|"]
-    for each in OTHERS + COSTS_WITH_KAFKA:
-        title = HEADLINE_ROWS.get((each.measure, each.figure, each.theirs))
+    comparisons = {(each.measure, each.figure, each.theirs): each for each in OTHERS + COSTS_WITH_KAFKA}
+    for key, title in HEADLINE_ROWS.items():
+        each = comparisons[key]
         ours, theirs = found.ours(each), found.theirs(each)
         verdict = outcome(found, each)
-        if not (title and ours and theirs and verdict):
+        if not (ours and theirs and verdict):
             continue
         unit = UNITS[each.figure]
         lines.append(f"| {title} | {extremes(ours)}{unit} | {extremes(theirs)}{unit} | {verdict} |")

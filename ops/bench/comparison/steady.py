@@ -2,6 +2,9 @@
 
 The client of all systems is `strandline bench load --via kafka`. It sends each request when it is due, reports every second, and
 gives the figures so far when it is interrupted. librdkafka would batch by its own rules, so the requests would differ by system.
+
+A request has ten records of 1 000 bytes, and at most 256 are in flight. The first ten seconds are not measured. Segments have 32 MiB
+and a partition retains 64 MiB, so deletion begins after four minutes at 5 MB/s, and after one minute at 20 MB/s.
 """
 import json
 import shutil

@@ -67,8 +67,11 @@ class Verdicts(unittest.TestCase):
         self.assertEqual(results(produced(100, 200), produced(1200, 200)).verdict(PRODUCE), Verdict.UNCLEAR)
 
     def test_the_readme_shows_a_lost_row(self) -> None:
-        found = results(produced(200, 100) | produced(90, 100, "produce-100"))
-        self.assertIn("| Produce, 100 B records | 90.0 MB/s | 100 MB/s | worse (0.90 ×) |", page.headline(found))
+        found = results(produced(200, 100) | produced(90, 100, "bulk-consume"))
+        self.assertIn("| 90.0 MB/s | 100 MB/s | worse (0.90 ×) |", page.headline(found))
+
+    def test_the_readme_has_at_most_five_rows(self) -> None:
+        self.assertLessEqual(len(page.HEADLINE_ROWS), 5)
 
 
 class TurnsOfKafka(unittest.TestCase):
@@ -122,8 +125,8 @@ class TurnsOfKafka(unittest.TestCase):
         lost: Round = {"in-flight": {"strandline": {"mb_per_s": 50}, "nats": {"mb_per_s": 60}}}
         self.assertEqual(results(won, cold=(lost,)).ours(with_nats), Spread(90, 50, 130))
 
-    def test_the_page_lists_turns_and_rounds_that_do_not_count(self) -> None:
-        text = page.sections(results(round_with_turns((227, 20, 0.11), (120, 20, 0.12), (170, 20, 0.08)), cold=(produced(225, 101),)))
+    def test_a_run_lists_turns_and_rounds_that_do_not_count(self) -> None:
+        text = page.rounds_table(results(round_with_turns((227, 20, 0.11), (120, 20, 0.12), (170, 20, 0.08)), cold=(produced(225, 101),)))
         self.assertIn("| Round 1 | Cold round 1 |", text)
         self.assertIn("| Produce, 1 KiB records | Strandline | MB/s | 185 | 225 |", text)
         self.assertIn("| Produce, 1 KiB records | Kafka | MB/s | 227, 120, 170 | 101 |", text)
@@ -138,20 +141,23 @@ class Costs(unittest.TestCase):
         self.assertEqual(page.costs_section(results(produced(200, 100))), "")
 
     def test_the_nodes_and_the_client_have_separate_rows(self) -> None:
-        text = page.sections(results(self.costing(4, 12)))
+        text = page.tables(results(self.costing(4, 12)))
         self.assertIn("nodes' CPU time | 4.00 s/GB | 12.0 s/GB |", text)
         self.assertIn("client's CPU time | 0.50 s/GB |", text)
 
     def test_a_cold_round_counts_only_if_kafka_did_well(self) -> None:
         found = results(self.costing(4, 12), cold=(self.costing(4, 10), self.costing(4, 30)))
-        self.assertIn("| 11.0 s/GB (10.0 to 12.0) |", page.costs_table(found))
+        self.assertIn("| 11.0 s/GB (10.0 to 12.0) |", page.costs_section(found))
 
-    def test_both_pages_judge_the_nodes_time_and_small_writes_beside_bulk(self) -> None:
+    def test_the_page_judges_the_nodes_time_and_small_writes_beside_bulk(self) -> None:
         beside: Round = {"beside-bulk": {"strandline": {"p99_ms": 200}, "kafka": {"p99_ms": 100}}}
-        found = results(produced(200, 100) | self.costing(4, 12) | beside)
-        for text in (page.headline(found), page.sections(found)):
-            self.assertIn("| 4.00 s/GB | 12.0 s/GB | better (3.00 ×) |", text)
-            self.assertIn("p99 | 200 ms | 100 ms | worse (0.50 ×) |", text)
+        text = page.sections(results(produced(200, 100) | self.costing(4, 12) | beside))
+        self.assertIn("| 4.00 s/GB | 12.0 s/GB | better (3.00 ×) |", text)
+        self.assertIn("p99 | 200 ms | 100 ms | worse (0.50 ×) |", text)
+
+    def test_the_page_leaves_out_a_minor_row_unless_it_is_lost(self) -> None:
+        self.assertEqual(page.costs_section(results(produced(200, 100, "beside-bulk"))), "")
+        self.assertIn("worse (0.50 ×)", page.costs_section(results(produced(100, 200, "beside-bulk"))))
 
     def test_a_batch_that_is_cut_off_does_not_count_as_read(self) -> None:
         batch = memoryview(random_batch(3, 100))
