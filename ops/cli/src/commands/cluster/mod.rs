@@ -63,6 +63,8 @@ Examples:
     /// began, and no committed offset is beyond the records. Records that are written meanwhile may be in
     /// it or not.
     ///
+    /// A committed offset of -2, with which KafkaJS marks a reset, is saved as the log start offset.
+    ///
     /// The hashes of the users' passwords go to a file that only its owner can read. They need the permission to alter
     /// the cluster.
     #[command(after_help = "\
@@ -77,6 +79,11 @@ Exits with 8 if it lacks records that could not be read; the rest is complete.")
     /// Records keep their offsets, timestamps and headers. All files are checked before anything is changed.
     /// A topic that exists is not touched: the restore refuses. Nothing may write to the new topics before it
     /// has ended. Users and settings that the cluster has stay as they are.
+    ///
+    /// If the records exceed `retention.ms`, it is raised to keep the first record for another day. An
+    /// exceeded `retention.bytes` becomes the size of the largest partition plus an eighth. Either limit of a
+    /// tiered topic becomes -1. If the nodes' default retention is shorter than the old cluster's, the topic
+    /// gets the old value.
     #[command(after_help = "\
 Examples:
     strandline cluster restore /backups/monday --dry-run
