@@ -172,13 +172,13 @@ fn an_address_that_cannot_take_effect_is_refused() {
 fn the_manual_shows_the_fixtures_as_they_are() {
     let ops = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let page = std::fs::read_to_string(ops.join("docs/develop/testing.md")).unwrap();
-    let blocks: Vec<&str> = page.split("](../../tests/fixtures/").skip(1).collect();
+    let blocks: Vec<&str> = page.split("`ops/tests/fixtures/").skip(1).collect();
     assert_eq!(blocks.len(), 4, "three fixtures, and a test with the fixture of the wheel");
-    // The others are only linked.
-    let listed: Vec<&str> = blocks.into_iter().filter(|block| block.contains("):\n\n```")).collect();
+    // The others are only named.
+    let listed: Vec<&str> = blocks.into_iter().filter(|block| block.contains("`:\n\n```")).collect();
     assert_eq!(listed.len(), 1, "the test for pytest");
     for block in listed {
-        let file = block.split_once(')').unwrap().0;
+        let file = block.split_once('`').unwrap().0;
         let shown = block.split("```").nth(1).unwrap().split_once('\n').unwrap().1;
         assert_eq!(shown, std::fs::read_to_string(ops.join("tests/fixtures").join(file)).unwrap(), "{file}");
     }
