@@ -12,6 +12,9 @@
 //! the aggregates, however often it is sent, read or retried. The store's offsets and the data that they
 //! stand for change in one transaction. No accepted event is dropped: it ends as processed, rejected or
 //! failed.
+//!
+//! The stores hold only state that is derived from the log. That is why the pipeline's topics have unlimited
+//! retention.
 #![warn(missing_docs)]
 
 mod analytics;

@@ -1,6 +1,10 @@
 //! The topics of the pipeline: finds and creates them, and makes sure that they keep every record, because
 //! the stores are built from them. Their `dedup.key` also says which version of the rules the installation uses
 //! ([`RulesVersion`]).
+//!
+//! In a topic that exists already, a retention setting that follows the nodes' default becomes -1, and `dedup.key` is
+//! set unless the topic has one. A retention limit of the topic itself is kept, with a warning. The broker recognises
+//! a copy of an event for one day; after that, the store does.
 
 use super::cluster_rules::RulesError;
 use super::copies::restore::{RestoreMarker, UNFINISHED};

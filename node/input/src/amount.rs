@@ -7,6 +7,9 @@
 //! Nearly every amount and sum is a multiple of 10⁻¹⁸ that fits in 128 bits, and is stored that way; larger
 //! ones are a `BigDecimal`. Each value has only one representation, so equal amounts compare and hash equal,
 //! however they were computed.
+//!
+//! `rust_decimal` (96 bits) and scaled 128-bit integers alone would overflow: 36 digits leave room for only some
+//! hundred addends. The stores therefore add in 128 bits, and count the overflows in another 64.
 
 use bigdecimal::{BigDecimal, RoundingMode, Zero};
 use std::borrow::Cow;

@@ -1,4 +1,7 @@
 //! Copies the records that are due from the log to the archive, one chunk at a time.
+//!
+//! A chunk also takes the records that become due within a day, so that a partition with few events gets only one
+//! chunk a day.
 
 use super::ArchiveError::{self, Unavailable};
 use super::aside::aside;

@@ -11,6 +11,11 @@
 //! Invariants: the files of a manifest are durable before it exists. A chunk begins where the one before ends, so
 //! the manifests of a partition have neither gap nor overlap. A file is deleted only if its attempt can no longer commit,
 //! or after its entry in `erased` exists.
+//!
+//! `NAME` is the percent-encoded name of the tenant. After 200 bytes it is cut off and completed with a digest. `DAY`
+//! is the day on which the file's first record arrived. A manifest has the offsets of its chunk, and the size and
+//! SHA-256 of each file. Files are verified when they are written and before the log drops their records, but not
+//! when a store drops details.
 
 use super::ArchiveError::{self, Damaged, Unavailable};
 use super::aside::aside;

@@ -2,6 +2,9 @@
 //! without access to the files thereby knows that the log is not everything.
 //!
 //! Invariant: a record is deleted from the log, and its details from a store, only after the ledger has its chunk.
+//!
+//! The topic is created with the first chunk, and has the SHA-256 of each manifest. If it is deleted, gateways refill
+//! it from the manifests of the current topics.
 
 use super::ArchiveError;
 use super::catalog::{Catalog, Entry};

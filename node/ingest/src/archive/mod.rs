@@ -1,5 +1,5 @@
 //! Archive and retention: copies old records of the log to files, then lets the stores and the log drop them.
-//! `ops/docs/develop/ingest-archive.md` describes it for users.
+//! `ops/docs/develop/ingest-stores.md` describes it for users.
 //!
 //! ```text
 //!  log ─ copy ─► files, manifest ─► ledger ─┬─► each store drops details (task)

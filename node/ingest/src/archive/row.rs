@@ -1,5 +1,8 @@
 //! One row of an archived file: plain columns for queries, and the rest of the record, from which it is rebuilt byte
 //! for byte.
+//!
+//! An id has two rows with the status `processed` if its event was redriven, if a producer wrote it directly to two
+//! partitions, or until the files of an interrupted attempt are removed.
 
 use crate::normalise::format_time;
 use crate::removal::Place;

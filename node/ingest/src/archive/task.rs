@@ -1,5 +1,8 @@
 //! The background task of a gateway that has an archive. In each round it restores, archives, trims the log, and lets
 //! its store drop details. Every gateway runs it; where two write the same chunk, one of them commits.
+//!
+//! Rounds run every minute, and details are dropped every hour; both happen more often with a short retention. At its
+//! start, a gateway tests its access by writing and deleting an empty file.
 
 use super::ArchiveError;
 use super::catalog::{Catalog, Restore};

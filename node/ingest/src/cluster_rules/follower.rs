@@ -6,6 +6,15 @@
 //! ```
 //!
 //! Requests use the published revision while the lease holds. Otherwise they wait for a sync, and fail with it.
+//!
+//! An import replaces `rules` or `schemas` only if that part differs from the file that was imported last, and keeps
+//! the other tables. Since the same content is imported once, gateways with different files do not overwrite each
+//! other at every restart. A failed import is retried every 5 s. Meanwhile the gateway uses the cluster's rules, or
+//! its file if there are none.
+//!
+//! A majority of the voters must confirm once that the topic does not exist. After that, the gateway asks one node
+//! every 250 ms, so it may find the first revision late if that node is cut off. A gateway inside a node looks in the
+//! node's memory, and sends a request only every 5 s.
 
 use super::document::FileRules;
 use super::log::{History, Revision};

@@ -15,6 +15,13 @@
 //!
 //! A release that accepts other documents than this one must write another format. Otherwise the two would count
 //! different records.
+//!
+//! The first change creates the topic, with one partition and unlimited retention. If the writer of a revision fails
+//! before it has written the start, a gateway adds it after 2 s. Unknown records are skipped, unless their format is
+//! newer. Stores, streams and the archive wait at a record of another program while its revision cannot be read.
+//!
+//! Records from before the first revision are read with the defaults. If the first revision is an import, they are
+//! read with the imported file, as the stores had read them until then.
 
 use super::ClusterRules;
 use super::document::FileRules;

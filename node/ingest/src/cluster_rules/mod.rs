@@ -1,4 +1,4 @@
-//! The rules that all gateways of a cluster share. `ops/docs/reference/ingest-revisions.md` has the guarantees.
+//! The rules that all gateways of a cluster share. `ops/docs/develop/ingest-rules.md` has the guarantees.
 //!
 //! ```text
 //!  HTTP, command line, a gateway's file ─► topic ingest.rules ─► follower of each gateway ─► revision in force

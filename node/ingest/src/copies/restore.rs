@@ -1,6 +1,10 @@
 //! The marker of an unfinished restore. `strandline cluster restore` creates it before the pipeline's topics, and
 //! deletes it when they are complete (`ops/backup/src/ingest.rs`). A mirror that is promoted before it has any rules
 //! gets the marker too.
+//!
+//! The marker also stays if the events came from a bucket alone, if the backup was taken during another restore, or
+//! if the marker existed before and the backup has no `ingest.events` to compare with. While it exists, gateways do
+//! not recreate deleted topics of the pipeline.
 
 use crate::local_topics::LocalTopics;
 use parking_lot::Mutex;

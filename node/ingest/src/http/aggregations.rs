@@ -36,6 +36,11 @@ const KNOWN: &[&str] = &[
 ];
 
 /// Aggregate processed events
+///
+/// With `interval`, the response has every interval of the period. One without events has a count and a sum of 0, and
+/// `null` for the other values. `startDate` and `endDate` cut off the first and the last interval. Without them, the
+/// period reaches from the interval of the first matching event to that of the last, and has no points if no event
+/// matches.
 #[utoipa::path(
     get,
     path = "/api/aggregations",
@@ -43,21 +48,43 @@ const KNOWN: &[&str] = &[
     params(
         ("clientId" = Option<String>, Query, description = "Only events of this client"),
         ("metric" = Option<String>, Query, description = "Only events with this metric"),
-        ("startDate" = Option<String>, Query, description = "Start of the period: a date or a time, inclusive"),
-        ("endDate" = Option<String>, Query, description = "End of the period: a date or a time, inclusive"),
+        ("startDate" = Option<String>, Query,
+            description = "Start of the period: a date, a time or a Unix time, inclusive"),
+        ("endDate" = Option<String>, Query,
+            description = "End of the period: a date, a time or a Unix time, inclusive"),
         ("groupBy" = Option<String>, Query, description = "`none`, `clientId`, `metric` or `both`"),
         ("tenant" = Option<String>, Query, description = "For operators: the tenant, instead of their own"),
         ("interval" = Option<String>, Query,
-            description = "Adds a point for each `minute`, `hour`, `day`, `week` or `month`; `auto` chooses one"),
+            description = "Adds a point for each `minute`, `hour`, `day`, `week` or `month`. `auto` chooses the shortest that \
+                gives at most 200 points, or else `month`. If an end of the period is open, `auto` ignores events \
+                before 1971 and after 2099, unless there are no others, and counts them in `eventsOutside`"),
         ("timeZone" = Option<String>, Query,
-            description = "Zone of the intervals and of dates without an offset, such as `Europe/Berlin` or `-03:00`"),
-        ("top" = Option<u32>, Query, description = "Only this many groups, the largest first", minimum = 1, maximum = 100),
+            description = "Zone of the intervals and of dates without an offset, such as `Europe/Berlin` or `-03:00`; by \
+                default that of the rules. An hour begins at the full local hour, also in `+05:45`. If the clocks \
+                skip midnight, the day begins at 01:00. A local time that occurs twice means the first occurrence, \
+                unless it has an offset"),
+        ("top" = Option<u32>, Query,
+            description = "Only this many groups, the largest first, chosen from at most 1 000 000", minimum = 1, maximum = 100),
         ("topBy" = Option<String>, Query, description = "What makes a group large: `count` (default) or `sum`"),
         ("distinctClients" = Option<bool>, Query, description = "Adds the number of distinct clients"),
-        ("percentiles" = Option<String>, Query, description = "Adds percentiles of the amounts, such as `50,95,99.9`"),
-        ("compare" = Option<String>, Query, description = "`previous` adds the results of the period before"),
+        ("percentiles" = Option<String>, Query,
+            description = "Adds up to 10 percentiles of the amounts, such as `50,95,99.9`. The 95th is the smallest amount that \
+                95 % of the amounts do not exceed. It is estimated to within 1 %, and rounded to six significant \
+                digits"),
+        ("compare" = Option<String>, Query,
+            description = "`previous` adds the results of the period before, which `previousPeriod` shows. The period moves \
+                back by whole intervals until the two do not overlap. Without `interval`, whole months move by \
+                months, whole days by days, and other periods by their length. A period also moves by its length if \
+                an interval has no counterpart, such as the 31st of a month. Hours and minutes of whole days are \
+                compared with the same time of day, so the earlier interval may be longer or empty when the clocks \
+                change. `top` ranks by the requested period; without it, groups that have events only in the earlier \
+                period are listed too"),
         ("format" = Option<String>, Query,
-            description = "`json` (default), `csv`, or `csv-semicolon` for spreadsheets with a decimal comma"),
+            description = "`json` (default), `csv`, or `csv-semicolon` for spreadsheets with a decimal comma. CSV is UTF-8 with \
+                a byte order mark. `start` is the local time, and `offset` tells equal local times apart. `compare` \
+                adds columns such as `previousSum`. In a name, an apostrophe precedes `=`, `+`, `-`, `@`, a tab, a \
+                line break and their full-width forms, both at its start and after the separator of the other \
+                format. Negative amounts remain numbers"),
     ),
     responses(
         (status = 200, description = "Count, sum, mean, minimum and maximum of each group",

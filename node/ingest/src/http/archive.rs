@@ -233,6 +233,8 @@ impl AsRef<[u8]> for Download {
 }
 
 /// Download the events of an archived file, with their originals
+///
+/// A gateway serves 4 downloads at once, and 2 of them for the users of one tenant.
 #[utoipa::path(
     get,
     path = "/api/archive/events",
@@ -269,6 +271,9 @@ pub(super) async fn events(mounted: Mounted, uri: Uri, _: ReadRequest) -> Result
 /// Bring archived events back into the lists of all gateways
 ///
 /// They are not counted again. Without dates, all events of the tenant are restored.
+///
+/// The restore also applies to gateways that start later. A tenant may have 100 restores that are still in force or
+/// less than a day old.
 #[utoipa::path(
     post,
     path = "/api/archive/restores",

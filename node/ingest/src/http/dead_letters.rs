@@ -175,6 +175,10 @@ pub(super) async fn redrive_one(
 /// Send the failed events of a tenant through the pipeline again
 ///
 /// One request redrives up to 10,000 events. Each counts once, however often it is redriven.
+///
+/// A request holds at most 64 MiB of events, and reads `ingest.dlq` from its beginning for at most 10 s. A gateway
+/// serves two requests that read this topic at a time, and one for the users of a tenant. A request that exceeds
+/// these limits gets 503 `dead-letters-busy`, or a partial response with `more`.
 #[utoipa::path(
     post,
     path = "/api/dead-letters/redrive",

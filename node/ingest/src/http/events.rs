@@ -143,7 +143,12 @@ pub(super) struct Answer {
     failed: usize,
     #[serde(skip_serializing_if = "is_zero")]
     pending: usize,
-    /// Doubts about how the events were read, such as another field that may be the amount.
+    /// Doubts about how accepted events were read, each with the first event that raised it. A hint is given if
+    /// another field may be the amount or the time, if one of them is blank, or if `"1.200"` may have a thousands
+    /// separator. It is also given if the zone, the time of day or `PM` is in a field that is not read, if the event
+    /// contains a list of events, or if different events have one identity. For a table, it also reports that no
+    /// column is the time, or that the last row is the sum of the others. Of the events that have the same fields,
+    /// filled in the same way, the first 20 are examined.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     hint: Option<String>,
@@ -204,8 +209,14 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
 
 /// Ingest events of any shape: one, an array, JSON Lines, CSV with a header, or a workbook
 ///
-/// The body may be compressed with gzip. Returns the outcome of each event. The status is 200 if all outcomes are known, and 202 if some events are
-/// durable but still being processed.
+/// The body may be compressed with gzip. Returns the outcome of each event. After 5xx, `may_have_happened` says
+/// whether some events may have been written, and `results` shows which. A body that cannot be read gets 400 with the
+/// line number, and one that exceeds `http.max.body.bytes` or `max_events` gets 413. In both cases nothing is
+/// written.
+///
+/// An object that only wraps an array of events is rejected. If it has its own id, client, metric, amount or time, it
+/// counts as one event and gets a `hint`. A whole number in `count` or `total` is no amount of its own if it is not
+/// the sum of the items, and either equals their number or stands beside items that name clients.
 #[utoipa::path(
     post,
     path = "/api/events",
@@ -215,10 +226,13 @@ fn document(index: usize, submitted: Submitted, scope: &Scope) -> ResultDocument
         ("sheet" = Option<String>, Query, description = "Name of the sheet, if the body is a workbook with several"),
         ("clientColumn" = Option<String>, Query, description = "The column of a table that has the client, or `none`"),
         ("metricColumn" = Option<String>, Query, description = "The column of a table that has the metric, or `none`"),
-        ("amountColumn" = Option<String>, Query, description = "The column of a table that has the amount, or `none`"),
+        ("amountColumn" = Option<String>, Query,
+            description = "The column of a table that has the amount, or `none` for the default amount. Blank cells of a named \
+                column get the default"),
         ("timeColumn" = Option<String>, Query, description = "The column of a table that has the time, or `none`"),
         ("noTotals" = Option<bool>, Query, description = "Every row of the table is an event, even one that looks like a total"),
-        ("dryRun" = Option<bool>, Query, description = "Show the outcome, and write nothing"),
+        ("dryRun" = Option<bool>, Query,
+            description = "Show the outcome, write nothing, and check no quota"),
         ("upload" = Option<bool>, Query, description = "Make JSON an upload that can be taken back; a table always is one"),
         ("simulateFailure" = Option<bool>, Query, description = "Simulate a failure of the store for these events; only in development mode"),
         ("Idempotency-Key" = Option<String>, Header, description = "A retry with the same key and body gets the response to the first attempt", min_length = 1, max_length = 255)
@@ -361,6 +375,9 @@ async fn carry_out(
 ///
 /// OTLP/HTTP with Protobuf or JSON. The events are those that `POST /api/events` makes of the export in JSON. Give
 /// the exporter the address without `/v1/logs`.
+///
+/// If log records were rejected, the response contains `partialSuccess`. It has no hints. An export in Protobuf gets
+/// a response in Protobuf.
 #[utoipa::path(
     post,
     path = "/v1/logs",
@@ -450,6 +467,8 @@ struct Position {
 }
 
 /// Ingest one event without waiting until it is processed
+///
+/// The response has no hints.
 #[utoipa::path(
     post,
     path = "/register_event",

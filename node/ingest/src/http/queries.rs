@@ -36,6 +36,8 @@ pub(super) struct EventsAnswer {
 }
 
 /// List ingested events, newest first
+///
+/// Rejected events are listed by their time of arrival. Events whose details have expired are not listed.
 #[utoipa::path(
     get,
     path = "/api/events",

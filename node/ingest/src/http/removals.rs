@@ -111,6 +111,10 @@ pub(super) async fn uploads(
 /// Take back the events of an upload, or those of a client, metric or period
 ///
 /// They leave the lists and aggregates of every gateway. An event that is sent again afterwards counts again.
+///
+/// An event belongs to the first upload that contained it, even if a later upload contained it too. Taking an upload
+/// back also removes its rejected, failed and resubmitted events. The response is 404 `no-such-events` if nothing
+/// matches, for example because the upload had only duplicates.
 #[utoipa::path(
     delete,
     path = "/api/events",

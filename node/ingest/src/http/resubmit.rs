@@ -78,6 +78,14 @@ struct ResultDocument {
 ///
 /// Each counts or is written once, however often it is resubmitted. A record of a topic also needs the right to
 /// write to that topic.
+///
+/// The caller needs Write on the tenant's events. The outcome `already` means that the event was resubmitted before,
+/// or that its sender has sent it again within a day. After `failed`, another attempt is harmless. If a writer fails
+/// after it has claimed a record, other attempts get `failed` for a minute.
+///
+/// The rejection stays in the list and in the count of rejections, marked as `resubmitted`. An event stays with its
+/// tenant, and a record with an invalid header `ingest-tenant` stays rejected. An event with neither a time nor an id
+/// counts again if its sender also resends it.
 #[utoipa::path(
     post,
     path = "/api/events/resubmit",

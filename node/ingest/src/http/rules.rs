@@ -190,7 +190,7 @@ pub(super) async fn revision(
 pub(super) struct Request {
     /// The revision that the change builds on. A change needs it unless `merge` is set.
     base: Option<u64>,
-    /// The reason for the change, in one line.
+    /// The reason for the change, in one line of up to 1 024 bytes.
     #[serde(default)]
     comment: String,
     /// Keeps the keys that the new rules lack, as a JSON merge patch does. Otherwise they get their defaults.
@@ -218,6 +218,9 @@ impl Request {
 /// Change the rules
 ///
 /// Makes a new revision, unless the rules stay the same. 409 if `base` is not the newest revision.
+///
+/// Comments in the text are not kept. With `merge`, tables are merged key by key, a list is replaced, and `null` in
+/// JSON removes a key (RFC 7396).
 #[utoipa::path(
     post,
     path = "/api/rules",
@@ -256,6 +259,11 @@ pub(super) struct Tried {
 ///
 /// Compares what the current and the new rules make of the newest 1 000 accepted and 1 000 rejected events, and
 /// changes nothing. The caller also needs the right to read `ingest.events`.
+///
+/// The sample is from all tenants, and has at most 16 MiB of each kind. `partial` means that a topic could not be
+/// read within 5 s. A stored record has neither the headers nor the user of its request, so the effect of
+/// `id_headers`, of a tenant's `users` and of quotas is not shown. Schemas are not tried on the records of other
+/// topics.
 #[utoipa::path(
     post,
     path = "/api/rules/dry-run",

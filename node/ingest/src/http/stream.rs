@@ -36,6 +36,13 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// Server-sent events: first `ready`, then one unnamed message for each event, and `gap` wherever events may be
 /// missing. A reader that reconnects with the id of its last message, on any gateway, receives each event once.
+///
+/// The data of `ready` is `{}`. An event is as in `GET /api/events`, with its `original`. A `gap` has a `detail` and
+/// a `reason`: `deleted`, `recreated` or `truncated`. Every 15 s comes a keep-alive, which has only a comment and an
+/// id. An id is 44 characters long, plus 16 for each partition.
+///
+/// If the gateway's store is behind the position of the id, the stream waits for it. Partitions that were added since
+/// are read from their start.
 #[utoipa::path(
     get,
     path = "/api/events/stream",

@@ -173,6 +173,8 @@ fn partly_written(error: strandline_client::Error) -> Problem {
 /// List the webhooks with the state of their deliveries
 ///
 /// A tenant gets null for `receiver`, `status`, `error` and the deliveries of a webhook that reports on all tenants.
+///
+/// Of such a webhook, a tenant can see and retry only the messages about its own events.
 #[utoipa::path(
     get,
     path = "/api/webhooks",

@@ -2,6 +2,9 @@
 //!
 //! Such an object is rejected only before it is written. Records that are in the log already keep their meaning, so
 //! that all stores agree.
+//!
+//! So a wrapper that another producer writes to `ingest.events` counts as one event. `strandline produce` rejects it,
+//! and does not write it.
 
 use super::fields::{Fields, is_alike};
 use super::nested::DATA_FIELDS;

@@ -2,6 +2,14 @@
 //!
 //! Each row becomes an event that the rules read by itself, also when it is resubmitted. So a column that the sender
 //! chooses is renamed, and a table is refused if the rules would read a row from other columns.
+//!
+//! The new names are `client`, `metric`, `amount` and `timestamp`. A column that the rules would have chosen anyway
+//! keeps its name. With `amountColumn=Net`, `Net` is stored as `amount`, and `Quantity` as `Quantity (unused)`.
+//!
+//! A table is also refused if it has no amount column and an unknown column has numbers (only if `default_amount` is
+//! 0), if an unknown column such as `Total (EUR)` has numbers while `Quantity`, `Count` or `Price` would be the
+//! amount, if it has no time column and an unknown column has dates, or if a row lacks its time. Id columns such as
+//! `User ID` are never suspected.
 
 use super::date_order::{DateOrder, Dates};
 use super::event_time::time_of_day;

@@ -4,6 +4,10 @@
 //! version, because its stores would count an event that is sent again under a new identity. All gateways have
 //! to agree on it, so it is a part of the topic `ingest.events`: its `dedup.key` names the header in which
 //! gateways write the identity, and each version has its own header. New topics get the latest version.
+//!
+//! An upgrade and a backup keep that setting, and every release can store it. A key in each gateway's configuration
+//! would have to be kept equal by hand, and a new topic key would leave a new installation with old rules until
+//! `cluster upgrade`. The key of a record that a gateway wrote is the event's identity in every version.
 
 use std::fmt;
 use strandline_client::TopicDescription;

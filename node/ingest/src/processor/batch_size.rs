@@ -3,6 +3,10 @@
 //! Large transactions take longer. One that misses its deadline was wasted work, and retrying it in full
 //! would keep an overloaded store overloaded. So the size is halved after a timeout, and from then on
 //! adjusted so that a transaction takes between a quarter and half of the deadline.
+//!
+//! A transaction that misses its deadline is also cancelled on the server before it is retried. Without both rules, a
+//! slow PostgreSQL gets the same transaction again while the abandoned one is still running, which cuts its
+//! throughput from about 7 000 events/s to 2 000 or less.
 
 use std::time::Duration;
 

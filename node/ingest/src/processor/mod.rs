@@ -15,6 +15,8 @@
 //! Invariants: a batch is finished only when the store's offset has passed it, or with [`Behind`], in which
 //! case nothing after the gap was written. Every event of a finished batch is processed, rejected, a
 //! duplicate, or failed; a failed event was acknowledged by the dead-letter topic first.
+//!
+//! A failure to update the aggregates is an outage too, for all tenants. The update is retried in smaller steps.
 
 mod batch_size;
 mod counts;

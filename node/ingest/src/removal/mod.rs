@@ -1,4 +1,4 @@
-//! Takes events back, and erases tenants. `ops/docs/develop/ingest-removal.md` describes it for users.
+//! Takes events back, and erases tenants. `ops/docs/develop/ingest-stores.md` describes it for users.
 //!
 //! ```text
 //!  request ─► Removal in the topic ingest.rules ─► task of each gateway ─► store: drops the rows, skips the records

@@ -1,4 +1,4 @@
-//! Sends rejected events and records through the current rules again. `ops/docs/develop/ingest-validation.md` describes it.
+//! Sends rejected events and records through the current rules again. `ops/docs/develop/ingest-rules.md` describes it.
 //!
 //! ```text
 //!  record in the log ─► marked as done? ─► rules, schemas ─┬─ still rejected: nothing is written
@@ -8,6 +8,9 @@
 //! An event gets the identity and time of its first arrival, which follow from its record alone. So it counts once,
 //! whoever resubmits or resends it; the mark only keeps later rules from giving it a second identity. The record of
 //! another topic has no identity, and is [claimed](records) before it is written. The rejection stays, for audit.
+//!
+//! An event and its rejection have the same identity if the event was sent byte for byte in its canonical form, and a
+//! rule other than a schema rejected it. If a rebuilt store reads both in one transaction, it keeps only one of them.
 
 mod marks;
 mod records;

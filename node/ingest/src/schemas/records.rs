@@ -2,6 +2,9 @@
 //!
 //! A record that does not match is not written. It is kept among the rejected events as a [`KeptRecord`], from which
 //! it can be resubmitted. Unlike an event, it is a new one at each arrival.
+//!
+//! The kept record has its topic, key, headers and timestamp, and its reason begins with `record_mismatch`. The
+//! response to a batch with such a record is `partly-written`; for OpenTelemetry it is 200 with `partialSuccess`.
 
 use super::Rejected;
 use super::rule::OWN_TOPICS;

@@ -1,4 +1,4 @@
-//! Streams of processed events. `ops/docs/develop/ingest-stream.md` describes them for users.
+//! Streams of processed events. `ops/docs/develop/ingest-analytics.md` describes them for users.
 //!
 //! ```text
 //!  ingest.events, up to the store's offsets ─► Feed (pages that streams share) ─► Follower (position, filter)

@@ -1,5 +1,5 @@
 //! Tenants: the owners of events. Lists, aggregates, dead letters and quotas are each tenant's own.
-//! `ops/docs/develop/ingest-tenants.md` describes them for users.
+//! `ops/docs/develop/ingest-rules.md` describes them for users.
 
 mod ledger;
 mod quotas;

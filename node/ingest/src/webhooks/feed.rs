@@ -2,6 +2,9 @@
 //!
 //! Invariant: the [cursors](Feed::cursors) never pass a message that is not [finished](Feed::finish). Memory holds
 //! one poll; a backlog stays in the topics.
+//!
+//! A webhook on `rejected` also reads `ingest.events`, because the records of other programs are rejected only when
+//! they are read.
 
 use super::message::Message;
 use super::outbox::{Cursor, Progress};

@@ -1,4 +1,6 @@
 //! Decides when to call a receiver: the schedule of one message, and the throttle for all messages of a webhook.
+//!
+//! Both delays double. Random jitter shortens the delay of a message by up to half.
 
 use super::config::WebhooksConfig;
 use super::outbox::Undelivered;

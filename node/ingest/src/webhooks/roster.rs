@@ -1,5 +1,7 @@
 //! The webhooks of a revision with their history, and their registration in the outbox. The history is the same on
 //! every gateway, so all agree on when a webhook was created, also if they were not running then.
+//!
+//! If a webhook is changed several times while no gateway serves it, the last change applies.
 
 use super::outbox::{Key, Outbox, Registration};
 use super::rule::WebhookRule;

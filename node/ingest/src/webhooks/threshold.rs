@@ -1,5 +1,8 @@
 //! Watches the share of bad events of each tenant, on the gateway that is responsible for the webhook. The state is
 //! in the outbox, so the next gateway does not report the same change again.
+//!
+//! A window is evaluated only when the store has all of its events. With more than 10 s of lag, that happens at most
+//! once a minute.
 
 use super::delivery::Webhook;
 use super::message::{Crossing, Message};

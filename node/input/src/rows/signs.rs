@@ -1,4 +1,8 @@
 //! Finds the decimal sign of a table: in its amounts, or else in the prices of its other columns.
+//!
+//! Prices are numbers with two decimal places, and they must agree. They do not decide in a pipe that stays open, for
+//! a decimal comma in a comma-separated file, or for a decimal point in a file with semicolons. A hint names the cell
+//! that decided, except in a comma-separated file with decimal points.
 
 use super::{Rows, trimmed};
 use crate::decimals::{DecimalSign, Decimals, Evidence, both_readings};

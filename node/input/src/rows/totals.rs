@@ -2,6 +2,8 @@
 //!
 //! One sign alone may be chance, so it takes two: the row adds up those above it, it lacks a cell that they all have,
 //! or it has a word for a total.
+//!
+//! A first row with such a word is a total if it holds the sum of all other rows.
 
 use super::{Amount, Decimals, Rows, trimmed, with_comma};
 use std::io::BufRead;

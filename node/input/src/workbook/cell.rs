@@ -2,6 +2,12 @@
 //!
 //! A number has the 15 digits that a spreadsheet keeps, without an exponent, and the zeros that its format adds.
 //! It is not rounded to its format, which would change sums; only the errors of binary fractions are dropped.
+//!
+//! These errors begin at the ninth decimal place: 12.499999999 becomes 12.5, unless the format shows those digits.
+//! The formats `0.00` and `00000` give `12.50` and `00123`. Percentages and currencies give the number alone.
+//!
+//! A date, in the system of 1900 or 1904, becomes `2024-01-15` or `2024-01-15T10:30:00`. A time of day or a duration
+//! becomes `10:30:00` or `36:00:00`, and a boolean `TRUE` or `FALSE`.
 
 use calamine::{DataRef, ExcelDateTime};
 use std::borrow::Cow;

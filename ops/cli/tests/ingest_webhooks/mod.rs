@@ -65,8 +65,9 @@ fn start(receivers: &[&Receiver], attempts: u32) -> (Single, Vec<Gateway>) {
 
 #[test]
 fn the_manuals_section_works_as_written() {
-    let page = include_str!("../../../docs/develop/ingest.md");
-    let section = page.split("\n## ").find(|section| section.starts_with("Webhooks\n")).expect("the section");
+    let page = include_str!("../../../docs/develop/ingest-webhooks.md");
+    let section =
+        page.split("\n## ").find(|section| section.starts_with("Set up a webhook\n")).expect("the section");
     let receiver = Receiver::start(|_| Some(200));
     let section = section.replace("127.0.0.1:9000", &receiver.address);
     let blocks =

@@ -1,4 +1,10 @@
 //! Creates the [tables](crate::store::schema) in their own schema, or begins the upgrade of older ones.
+//!
+//! Every table has a primary key, so that a publication `FOR ALL TABLES` may include the store. A gateway adds the
+//! keys that an older store lacks. If its role does not own the tables, it logs the statements for their owner.
+//!
+//! No store is created in a database whose encoding is neither `UTF8` nor `SQL_ASCII`. An existing one opens with a
+//! warning.
 
 use crate::store::schema::{Dialect, added_tables, tables};
 use crate::store::{StoreError, upgrade};

@@ -12,6 +12,12 @@
 //! Invariant: every processed event is either in `fresh`, or in one cell of each level and view. Only merges and
 //! removals change `rollups` and `names`, and they hold their tenant's lock; writers only append to `fresh`, so they
 //! never wait for each other here.
+//!
+//! The levels are a minute, 15 minutes, an hour, a day and 32 days. The views are all events of a tenant, each
+//! metric, and each client and metric.
+//!
+//! One row for each period, client and metric would be slower. Most such rows would hold one event, so each event
+//! would change several rows, and a query would read hundreds of thousands.
 
 mod cells;
 mod clients;

@@ -2,6 +2,9 @@
 //!
 //! Minimum, maximum and clients cannot be subtracted. So each cell that has one of the events is counted again: a
 //! minute from its other events, and a longer period from the cells of the level below.
+//!
+//! A store cannot count a minute again if it has a million events, or if some of them have expired only in this
+//! store. It then reads all events of the tenant again from the archive and the log, as a new store would.
 
 use super::cells::{Cell, Cells, Packed};
 use super::clients::ClientSet;

@@ -3,8 +3,7 @@
 //! One thread writes, three answer queries, and one looks up what requests wait for. In WAL mode, readers see
 //! the last commit and never block. The file is derived from the log and can be deleted at any time. Commits
 //! are atomic but not flushed individually (`synchronous = NORMAL`); the offsets are part of them, so
-//! whatever a power loss removes is read again from the log. See `ops/docs/internals/design/gateway.md` for why the
-//! store opens its own file.
+//! whatever a power loss removes is read again from the log.
 
 mod schema;
 mod transaction;

@@ -26,7 +26,9 @@ Examples:
     strandline ingest archive list
     strandline ingest archive list --tenant acme --json
 
-A chunk has consecutive records of one partition, in one file for each tenant.")]
+A chunk has consecutive records of one partition, in one file for each tenant.
+
+The command reads the topic ingest.archive, which reveals the names of all tenants.")]
     List {
         /// Only chunks with events of this tenant
         #[arg(long, value_name = "NAME")]

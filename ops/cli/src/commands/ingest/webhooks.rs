@@ -15,6 +15,9 @@ use strandline_ingest::webhooks::{MessageState, Outbox, Selection, WebhookRule};
 /// Show the deliveries of webhooks, and retry those that failed
 ///
 /// Webhooks are defined in the rules: see `strandline ingest rules`.
+///
+/// The commands need Read on the topics ingest.rules and ingest.webhooks, and for changes also Write on
+/// ingest.webhooks.
 #[derive(Debug, clap::Subcommand)]
 pub enum WebhooksCommand {
     /// List the webhooks with the state of their deliveries
