@@ -1,6 +1,8 @@
 # The container image, compiled from the sources: `docker build -t strandline .`
-# ops/docs/reference/container-image.md explains the arguments.
+# ops/docs/operate/containers.md shows how to run it. Set the arguments below with `--build-arg NAME=VALUE`.
+# It compiles for the engine's processor. Without an engine, ops/package/image builds it with buildah.
 # The file must work without BuildKit, so it has no `RUN --mount`, no `COPY --chmod` and no here-documents.
+# It therefore keeps no compiled dependencies, and each change of the sources compiles everything again.
 
 # A Debian with Rust and a C compiler. The image keeps only its C library, its certificates and BusyBox.
 ARG BASE=docker.io/library/rust:1.95-slim-bookworm
@@ -9,10 +11,14 @@ FROM ${BASE} AS tools
 RUN command -v busybox || { apt-get update && apt-get install --yes --no-install-recommends busybox-static; }
 
 FROM tools AS files
-# A file of the context to take instead of compiling.
+# A file of the context to take instead of compiling, such as `strandline` in the clone's root. It must run on BASE.
 ARG PROGRAM=""
+# Cargo's profile. `release` compiles sooner than `packaged`, and the unoptimized `dev` soonest.
 ARG PROFILE=packaged
+# Compilers that run at once. Fewer need less memory, except in the last step of `packaged`. The default sets 2 GiB aside, and
+# starts one for each further GiB, up to the number of cores.
 ARG CARGO_BUILD_JOBS=default
+# The commit that `strandline --version` prints.
 ARG GIT_COMMIT=""
 # Set by compose.yaml if the user has chosen an image, which a build must not replace.
 ARG DEMO_IMAGE=""

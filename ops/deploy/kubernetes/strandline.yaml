@@ -1,4 +1,7 @@
-# Three nodes on Kubernetes. ops/docs/operate/kubernetes.md explains which settings must not change, and why.
+# Three nodes on Kubernetes. Add nodes with `kubectl scale`. Before you lower their number, run `strandline cluster remove-node`.
+#
+# If you adapt this file, keep podManagementPolicy, publishNotReadyAddresses, sessionAffinity, fsGroup, the startup and liveness
+# probes, the termination grace period and the disruption budget. The comments below give the reasons.
 #
 # Apply a change only while all pods are ready: `kubectl rollout status statefulset/strandline` must succeed first. Kubernetes replaces
 # the last pod even if another one is down, and ignores the disruption budget for that. The cluster would lose its majority.
@@ -48,7 +51,8 @@ spec:
   serviceName: strandline-nodes
   replicas: 3
   # With the default, OrderedReady, the second node would start only after the first is ready, but the first
-  # becomes ready only together with the second.
+  # becomes ready only together with the second. If you cannot change the policy of an existing StatefulSet, remove the
+  # startup probe, and point the readiness probe at /healthz. An upgrade then does not wait for replicas to catch up.
   podManagementPolicy: Parallel
   selector:
     matchLabels: { app: strandline }
@@ -109,7 +113,8 @@ spec:
             - { name: grpc, containerPort: 7070 }
             - { name: kafka, containerPort: 9092 }
             - { name: http, containerPort: 8080 }
-          # With `http` in tls.listeners, all probes need `scheme: HTTPS` (ops/docs/operate/security.md).
+          # With `http` in tls.listeners, all probes need `scheme: HTTPS`. They need no credentials, and on a listener that
+          # requires authentication no client certificate either.
           # An upgrade stops the next pod when this one is ready. Its replicas must have caught up by then.
           startupProbe:
             httpGet: { path: "/readyz?in_sync=true", port: http }

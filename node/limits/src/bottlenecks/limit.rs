@@ -1,4 +1,13 @@
 //! The limits that can hold clients back.
+//!
+//! A bottleneck usually names the client, owner or address that uses most of its limit. These name another cause:
+//!
+//! * `followers` names the follower, and `open-transaction` the transactional id.
+//! * `rebalance` names a member that has not joined.
+//! * The quotas and `address-connections` name the client that was held back.
+//! * `disk-reads` names none.
+//!
+//! A fetch that gets no session counts as refused by `fetch-sessions`, although it is served.
 
 /// The clients that a limit holds back.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -46,12 +46,14 @@ external:
   # The host that clients are told for a node is its entry in `addresses`, or POD.DOMAIN. Without both, it is the IP address of
   # the pod's machine for NodePort, and the address of the load balancer for LoadBalancer, which needs `kubectlImage`.
   addresses: []
+  # With a domain, load balancers are annotated for ExternalDNS.
   domain: ""
   # Ports of the load balancers and the pods.
   ports: { kafka: 9094, grpc: 7074, http: 8084 }
   # Ports of the first node for NodePort. The other nodes use the next ports.
   firstNodePorts: { kafka: 30100, grpc: 30200, http: 30300 }
   # Secret with tls.crt and tls.key for external clients. Without it, `tls.secretName` applies to them too.
+  # It also works in a cluster that uses no TLS internally.
   tlsSecretName: ""
   # Allows external access without `authentication.enabled`.
   allowAnonymous: false
@@ -71,7 +73,7 @@ racks:
   required: false
 
 # An image with `sh` and `kubectl`. An init container then asks the API server for the rack, and for the address of the load
-# balancer. The chart adds the permissions to read machines (nodes) and services.
+# balancer. The chart adds the permissions to read machines (nodes) and services. Strandline's container gets no token.
 kubectlImage: ""
 
 restart:
@@ -90,7 +92,7 @@ apply:
   files: {}
   # Secret whose keys become the variables that `password_env` names.
   secretName: ""
-  # The flags --prune and --yes.
+  # The flags --prune and --yes. The job deletes objects only with the first, and records only with the second.
   prune: false
   deleteRecords: false
 
@@ -98,7 +100,7 @@ disruptionBudget:
   enabled: true
   maxUnavailable: 1
 
-# Needs the Prometheus Operator.
+# Needs the Prometheus Operator. Targets get the job name of the alerts, and the label strandline_cluster=NAMESPACE/NAME.
 serviceMonitor:
   enabled: false
   interval: 15s
@@ -126,7 +128,13 @@ nodeSelector: {}
 tolerations: []
 priorityClassName: ""
 
-# For a cloud's workload identity, such as eks.amazonaws.com/role-arn.
+# For a cloud's workload identity, with `remote.log.credentials: instance` in `config`. This has not been run in a cloud.
+# On AWS:
+#   serviceAccountAnnotations: { eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/strandline" }
+# Azure gives a token only to pods with a label, and the nodes need the name of the storage account:
+#   serviceAccountAnnotations: { azure.workload.identity/client-id: CLIENT_ID }
+#   podLabels: { azure.workload.identity/use: "true" }
+#   extraEnv: [{ name: AZURE_STORAGE_ACCOUNT_NAME, value: ACCOUNT }]
 serviceAccountAnnotations: {}
 podAnnotations: {}
 podLabels: {}
