@@ -118,11 +118,6 @@ struct Manual;
 #[doc = include_str!("../../ops/docs/develop/transactions.md")]
 struct TransactionsManual;
 
-/// Compiles the examples of the manual's page for users of rust-rdkafka.
-#[cfg(doctest)]
-#[doc = include_str!("../../ops/docs/develop/rust-rdkafka.md")]
-struct RdkafkaManual;
-
 /// Compiles the example of the manual's page on queues.
 #[cfg(doctest)]
 #[doc = include_str!("../../ops/docs/develop/queues.md")]

@@ -311,6 +311,10 @@ impl From<i64> for OffsetAndMetadata {
 }
 
 /// A position in a partition, given as an offset or by its meaning.
+///
+/// A reader looks up `Earliest` or a timestamp in one request, and fetches in another. If records are deleted
+/// before it has fetched its first one, it begins at the new log start, whatever its `auto_offset_reset`. After the
+/// first record, and for an offset that the application has named, `auto_offset_reset` decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetSpec {
     /// The log start offset, which is the first offset that can be read. If it moves before a reader has fetched its

@@ -79,6 +79,12 @@ impl ConsumerBuilder {
 
     /// Sets where to start if there is no committed offset, or if the position is no longer in the log.
     /// Default: [`AutoOffsetReset::Latest`].
+    ///
+    /// A group notices a new partition within 5 seconds, and reads it from its beginning even with `Latest`. If the
+    /// partition was added while a group with `Latest` was stopped, the group starts by timestamp, one minute
+    /// before its oldest commit in that topic. For example, after a commit at 12:00 it starts at the first record
+    /// with a timestamp of 11:59 or later, and can skip imported records with old timestamps. A group with
+    /// `Earliest` skips none.
     pub fn auto_offset_reset(mut self, reset: AutoOffsetReset) -> Self {
         self.reset = reset;
         self
@@ -143,6 +149,9 @@ impl ConsumerBuilder {
     }
 
     /// Sets how long the group keeps a member from which no heartbeat arrives. Default: 10 s.
+    ///
+    /// A member whose heartbeats get no response for this long stops returning records, calls the listener's
+    /// `on_lost`, and joins again. The group then reads its uncommitted records again.
     pub fn session_timeout(mut self, timeout: Duration) -> Self {
         self.options.session_timeout = bounded(timeout);
         self

@@ -151,8 +151,8 @@ impl ConsumerHandle {
     }
 
     /// Returns the partitions that an error keeps from being read, each with that error. The stream returns it only
-    /// once. A partition continues by itself when a missing permission is granted, and otherwise after a
-    /// [`seek`](Self::seek).
+    /// once, and the other partitions continue. If a permission is missing, the consumer tries again each second.
+    /// After other errors, it waits for a [`seek`](Self::seek).
     pub fn stopped(&self) -> BTreeMap<TopicPartition, Error> {
         self.shared.state.lock().positions.stopped()
     }
@@ -165,6 +165,10 @@ impl ConsumerHandle {
     ///
     /// `commit` does not fail for a record in progress: the application still has the record, a clone of it or its
     /// [`topic_partition`](ConsumerRecord::topic_partition), and has not asked for it again with a seek to its offset.
+    ///
+    /// For example, records 3 and 5 fail, and two workers seek to 3 and then to 5. Reading continues at 5, and
+    /// commits stay at 3. To read failed records again, seek to the lowest of their offsets. To skip one, call
+    /// `acknowledge`, `acknowledge_offset`, or `commit_offsets` with a later offset.
     ///
     /// # Errors
     /// Returns [`ErrorKind::Invalid`](crate::ErrorKind::Invalid) if the partition is not assigned or the

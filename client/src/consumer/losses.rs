@@ -296,6 +296,12 @@ impl ConsumerHandle {
     /// * An unacknowledged record that a seek has left behind keeps holding back commits.
     ///
     /// The consumer continues in all these cases. Call this to count or to log repeated work.
+    ///
+    /// A record that is still in progress is returned once it has held back commits for 10 seconds.
+    ///
+    /// If automatic commits or `commit_async` lose the same records three times in a row, `recv` and `poll` also
+    /// return a retriable `ErrorKind::Rebalanced`, unless a failed `commit` has reported the loss. `close` and
+    /// `unsubscribe` fail after even one such commit was lost, unless a member has committed the records since.
     pub fn take_lost_progress(&self) -> Vec<LostProgress> {
         let untaken = std::mem::take(&mut self.shared.state.lock().losses.untaken);
         untaken.into_values().collect()

@@ -78,6 +78,10 @@ pub(crate) use transactions::GroupOffsets;
 /// lookups and commits are retried in the background; an error that the stream returns needs a decision by
 /// the application, and its text names the options.
 ///
+/// A consumer that is behind requests first the partitions for which it has fetched the fewest bytes, so that all
+/// of them advance. If the application has kept its thread for 5 ms, the next call for records lets the runtime's
+/// other tasks run.
+///
 /// ```no_run
 /// use futures::StreamExt;
 /// use strandline_client::{AutoOffsetReset, Client};

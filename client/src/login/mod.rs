@@ -133,6 +133,9 @@ impl Credentials {
     /// token expires, and after the cluster has refused one. It may take its time: calls continue with the
     /// old token while that is valid. After a minute without an answer it is called again.
     ///
+    /// If a token expires while a producer is running, the producer sends its records in flight again with the next
+    /// token, and the cluster stores each of them once.
+    ///
     /// ```
     /// use std::time::Duration;
     /// use strandline_client::{Credentials, Token};

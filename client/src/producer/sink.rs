@@ -22,6 +22,9 @@ const UNSETTLED_MAX: usize = 1 << 20;
 /// the next record; later records may have been written already. Flush or close a sink before you drop it, or its last
 /// record may not be sent.
 ///
+/// If a record has to wait for a lookup or for room in the buffer, a background task adds it to its batch. An idle
+/// sink therefore delays neither its own record nor other producers.
+///
 /// ```no_run
 /// use futures::{StreamExt, stream};
 /// use strandline_client::{Producer, Record};

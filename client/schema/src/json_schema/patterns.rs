@@ -1,4 +1,7 @@
 //! Regular expressions. They run in linear time, so look-around and back references cannot be applied.
+//!
+//! A search costs one step for each 16 positions of the pattern and each byte. For example, `a[ab]{20000}c` has
+//! 20 002 positions, whereas `^[ab]{1,20000}$` has only 3, because it can match in only one way.
 
 use jsonschema::{PatternOptions, Regex, Validator};
 use regex_syntax::ast::parse::Parser;

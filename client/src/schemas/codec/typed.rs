@@ -44,9 +44,36 @@ enum Source {
 /// It asks the cluster for the first record of each topic, and again once a minute. While the registry is
 /// unavailable, it keeps the schema that it has. Tasks can share it in an `Arc`.
 ///
-/// A [`Deserializer`] for the same type returns an equal value. Bytes may be a `Vec<u8>` or a `String` in base64. Dates
-/// and times may be types of `chrono` or `jiff`, text as in RFC 3339, or Avro's integers. Decimals may be types of
-/// `rust_decimal` or `bigdecimal`, text or numbers.
+/// The type needs the schema's field names. In Protobuf, their JSON names such as `orderId` work too. The rules of a
+/// schema, such as the encryption of fields, are not executed. A [`Deserializer`] for the same type returns an equal
+/// value, because each field gets the form that its Rust type asks for:
+///
+/// | Type in the schema | Rust types |
+/// |---|---|
+/// | Avro `decimal`, `big-decimal` | `rust_decimal::Decimal`, `BigDecimal`, `String`, integers, `f64` |
+/// | Avro `date`, `time-*`, `timestamp-*`, `local-timestamp-*` | the matching type of `chrono` or `jiff`, a `String` as in RFC 3339, or the stored `i32` or `i64` |
+/// | Avro `uuid` | `Uuid`, `String` |
+/// | `bytes`, Avro `fixed` and `duration` | `Vec<u8>`, `[u8; N]`, byte buffers such as `Bytes`, a `String` in base64, `Uuid` |
+/// | `enum` | an enum with unit variants, `String`; in Protobuf also `i32` |
+/// | Avro union | `Option`, the type of one branch, an untagged enum, or an enum whose variants are named like the branches, such as `Long(i64)`, or `Paid(Paid)` for `shop.Paid` |
+/// | Protobuf `Timestamp` | `chrono::DateTime`, `jiff::Timestamp`, `String` |
+/// | Protobuf `Duration` | `std::time::Duration`, `chrono::TimeDelta`, `jiff::SignedDuration`, `String` |
+/// | JSON Schema | the type's form in `serde_json`; decimal types also read a `number` exactly |
+///
+/// A decimal with too many digits is refused. NaN and infinite numbers can be read, but not written. These values
+/// do not come back equal:
+///
+/// * A `float` rounds numbers to 24 bits, and a `double` to 53 bits; see `exact_numbers`.
+/// * A type with fewer digits than the stored number rounds it. `rust_decimal` holds 28 digits, and `BigDecimal`
+///   all.
+/// * A `String` comes back in the schema's spelling: `19.9` in a decimal with the scale 2 becomes `19.90`.
+/// * A Protobuf field without presence cannot store `None`, and returns its default value.
+/// * With `#[serde(flatten)]` or in an enum with `tag` or `untagged`, a decimal type gets a Protobuf `double` as an
+///   `f64`. Use Protobuf's own field names there: if all fields with JSON names are optional, they are read as
+///   missing.
+///
+/// A `serde_json::Value` gets the same JSON as `Codec::decode` returns, except that a decimal which an `f64` would
+/// alter is a string.
 ///
 /// ```no_run
 /// use strandline_client::Record;

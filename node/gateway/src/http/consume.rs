@@ -122,6 +122,13 @@ impl Serialize for Records<'_> {
 /// Read events of one partition
 ///
 /// Starts at the beginning of the log if no offset is given. To continue, pass `nextOffset` as `offset`.
+///
+/// With `decode=true`, here and on the other routes that read, numbers keep their exact value, and a decoded event
+/// can be sent again unless it violates its JSON Schema. A key or value is returned as it is stored if it names no
+/// schema. So is one that cannot be decoded, has a schema that the caller may not read, or would exceed 4 MiB of
+/// JSON; `keyError` or `valueError` then has the reason. The response ends early after 2 MiB of JSON, 2 s of
+/// decoding, or 64 unknown schemas. It is 503 `schemas-unavailable` while the cluster cannot look up a schema, or
+/// if the schemas of other requests keep the gateway busy for 5 s.
 #[utoipa::path(
     get,
     path = "/consume",

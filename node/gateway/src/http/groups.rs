@@ -392,6 +392,12 @@ pub(super) fn encoded(text: &str) -> String {
 }
 
 /// Read the next events of a consumer
+///
+/// Each poll continues after the previous one, even if its response was lost. If the consumer has given up a
+/// partition with events that were not committed, `uncommitted` lists them.
+///
+/// While an error keeps a partition from being read, each poll without events fails with that error. The consumer
+/// continues by itself when a missing permission is granted. After other errors, leave the group and join it again.
 #[utoipa::path(
     get,
     path = "/v1/groups/{group}/consumers/{consumer}/records",
@@ -511,6 +517,8 @@ async fn decode_record(
 }
 
 /// Commit the offsets of the events that were read, or the given offsets
+///
+/// Without offsets, this also commits the events of a poll whose response was lost.
 #[utoipa::path(
     post,
     path = "/v1/groups/{group}/consumers/{consumer}/offsets",

@@ -157,6 +157,17 @@ pub(crate) struct BatchProduceResult {
 ///
 /// Accepts one event, an array, NDJSON, CSV with a header, or CloudEvents (structured, batch, or binary with
 /// `ce-` headers). Events without a topic go to the topic of the query, or else to the default topic.
+///
+/// In CSV (`text/csv`) or a workbook with a column `value`, columns such as `key` are the members of an event, and
+/// the value is stored as text unless a column `valueEncoding` says `base64`. In other tables, each row becomes a
+/// value, as a JSON object. Text may be in UTF-16, and may begin with a byte order mark.
+///
+/// The query parameters `key` and `partition` have no effect, so an event that lacks the member gets 400. They are
+/// allowed with CloudEvents and with `body=value`.
+///
+/// Each user has its own values of `Idempotency-Key`. A retry also gets the first response if it arrives while the
+/// first request is running. A gateway keeps at most `http.idempotency.max.keys` responses and 32 MiB, and evicts
+/// the oldest ones of the user that has most. An error of more than 64 KiB is kept without its `results`.
 #[utoipa::path(
     post,
     path = "/produce",

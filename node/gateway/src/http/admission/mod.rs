@@ -10,6 +10,25 @@
 //!
 //! A request holds its [`Permit`] until it has been answered. When the gateway is overloaded with writes, the
 //! [`governor`] lowers their limit, and [`early_refusal`] answers most of them before they are routed.
+//!
+//! Two rules apply to everything that callers share. A caller that waits for a node or for its own client cannot
+//! hold all of it. Near a limit, the caller that uses most is slowed or refused first. The manual's page on HTTP
+//! lists the exceptions. Beyond admission, callers share these:
+//!
+//! | Shared | Bound | Who pays when it is full |
+//! |---|---|---|
+//! | producers that gather requests into batches | one for each of 64 busy topics, and one for all others | the writers of that topic |
+//! | a batch | 512 KiB, or `max.message.bytes` | the caller whose record was refused; the others' records are sent again |
+//! | producers for a large or repeated request, and likewise for atomic ones | one for each of 225 busy topics, and 31 for all | the writers of that topic, with 503 |
+//! | memory for responses | a quarter of `fetch.inflight.max.bytes` | slow readers are disconnected; others wait until then |
+//! | threads for large bodies and schemas | half of the workers, at least 2 | all such requests |
+//! | the list of all schemas, and `/metrics` | one request at a time for each | the route's other callers |
+//! | ingestion: the producer, and the store's writer | 32 MiB; one in each gateway | all tenants |
+//! | ingestion: connections for queries | 4 with PostgreSQL, 3 with SQLite | all tenants |
+//! | ingestion: dead letters, resubmissions, removals; archive downloads | 2 requests for each; 4 | the tenant, which gets at most half; operators can take all |
+//! | ingestion: dry runs of rules | 2 | the next dry run |
+//! | ingestion: event streams | 200, and 50 for one tenant | the next stream, with 429 |
+//! | ingestion: calls of webhooks | 16 for each webhook | that webhook |
 
 mod adjustable_semaphore;
 mod bucket;

@@ -3,6 +3,10 @@
 //! A user gets more only while it holds less than [`FACTOR`] times what is free. So the first user can take four fifths
 //! of the limit, the next one four fifths of the rest, and some room stays for others. The same rule divides a user's
 //! part among the destinations of its writes, so that writes to a topic that does not respond leave room for the others.
+//!
+//! With 4096 slots and no other users, the writes to one topic can take 2622, or 3277 without authentication.
+//! Writes that name no topic count by their path. A write that names its topics only in its body can be refused
+//! after the body has been read, and counts in full for each topic until that topic has responded.
 
 use crate::reporter;
 use parking_lot::Mutex;

@@ -61,6 +61,8 @@ pub(crate) struct Event<'a> {
     #[serde(borrow, default)]
     #[schema(value_type = Option<String>)]
     pub(crate) topic: Option<Cow<'a, str>>,
+    /// By default the key decides. Events without a key go to the partitions in turn, and those that arrive together
+    /// may go to the same one.
     #[serde(default)]
     #[schema(minimum = 0)]
     pub(crate) partition: Option<i32>,
@@ -81,7 +83,10 @@ pub(crate) struct Event<'a> {
     #[serde(default)]
     #[schema(value_type = Encoding)]
     value_encoding: Option<Encoding>,
-    /// Encodes the value with a schema of the registry, such as `{"id":7}` or `{"version":"latest"}`.
+    /// Encodes the value with a schema of the registry, such as `{"id":7}` or `{"version":"latest"}`. An `id` is one
+    /// of the default context. A `guid` may be of any context, and is stored in the header `__value_schema_id`. Even
+    /// `null` is encoded, so leave this member out for a tombstone. If a value does not match its schema (400) or the
+    /// schema is unknown (404), nothing of the batch is written.
     #[serde(default, alias = "value_schema")]
     #[schema(value_type = Option<SchemaChoice>)]
     value_schema: Option<Box<SchemaChoice>>,

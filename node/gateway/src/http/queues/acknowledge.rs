@@ -57,6 +57,9 @@ pub(super) struct AcknowledgeResponse {
 ///
 /// A malformed acknowledgement refuses the whole request. Otherwise each is judged alone. If any fails, the
 /// response is its problem, and `results` has the outcome of each. Repeating an accept is safe.
+///
+/// An accept after the lock has expired still finishes the job, unless the job is locked again, its dead letter is
+/// about to be written, or the group was reset. It does not remove a dead letter that is already written.
 #[utoipa::path(
     post,
     path = "/v1/queues/{topic}/{group}/acknowledge",

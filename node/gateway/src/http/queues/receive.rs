@@ -65,6 +65,9 @@ struct LockedEvent<'a> {
 ///
 /// Each event is locked for the caller. It is delivered again unless it is acknowledged before its lock
 /// expires. A group that does not exist is created, and begins with the oldest record.
+///
+/// With `decode=true`, an event that cannot be decoded is delivered as it is stored, so that the worker can reject
+/// it.
 #[utoipa::path(
     post,
     path = "/v1/queues/{topic}/{group}/receive",

@@ -1,4 +1,7 @@
 //! The table of routes, from which the router and the OpenAPI document are made.
+//!
+//! The routes only translate: the nodes decide about schemas, ids and rights, with the caller's credentials. All routes
+//! share one handler, because each handler of axum costs build time.
 
 use super::media::V1_JSON;
 use utoipa::openapi::path::{HttpMethod, OperationBuilder, ParameterBuilder, ParameterIn};
@@ -169,7 +172,8 @@ const PARAMETERS: &[(&str, Type, &str)] = &[
     (
         "subject",
         Type::String,
-        "A subject; `:.CONTEXT:SUBJECT` in a context; `:.CONTEXT:` for the context itself",
+        "A subject; `:.CONTEXT:SUBJECT` in a context; `:.CONTEXT:` for the context itself. Write a slash \
+         as `%2F`",
     ),
     ("version", Type::String, "A version from 1 on, or `latest`, or -1 for the latest"),
     ("id", Type::Integer, "Id of a schema"),
@@ -234,7 +238,19 @@ const SETTINGS_BODY: Members = &[
 ];
 const MODE_BODY: Members = &[("mode", Type::String, "`READWRITE`, `READONLY` or `IMPORT`")];
 const ERROR_BODY: Members = &[
-    ("error_code", Type::Integer, "The HTTP status, often with two more digits"),
+    (
+        "error_code",
+        Type::Integer,
+        "The HTTP status, often with two more digits. 40101: no valid credentials. 40301: a missing \
+         permission. 40401, 40402, 40403: an unknown subject, version or schema. 40404, 40406: the subject \
+         or version is already marked as deleted. 40405, 40407: the subject or version must be marked as \
+         deleted first. 40408, 40409: the subject has no settings or mode of its own; add \
+         `defaultToGlobal=true`. 40901: an incompatible schema. 42201, 42202, 42203, 42204: an invalid \
+         schema, version, compatibility level or mode. 42205: the mode forbids the change, the id belongs \
+         to another schema, or a deletion names an alias. 42206: another schema refers to the version. \
+         42208: an invalid subject. 42209: the schema is too large. 42210: an invalid rule set. 42211: the \
+         context is not empty. 50001: the cluster has no majority, or the registry is full. 50002: a timeout",
+    ),
     ("message", Type::String, "What failed, and what to do"),
 ];
 

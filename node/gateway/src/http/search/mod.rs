@@ -148,6 +148,10 @@ pub(super) fn with_turns(handler: MethodRouter<AppState>) -> MethodRouter<AppSta
 ///
 /// Returns the matching records of all partitions with their exact bytes, ordered by timestamp. A request ends with its
 /// budget of matches, time or bytes. Repeat it with `cursor` until `complete` is true.
+///
+/// The budget is checked between reads, so a request may exceed it by one read of up to eight partitions. A
+/// response also ends after 2 MiB of records. For a caller with a quota, a request reads about 1 MiB, and the next
+/// one waits for up to 8 s. All counts are offsets, so they include transaction markers and gaps.
 #[utoipa::path(
     post,
     path = "/v1/topics/{topic}/search",

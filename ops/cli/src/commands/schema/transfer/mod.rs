@@ -39,6 +39,18 @@ const MODE_EVERY: Duration = Duration::from_secs(1);
 /// The command adds what is missing and reports what differs; it overwrites nothing, so it can be repeated. While it
 /// adds schemas to a context, that context is in the mode IMPORT and refuses other registrations. It needs the permission to
 /// alter the cluster, and all permissions on the subjects.
+///
+/// Two schemas differ if their type, text, metadata, rules or references do. An import may reuse the id of a schema
+/// that was deleted permanently here, so restart the clients that have cached it. Later registrations get ids above
+/// the source's largest. A version stays here if the source removes it after its import. Without --follow, each
+/// context ends with the mode that it has in the source.
+///
+/// A registry's HTTP API hides the largest id of a context without versions, and the settings of a subject without
+/// versions. It also makes a subject inherit its compatibility level if that equals the level of its context. A
+/// topic or a directory has all of this.
+///
+/// Confluent's registry drops custom options from Protobuf descriptors. A client that looks up its descriptor finds
+/// the imported version, whereas one that registers it adds a version.
 #[derive(Debug, clap::Args)]
 #[command(
     group = clap::ArgGroup::new("source").required(true),
