@@ -1,6 +1,5 @@
 //! Recognises amounts and times that the rules do not read, so that no default and no other field replaces them
 //! silently. The columns of a table and the fields of JSON are judged by the same functions.
-//! If several fields are candidates, a hint lists those with a known name first.
 
 use super::fields::{Scalar, is_alike};
 use super::{Amount, Rules, excerpt, time};
