@@ -19,6 +19,8 @@ export interface Column<T> {
   extra?: boolean;
   /// The member of the rows by which a click on the title sorts.
   sort?: string;
+  /// The tooltip of the title.
+  meaning?: string;
 }
 
 /// The rows from `first` to before `last` are rendered.
@@ -146,7 +148,7 @@ export function ScrollingTable<T>(props: Layout<T> & Viewport & { total: number 
   const grid = { "--columns": tracks(columns), "--narrow": tracks(columns.filter((column) => column.extra !== true)) } as CSSProperties;
   const cells = (content: (column: Column<T>) => ReactNode, role: string) =>
     columns.map((column) => (
-      <span key={column.title} role={role} aria-sort={role === "cell" ? undefined : order(column)} className={`${column.number === true ? "num" : ""} ${column.extra === true ? "extra" : ""}`}>
+      <span key={column.title} role={role} title={role === "cell" ? undefined : column.meaning} aria-sort={role === "cell" ? undefined : order(column)} className={`${column.number === true ? "num" : ""} ${column.extra === true ? "extra" : ""}`}>
         {content(column)}
       </span>
     ));

@@ -18,9 +18,9 @@ export function Panel(props: { title?: ReactNode; aside?: ReactNode; children: R
   );
 }
 
-export function Stat(props: { label: string; value: ReactNode; note?: ReactNode; tone?: "bad" | "warn" | undefined }) {
+export function Stat(props: { label: string; value: ReactNode; note?: ReactNode; tone?: "bad" | "warn" | undefined; meaning?: string }) {
   return (
-    <div className={`stat ${props.tone ?? ""}`}>
+    <div className={`stat ${props.tone ?? ""}`} title={props.meaning}>
       <div className="stat-label">{props.label}</div>
       <div className="stat-value">{props.value}</div>
       {props.note !== undefined && <div className="stat-note">{props.note}</div>}

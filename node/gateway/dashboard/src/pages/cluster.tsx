@@ -2,6 +2,7 @@
 
 import { useEffect, useState } from "react";
 import { query, useLoad } from "../api";
+import { MEANING } from "../meanings";
 import type * as Api from "../openapi";
 import { Events } from "./events";
 import { Figures } from "./figures";
@@ -120,7 +121,7 @@ function NodeMap({ live, now }: { live: Live; now: number }) {
                 <h3><a href={link("cluster", "nodes", String(node.id))} title="Configuration of this node">Node {node.id}</a></h3>
                 {cluster.controller === node.id && <Badge tone="info" title="This node leads the metadata Raft group and runs the controller">controller</Badge>}
               </header>
-              <p className={`verdict ${tone}`}>{words}</p>
+              <p className={`verdict ${tone}`} title={isSilent(node) && node.state !== "fenced" ? MEANING.notResponding : undefined}>{words}</p>
               {node.error !== undefined && !isReplaced(node) && <p className="why" title={node.error}>{node.error}</p>}
               {node.slow && <p className="disk-trouble">Writes may be acknowledged without this node: {node.slow}.</p>}
               {node.disk !== undefined && node.disk.health !== "healthy" && (

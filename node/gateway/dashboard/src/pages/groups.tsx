@@ -5,6 +5,7 @@ import { query, useLoad } from "../api";
 import { change } from "../change";
 import { NONE, age, compact, count, dateTime, plural, rate } from "../format";
 import { Action, Dialog } from "../forms";
+import { MEANING } from "../meanings";
 import { PagedTable } from "../paged";
 import { useRights } from "../rights";
 import { go, link, recordLink, useParameters } from "../route";
@@ -108,10 +109,10 @@ function AllGroups({ search }: { search: string }) {
         },
         { title: "State", sort: "state", cell: (group) => <Badge tone={groupTone(group.state)}>{group.state}</Badge>, width: "minmax(7rem, 1fr)" },
         { title: "Partitions", sort: "partitions", cell: (group) => compact(known(group, group.partitions)), width: "5.5rem", number: true, extra: true },
-        { title: "Read rate", sort: "rate", cell: (group) => rate(known(group, group.rate)), width: "5.5rem", number: true, extra: true },
-        { title: "Missed", sort: "missed", cell: (group) => <Missed records={known(group, group.missed)} />, width: "minmax(3rem, 6rem)", number: true, extra: true },
-        { title: "Time lag", cell: (group) => <TimeLag group={group} />, width: "minmax(3rem, 5rem)", number: true, extra: true },
-        { title: "Lag", sort: "lag", cell: (group) => compact(known(group, group.lag)), width: "5rem", number: true },
+        { title: "Read rate", meaning: MEANING.readRate, sort: "rate", cell: (group) => rate(known(group, group.rate)), width: "5.5rem", number: true, extra: true },
+        { title: "Missed", meaning: MEANING.missed, sort: "missed", cell: (group) => <Missed records={known(group, group.missed)} />, width: "minmax(3rem, 6rem)", number: true, extra: true },
+        { title: "Time lag", meaning: MEANING.timeLag, cell: (group) => <TimeLag group={group} />, width: "minmax(3rem, 5rem)", number: true, extra: true },
+        { title: "Lag", meaning: MEANING.lag, sort: "lag", cell: (group) => compact(known(group, group.lag)), width: "5rem", number: true },
       ]}
     />
   );
@@ -148,9 +149,9 @@ function Figures({ name, group, lag, theme, changed }: { name: string; group: Gr
     <>
       <div className="stats">
         <Stat label="State" value={group === undefined ? "–" : <Badge tone={groupTone(group.state)}>{group.state}</Badge>} note={group === undefined ? "" : `generation ${group.generation}`} />
-        <Stat label="Lag" value={compact(measured?.lag)} note={silent > 0 ? `without ${plural(silent, "partition")}` : "unread records"} />
-        <Stat label="Time lag" value={age(measured?.lagMs)} note="oldest unread record" />
-        <Stat label="Missed" value={missedCount(measured?.missed)} note="deleted while unread" tone={measured?.missed ? "bad" : undefined} />
+        <Stat label="Lag" meaning={MEANING.lag} value={compact(measured?.lag)} note={silent > 0 ? `without ${plural(silent, "partition")}` : "unread records"} />
+        <Stat label="Time lag" meaning={MEANING.timeLag} value={age(measured?.lagMs)} note="oldest unread record" />
+        <Stat label="Missed" meaning={MEANING.missed} value={missedCount(measured?.missed)} note="deleted while unread" tone={measured?.missed ? "bad" : undefined} />
         <Stat label="Members" value={group === undefined ? "–" : group.members.length} />
         <Stat label="Assignor" value={group?.protocol || "–"} />
         <Stat label="Coordinator" value={group === undefined ? "–" : `Node ${group.coordinator}`} />

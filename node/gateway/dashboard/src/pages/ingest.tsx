@@ -17,6 +17,7 @@ import { Tenants } from "./ingest_tenants";
 import { Uploads } from "./ingest_uploads";
 import { Webhooks } from "./ingest_webhooks";
 import { compact, count } from "../format";
+import { MEANING } from "../meanings";
 import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
 import type { IngestStatus, IngestTenants } from "../types";
@@ -111,7 +112,7 @@ function Events({ theme }: { theme: TabProps["theme"] }) {
       {status?.archiveError !== undefined && tab.id !== "archive" && <div className="trouble" role="status">{status.archiveError}</div>}
       <div className="stats">
         <Stat label="Processed" value={count(counts?.processed)} note="each counted once" />
-        <Stat label="Duplicates" value={count(counts?.duplicates)} note="repeated events, ignored" />
+        <Stat label="Duplicates" meaning={MEANING.duplicates} value={count(counts?.duplicates)} note="repeated events, ignored" />
         <Stat label="Rejected" value={count(counts?.rejected)} tone={(counts?.rejected ?? 0) > 0 ? "warn" : undefined} note="kept for audit" />
         <Stat label="Failed" value={count(counts?.failed)} tone={(counts?.failed ?? 0) > 0 ? "bad" : undefined} note={<a href={`${link("ingest")}${query({ tab: "failed", tenant })}`}>dead letters</a>} />
         {isOperator && <Stat label="Store lag" value={compact(status?.lag)} note="records to process" />}

@@ -8,6 +8,7 @@ import { deadCount } from "./queue_changes";
 import { useLoad } from "../api";
 import { NONE, byteRate, compact, millis, plural, rate } from "../format";
 import type { Live } from "../live";
+import { MEANING } from "../meanings";
 import type * as Api from "../openapi";
 import { Plot, type Series } from "../plot";
 import { link } from "../route";
@@ -56,7 +57,7 @@ function partitionHealth(leaderless: number, underReplicated: number, reasons: s
 function QueuedJobs() {
   const { data, problem } = useLoad<Api.QueueList>("/v1/queues?redrives=false", QUEUES_RELOAD_MS);
   if (data === undefined || data.total === 0) return null;
-  if (problem !== undefined || data.queues.every((queue) => queue.status === null)) return <Stat label="Queued jobs" value={NONE} note="no report" />;
+  if (problem !== undefined || data.queues.every((queue) => queue.status === null)) return <Stat label="Queued jobs" meaning={MEANING.queuedJobs} value={NONE} note="no report" />;
   const { queues } = data;
   const unfinished = queues.reduce((sum, queue) => sum + (queue.status?.lag ?? 0), 0);
   // A group that reads several topics has the same dead jobs in each of its rows.
@@ -66,7 +67,7 @@ function QueuedJobs() {
   const isKnown = ofGroups.some((one) => one !== null);
   const counted = `${deadCount(dead)} dead${isComplete ? "" : "; not all counted"}`;
   const note = <a href={`${link("queues")}?sort=-dead`} className={dead.count > 0 ? "wrong" : ""}>{isKnown ? counted : "dead jobs unknown"}</a>;
-  return <Stat label="Queued jobs" value={compact(unfinished)} note={note} />;
+  return <Stat label="Queued jobs" meaning={MEANING.queuedJobs} value={compact(unfinished)} note={note} />;
 }
 
 export function Overview({ live, theme }: { live: Live; theme: string }) {
@@ -82,13 +83,14 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
     <>
       <h1 className="sr">Overview</h1>
       <div className="stats">
-        <Stat label="Events in" value={rate(tick?.in)} note={`${byteRate(tick?.bytesIn)} written`} />
-        <Stat label="Events out" value={rate(tick?.out)} note={`${byteRate(tick?.bytesOut)} read`} />
-        <Stat label="Write p99" value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
-        <Stat label="Backlog" value={compact(tick?.depth)} note={pending ?? "records unread by groups"} />
+        <Stat label="Events in" meaning={MEANING.writeRate} value={rate(tick?.in)} note={`${byteRate(tick?.bytesIn)} written`} />
+        <Stat label="Events out" meaning={MEANING.eventsOut} value={rate(tick?.out)} note={`${byteRate(tick?.bytesOut)} read`} />
+        <Stat label="Write p99" meaning={MEANING.writeLatency} value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
+        <Stat label="Backlog" meaning={MEANING.backlog} value={compact(tick?.depth)} note={pending ?? "records unread by groups"} />
         <QueuedJobs />
         <Stat
           label="Failed HTTP requests"
+          meaning={MEANING.failedRequests}
           value={rate(tick && tick.errors + tick.refused)}
           note={tick?.refused ? `${rate(tick.refused)} over a limit` : "at this gateway"}
           tone={(tick?.errors ?? 0) > 0 ? "bad" : (tick?.refused ?? 0) > 0 ? "warn" : undefined}
@@ -112,19 +114,19 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
         <Panel title="Backlog" aside={<span className="muted">{pending ?? "records"}</span>}>
           <Plot label="Records waiting" points={history} series={WAITING} format={records} theme={theme} />
         </Panel>
-        <Panel title="Enqueue latency" aside={<span className="muted">all protocols, whole cluster</span>}>
+        <Panel title="Enqueue latency" aside={<span className="muted" title={MEANING.writeLatency}>all protocols, whole cluster</span>}>
           <Plot label="Latency of all writes" points={history} series={WRITES} format={millis} theme={theme} />
         </Panel>
         <Panel title="Enqueue latency by protocol" aside={<span className="muted">p99, whole cluster</span>}>
           <Plot label="Latency by protocol" points={history} series={PROTOCOLS} format={millis} theme={theme} />
         </Panel>
         {history.some((p) => p.produce) && (
-          <Panel title="Enqueue latency: HTTP writes" aside={<span className="muted">this gateway</span>}>
+          <Panel title="Enqueue latency: HTTP writes" aside={<span className="muted" title={MEANING.gatewayLatency}>this gateway</span>}>
             <Plot label="Latency of HTTP writes" points={history} series={PRODUCE} format={millis} theme={theme} />
           </Panel>
         )}
         {history.some((p) => p.ingest) && (
-          <Panel title="Enqueue latency: ingested events" aside={<span className="muted">this gateway</span>}>
+          <Panel title="Enqueue latency: ingested events" aside={<span className="muted" title={MEANING.gatewayLatency}>this gateway</span>}>
             <Plot label="Latency of ingested events" points={history} series={INGEST} format={millis} theme={theme} />
           </Panel>
         )}

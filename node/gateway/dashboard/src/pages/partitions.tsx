@@ -3,6 +3,7 @@
 import { query } from "../api";
 import { NONE, compact, count } from "../format";
 import { useLive } from "../live";
+import { MEANING } from "../meanings";
 import { PagedTable } from "../paged";
 import { go, link } from "../route";
 import type { PartitionRow } from "../types";
@@ -46,7 +47,7 @@ export function Partitions(props: { topic?: string; state?: string | undefined; 
         { title: "In sync", cell: (row) => <InSync row={row} />, width: "minmax(5rem, 1fr)" },
         { title: "Epoch", cell: (row) => row.leaderEpoch, width: "3.6rem", number: true, extra: true },
         { title: "End", cell: (row) => count(row.highWatermark), width: "minmax(5rem, 1fr)", number: true, extra: true },
-        { title: "Backlog", cell: (row) => (row.depth === null ? NONE : compact(row.depth)), width: "4.5rem", number: true },
+        { title: "Backlog", meaning: MEANING.backlog, cell: (row) => (row.depth === null ? NONE : compact(row.depth)), width: "4.5rem", number: true },
       ]}
     />
   );

@@ -5,6 +5,7 @@ import { query, useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, age, compact, count, plural } from "../format";
 import { Action, announce } from "../forms";
+import { MEANING } from "../meanings";
 import type * as Api from "../openapi";
 import type { Column } from "../paged";
 import { useRights } from "../rights";
@@ -62,7 +63,7 @@ function List() {
             { title: "Group", sort: "group", cell: (row) => <><Trouble {...row} /> <a href={row.address} tabIndex={-1}>{row.group}</a></>, width: "minmax(6rem, 2fr)" },
             { title: "Topic", sort: "topic", cell: (row) => row.topic, width: "minmax(2.5rem, 1fr)" },
             ...FIGURES,
-            { title: "Dead", sort: "dead", cell: (row) => <span className={row.dead > 0 ? "wrong" : ""}>{deadCount(row.deadJobs)}</span>, width: "3.6rem", number: true },
+            { title: "Dead", meaning: MEANING.dead, sort: "dead", cell: (row) => <span className={row.dead > 0 ? "wrong" : ""}>{deadCount(row.deadJobs)}</span>, width: "3.6rem", number: true },
           ]}
         />
       )}
@@ -137,7 +138,7 @@ function Detail({ topic, group }: { topic: string; group: string }) {
         <>
           <div className="stats">
             {STATES.map(([state, label, note]) => <Stat key={state} label={label} value={figure(queue.status, state)} note={note} />)}
-            <Stat label="Dead" value={deadCount(dead)} note={dead?.topic === null ? "failed, and dropped" : "failed, await a redrive"} tone={dead?.count ? "bad" : undefined} />
+            <Stat label="Dead" meaning={MEANING.dead} value={deadCount(dead)} note={dead?.topic === null ? "failed, and dropped" : "failed, await a redrive"} tone={dead?.count ? "bad" : undefined} />
             <Stat label="Missed" value={compact(queue.status?.missed)} note="deleted while unfinished" tone={queue.status?.missed ? "bad" : undefined} />
             <Stat label="Oldest" value={age(queue.status?.oldestAgeMs)} note="unfinished record" />
           </div>

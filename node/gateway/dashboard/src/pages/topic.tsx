@@ -4,6 +4,7 @@ import { useState } from "react";
 import { useLoad } from "../api";
 import { ConfigSearch, ConfigTable } from "../config_table";
 import { NONE, bytes, compact, count } from "../format";
+import { MEANING } from "../meanings";
 import type * as Api from "../openapi";
 import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
@@ -129,7 +130,7 @@ export function Topic({ name, theme }: { name: string; theme: string }) {
       {!isMissing && !isRefused && rights.known && cluster.known && (
         <>
           <div className="stats small">
-            <Stat label="Records" value={count(usage.data?.records)} note={data?.configs["cleanup.policy"]?.includes("compact") ? "with those compacted away" : ""} />
+            <Stat label="Records" meaning={MEANING.records} value={count(usage.data?.records)} note={data?.configs["cleanup.policy"]?.includes("compact") ? "with those compacted away" : ""} />
             <Stat label={tier === undefined ? "Size" : "Local size"} value={bytes(usage.data?.bytes)} note="of one replica" />
             {tier !== undefined && <Stat label="Remote size" value={bytes(tier.remoteBytes)} note={`${bytes(tier.backlogBytes)} to upload`} />}
             <Stat label="Partitions" value={count(data?.partitions.length)} note={data === undefined ? "" : `replication factor ${data.partitions[0]?.replicas.length}`} />

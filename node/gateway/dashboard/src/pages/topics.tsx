@@ -3,6 +3,7 @@
 import { query, urlOf } from "../api";
 import { byteRate, bytes, compact, count, rate } from "../format";
 import { CheckField } from "../forms";
+import { MEANING } from "../meanings";
 import { PagedTable } from "../paged";
 import { useRights } from "../rights";
 import { go, link, setParameters, useParameters } from "../route";
@@ -85,12 +86,12 @@ function AllTopics({ search, excluded }: { search: string; excluded: string[] })
         { title: "Topic", sort: "name", cell: (topic) => <a href={link("topics", topic.name)} tabIndex={-1}>{topic.name}</a>, width: "minmax(8rem, 2fr)" },
         { title: "Partitions", sort: "partitions", cell: (topic) => compact(topic.partitions), width: "minmax(2rem, 5rem)", number: true, extra: true },
         { title: "Replicas", sort: "replicationFactor", cell: (topic) => topic.replicationFactor, width: "minmax(1rem, 4.5rem)", number: true, extra: true },
-        { title: "Records", sort: "records", cell: (topic) => count(topic.records), width: "minmax(3rem, 7.5rem)", number: true, extra: true },
-        { title: "On disks", sort: "diskBytes", cell: (topic) => bytes(topic.diskBytes), width: "4.8rem", number: true },
-        { title: "Write rate", sort: "rate", cell: (topic) => rate(topic.rate), width: "4.8rem", number: true },
-        { title: "Bytes in", sort: "bytesIn", cell: (topic) => byteRate(topic.bytesIn), width: "minmax(2rem, 5.5rem)", number: true, extra: true },
-        { title: "Bytes out", sort: "bytesOut", cell: (topic) => byteRate(topic.bytesOut), width: "minmax(2rem, 5.5rem)", number: true, extra: true },
-        { title: "Backlog", sort: "depth", cell: (topic) => compact(topic.depth), width: "minmax(2rem, 4.5rem)", number: true, extra: true },
+        { title: "Records", meaning: MEANING.records, sort: "records", cell: (topic) => count(topic.records), width: "minmax(3rem, 7.5rem)", number: true, extra: true },
+        { title: "On disks", meaning: MEANING.onDisks, sort: "diskBytes", cell: (topic) => bytes(topic.diskBytes), width: "4.8rem", number: true },
+        { title: "Write rate", meaning: MEANING.writeRate, sort: "rate", cell: (topic) => rate(topic.rate), width: "4.8rem", number: true },
+        { title: "Bytes in", meaning: MEANING.bytesIn, sort: "bytesIn", cell: (topic) => byteRate(topic.bytesIn), width: "minmax(2rem, 5.5rem)", number: true, extra: true },
+        { title: "Bytes out", meaning: MEANING.bytesOut, sort: "bytesOut", cell: (topic) => byteRate(topic.bytesOut), width: "minmax(2rem, 5.5rem)", number: true, extra: true },
+        { title: "Backlog", meaning: MEANING.backlog, sort: "depth", cell: (topic) => compact(topic.depth), width: "minmax(2rem, 4.5rem)", number: true, extra: true },
         { title: "Status", sort: "health", cell: (topic) => <Health topic={topic} />, width: "minmax(3rem, 9rem)", extra: true },
       ]}
     />
