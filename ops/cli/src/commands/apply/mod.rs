@@ -67,6 +67,27 @@ A small file:
     acls:
       - { user: billing, topic: shop.orders, allow: [read] }
 
+The ending .toml, .yaml or .yml decides the language; otherwise the content does. JSON is read as YAML. The \
+file has at most 64 MiB. It and the files of schemas are UTF-8, or UTF-16 with a byte order mark. A \
+password's file is UTF-8 without that mark, and its last line end is no part of the password.
+
+Unknown and repeated keys are errors; client_id, client-id and clientId are the same key. A list of one \
+value needs no brackets. Objects with a name may also be a table, as in [topics.orders], or only names, as \
+in `topics: [a, b]`. YAML may have anchors, merge keys and several documents. Top-level keys that begin with \
+x- are ignored, so they can hold anchors. Variables in the text are not replaced.
+
+--prune compares the prefixes with an object's name, a queue's group, an ACL's resource, and a quota's user \
+or else its client id. Only the prefix * covers ACLs of the cluster and default quotas. Dead-letter topics \
+need their own prefix, such as dlq.shop. These objects stay:
+
+    - the topics of the file's queues and of the ingest pipeline
+    - the dead-letter topic of any queue that stays
+    - a queue of the file; it loses only its progress in topics that the file does not list
+    - the offsets of other groups; only their settings are removed
+    - subjects that are read-only or referred to; others are only marked as deleted
+    - your own user, and the ACLs that allow something to it
+    - with allow.everyone.if.no.acl.found, the last ACLs of a resource
+
 Exits with 2 if the file is wrong, with 6 if the cluster cannot take it or --yes is missing, and with 8 if
 --dry-run finds differences.")]
 pub struct ApplyArgs {

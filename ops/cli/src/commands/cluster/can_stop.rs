@@ -18,6 +18,16 @@ Examples:
     strandline cluster can-stop --rack eu-west-1a
     until strandline cluster can-stop 3; do sleep 5; done; ssh node3 sudo systemctl restart strandline
 
+Other nodes count only if they have reported and work. With --json, the reasons are:
+    loses_majority  no majority of the voters would work
+    only_replica    these partitions would have no replica
+    lose_leader     no replica would be in sync
+    refuse_writes   fewer replicas than min.insync.replicas would take records
+    too_few_whole   fewer replicas than min.insync.replicas would have all records
+    other_faults    a full disk, an expired certificate or a wrong address would remain elsewhere
+
+A node that has one of the other faults itself may stop despite them, because the cure may need its restart.
+
 Exit codes:
     0  nothing would be interrupted
     3  there is no such node or rack

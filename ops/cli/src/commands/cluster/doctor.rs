@@ -24,6 +24,9 @@ Examples:
     strandline cluster doctor --json | jq -r '.findings[].what'
     strandline cluster doctor --ignore open-to-strangers --ignore group-without-members
 
+--ignore removes only the named kind, and its effects are then shown on their own. As exceptions, node-down \
+also removes rack-down, and advertised-address-wrong also removes addresses-unreachable.
+
 Exit codes, for monitoring:
     0  nothing is wrong, or there are only notices
     4  no node responded

@@ -30,6 +30,13 @@ Examples:
     strandline cluster recover --data-dir /var/lib/strandline --compare /mnt/node-5
     strandline cluster recover --config /etc/strandline/node.toml --yes
 
+While it runs, the command keeps a copy of the metadata in a new directory under $TMPDIR, which only its \
+owner can enter. The copy contains the users' keys and the credentials for other clusters.
+
+The previous metadata is kept in raft.before-recovery-N in the data directory. You can delete it once the \
+cluster works again. If you have recovered two nodes, the one that starts second exits, and says how to make \
+it follow the first.
+
 Exits with 6 if a majority of the voters still works, if a voter may run and cannot be asked, if a compared copy is
 newer, or if the bucket of tiered topics cannot be read.")]
 pub struct RecoverArgs {

@@ -37,6 +37,23 @@ than it should have. A node that has been replaced does not count.
 If the cluster deliberately keeps fewer or less safely placed replicas than it could, as for a cordon, the status names
 that shortfall and the command that ends it.
 
+Faults of a node (`fault` with --json):
+    down               it is out of service, and does not respond; other nodes have its work
+    starting           it responds, but is not in service yet
+    silent             it is in service and not marked as slow, but gives no report within 1.5 s
+    cut-off            it reaches no majority of the voters
+    disk-stalled       an operation of its disk has not returned
+    no-kafka-listener  it has no Kafka listener, but another node has one
+    log-unusable       it cannot open the log of a partition that it leads
+    records-missing    it leads a partition in which it has damaged offsets
+
+A node that is silent, cut off or stalled serves neither the partitions that it leads nor its groups. A \
+missing Kafka listener makes the cluster unhealthy only if the node leads or coordinates, and some node has \
+had a Kafka request since its start.
+
+The status also names the nodes and racks that cannot stop now, if you may describe every topic. With \
+--json, `loss_would_stop` has the reasons.
+
 Exits with 0 whenever a node responds, even if the cluster is not healthy: check the output. With --wait, exits
 with 1 if the cluster is not healthy in time.")]
 pub struct StatusArgs {

@@ -22,7 +22,11 @@ Examples:
     strandline topic elect-leader orders
     strandline topic elect-leader orders:3 --to 2
     strandline topic elect-leader orders --unclean           shows what would be lost
-    strandline topic elect-leader orders --unclean --yes")]
+    strandline topic elect-leader orders --unclean --yes
+
+--to pins the partition, so that balancing does not undo the choice. If the partition is being moved, the \
+node becomes the first of the move's target. A node that is short of disk space is refused, because it would \
+hand the leadership over again.")]
 pub struct ElectArgs {
     /// Topic, or one partition of it
     #[arg(value_name = "TOPIC[:PARTITION]", value_parser = parse_target)]

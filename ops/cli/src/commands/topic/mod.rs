@@ -87,7 +87,13 @@ Examples:
     strandline topic alter orders --config retention.ms=86400000
     strandline topic alter orders --unset retention.ms --config retention.bytes=10GiB
     strandline topic alter orders --replication 3
-    strandline topic alter orders --replication 3 --dry-run"
+    strandline topic alter orders --replication 3 --dry-run
+
+The numbers of a dry run are estimates. Retention deletes whole segments, so some records stay longer, and \
+the count for retention.bytes assumes records of equal size. To predict compaction, it reads keys for at \
+most 4 seconds and up to about 250 000 keys in a partition; beyond that, it reports `at least`.
+
+A note says if a value will not have the effect that its name suggests."
     )]
     Alter {
         /// Name of the topic
