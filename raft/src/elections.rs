@@ -9,6 +9,13 @@
 //! * The timer stands still while the node saves a vote. Then it allows the other side twice as long for its own sync.
 //! * The timeout doubles with each further term that has no leader.
 //! * Two nodes that grant each other a pre-vote would split the vote, so the higher id lets the lower one go first.
+//!
+//! The leader, and each voter that hears it, refuse the pre-vote of a paused follower that wakes up. If the target of a
+//! transfer does not take over, the leader resigns after 850 ms. An attempt to connect that takes longer than a call
+//! may wait continues during later calls, for 8 s.
+//!
+//! An election needs two round trips and three syncs in a row, and the first commit one more round trip and two more
+//! syncs.
 
 use crate::handle::Inner;
 use crate::log::crc32c;

@@ -3,6 +3,8 @@
 //!
 //! Invariant: a stream is used again only after its last proposal got a response, so each response belongs to the
 //! proposal that waits.
+//!
+//! Large proposals, and those for a leader of an earlier release, get a call each.
 
 use crate::network::{Peers, TrafficClass};
 use crate::proto::raft_client::RaftClient;

@@ -23,6 +23,27 @@
 //!
 //! The body of an `async fn` is compiled in each crate that awaits it. Public ones therefore await a boxed
 //! future, which keeps openraft's code in this crate.
+//!
+//! # openraft
+//!
+//! Version 0.10 has pre-vote, leader transfer, `client_write_many` and seeded randomness. Version 0.9 waits for the
+//! flush of each entry, and draws its election timeout once per process, which can split votes forever. Know these
+//! properties before you change this crate:
+//! * The first `client_write` after an election may return `ForwardToLeader` without a leader. Try again.
+//! * The default `pre_vote` and `transfer_leader` are placeholders, and the default `stream_append` does not pipeline.
+//!   `network` implements all three, and must enforce the deadline of each call itself.
+//! * An `ApplyResponder` that is dropped without a response hangs its client.
+//! * `enable_leader_restore` stays off: a restarted leader would campaign without a pre-vote, even while elections are
+//!   held.
+//! * A single voter campaigns as soon as it starts, unless `RaftConfig::elections_held` is set.
+//! * A restarted follower honours its last leader's lease once more. After a restart of all voters, the election
+//!   therefore waits for at least the longest election timeout.
+//! * A new leader refuses changes of voters until it has committed an entry.
+//! * Logs, snapshots and messages have the bytes of 0.10.0-alpha.37, which the first releases use. `messages` converts
+//!   them. Conflict hints are not sent.
+//!
+//! An entry passes through a dozen tasks of openraft and hyper. Polling them in a row on one thread would save only
+//! about a tenth of a commit's processor time, too little for a scheduler of our own.
 
 mod change_kind;
 mod commit_notices;

@@ -3,6 +3,12 @@
 //! In a round, a quorum confirms the leader's index. The reads that arrive during a round share the next one. They must
 //! not use the running one, whose index may lack what was committed since it began. The next round begins when that one
 //! ends, or beside it if it is slow.
+//!
+//! A thousand groups that fetch their offsets at once therefore cost a few calls to the leader. Waiting for a slow
+//! round would double the time of a read on a slow network.
+//!
+//! A request that needs confirmed metadata reports a missing majority after 1 to 3 s. It waits up to 10 s while its
+//! round is under way and the node hears the leader, or the leader a majority.
 
 use crate::feed::ImageFeed;
 use crate::handle::{Inner, Leadership, ProposeError, RaftHandle};

@@ -1,5 +1,7 @@
 //! The processes of a simulated world. Each has its own tokio runtime with a paused clock. All of them run in
 //! turn for the same short time. A process that is left out stands still, with its tasks and timers.
+//!
+//! `turmoil::Sim` cannot pause a host, so this module has its own scheduler.
 
 use crate::seeds::Seed;
 use futures::future::LocalBoxFuture;

@@ -4,6 +4,13 @@
 //! Each log keeps its own batches ([`TailCache`]); the [`CacheBudget`] keeps their order over all logs.
 //! Evicting takes the locks of other logs, so [`enforce_budget`] does it after the appending log's lock is
 //! released.
+//!
+//! A cached batch would keep its whole request in memory, so it is copied once. Only a Kafka request that consists of
+//! one batch of at least 128 KiB gets its offsets in the receive buffer. A pool of receive buffers would gain little,
+//! because the allocator reuses them.
+//!
+//! Readers of one cached batch share its bytes. Reads from files are not shared: the page cache already saves the
+//! disk's work, and a shared result would have to be withdrawn at each truncation and compaction.
 
 use crate::log::PartitionLog;
 use crate::record_reads::Gap;

@@ -3,6 +3,13 @@
 //! Followers are hardly ever read from, so theirs leave after a checkpoint or a sync of bulk, except for a tail. New
 //! bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages stay
 //! until newer ones of this store have taken their place.
+//!
+//! In a virtual machine that returns free memory to its host, the first write to any other page costs several times the
+//! copy.
+//!
+//! Followers do not write past the page cache: that would save a tenth to a fifth of their processor time, but a small
+//! sync beside such writes would take half as long again. Consumers of old data rely on the kernel's own read-ahead,
+//! which is faster than `POSIX_FADV_SEQUENTIAL`, `POSIX_FADV_WILLNEED` or `RWF_DONTCACHE`.
 
 use crate::checkpoint::Pauses;
 use crate::disk::{DiskFile, OpenMode};

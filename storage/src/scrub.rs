@@ -2,6 +2,12 @@
 //!
 //! It opens each file by its name, as the next start would. A file that the store has open may have been deleted or replaced;
 //! its batches are then written to a new one.
+//!
+//! It reads active segments too, and continues behind a damaged range. It rebuilds bad indexes, and removes bad `.keys`
+//! and `.due` files of closed segments. It reads a leader's active segment, and the last page of a follower's, through
+//! the page cache, which may hide damage on the device for a while.
+//!
+//! `node/src/run/paced.rs` sets the pace, and saves the position.
 
 use crate::damage::{Boundary, Piece, View};
 use crate::dedup::end_of_intact_keys;

@@ -7,6 +7,9 @@
 //!
 //! Invariants: a file's bytes below its logical length never change; a segment whose logical length was cut
 //! is closed and never grows again.
+//!
+//! If another program shortens the segment that is being written, the next append leaves a hole in the file, which may
+//! end the process.
 
 use crate::disk::DiskFile;
 use crate::numbers;

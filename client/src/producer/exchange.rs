@@ -1,4 +1,8 @@
 //! Requests and answers of the Produce stream, and what an answer means for a batch.
+//!
+//! Known limitation: when the outcome of a record stays unknown for good, the batches after it in that partition are
+//! reported as unknown too (`ended_unacknowledged`). Sending them again under their old numbers could settle them,
+//! since a leader that calls them out of order has none of them.
 
 use super::accumulator::Slot;
 use super::call;

@@ -1,6 +1,8 @@
 //! The time for which this process did not run: it was stopped, or its machine was paused.
 //!
 //! A node hears nothing meanwhile, so that time must not count as the silence of members or of other nodes.
+//!
+//! For the same reason, all sessions of nodes begin anew while the controller hears no majority of the voters.
 
 /// Longest gap between two readings that is not a pause. A running node reads the clock every 100 ms.
 const GAP_MAX_MS: u64 = 500;

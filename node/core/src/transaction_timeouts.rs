@@ -4,6 +4,12 @@
 //! does not begin to count again. A node sees a transaction only after it began, so none is aborted early.
 //!
 //! The ages of old transactions are also stored in the metadata, and a node that restarts counts on from there.
+//!
+//! Raft's leader stores the ages every 2 to 10 s, from metadata version 8 on. A stored start would need a wall clock,
+//! or an agreed clock that advances all the time.
+//!
+//! The coordinator proposes the abort within 0.5 s after the timeout. The other nodes do so 5 s later, because a
+//! coordinator that has just started may know a lower age.
 
 use std::collections::BTreeMap;
 use strandline_metadata::Command;

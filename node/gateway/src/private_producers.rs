@@ -2,6 +2,9 @@
 //!
 //! A request needs one if its records cannot share batches with those of others ([`crate::writing`]), or if it is
 //! atomic: a producer has one transaction at a time.
+//!
+//! The transactional ids of these producers are random, because gateways may share a name and would then fence each
+//! other. So a restarted gateway cannot abort the transactions of its last run, and their timeout is that of a request.
 
 use crate::draft::Draft;
 use crate::http::problem::Problem;

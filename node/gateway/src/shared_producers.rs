@@ -1,5 +1,8 @@
 //! The producers that gather the records of many requests into batches. Each topic has its own, because a
 //! producer's buffer, its streams and each of its requests wait for the slowest partition in them.
+//!
+//! Records stay in memory until they are acknowledged, so a write cannot give up its admission while it waits. Instead,
+//! the writes to one topic get only a share of their user's part.
 
 use parking_lot::Mutex;
 use std::collections::BTreeMap;

@@ -3,6 +3,8 @@
 //!
 //! Only replicas that have never been in sync are limited: others are needed for acknowledgements. Records that
 //! arrive while a partition is copied do not count, so a copy catches up whatever the producers send.
+//!
+//! Records above the high watermark have no limit either, because acknowledgements may wait for them.
 
 pub use crate::env::throttle::Throttle;
 

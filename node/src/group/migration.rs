@@ -4,6 +4,10 @@
 //! continue with the classic protocol, and further classic members may join. Classic members encode
 //! subscriptions and assignments in bytes that only clients normally read and write; here the broker does.
 //! The group keeps the consumer protocol until it is empty.
+//!
+//! One batch of commands empties the classic group and creates a consumer group of the same members and partitions. So
+//! nothing extra is stored, and older nodes can apply the changes. User data in assignments would be lost, so it
+//! prevents the conversion.
 
 use super::cell::{Coordinated, Effects, Waiter};
 use super::consumer::{HEARTBEAT_WAIT, assignment_bytes, protocol_changing};

@@ -12,6 +12,19 @@
 //! Invariants: a cell adopts state only from the image last applied here, so it never sees an older one after
 //! a newer; an idle cell without waiting requests and members is dropped, so that memory follows the groups
 //! in use.
+//!
+//! A failover leaves a group's generation unchanged, so the compare-and-set of a former coordinator would still
+//! succeed, and expel members that it could not hear. From metadata version 14 on, each decision about members
+//! therefore names its coordinator (`Command::Coordinated`). `apply` rejects it unless that broker coordinates the
+//! group, and was not fenced after the decision.
+//!
+//! Other commands need no coordinator's name. A commit is its member's request, and `apply` checks the member and the
+//! order of its commits. Offsets expire by the members in the image, and not by anybody's silence. The timeout of a
+//! transaction limits its age, which every node measures and none can overestimate.
+//!
+//! After a panic, members keep their partitions, and waiting requests are sent again. The request that caused it gets
+//! an error that clients do not retry, or it would hit one coordinator after another. The simulator still counts every
+//! panic as a failure.
 
 mod cell;
 mod consumer;

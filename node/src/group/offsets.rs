@@ -4,6 +4,9 @@
 //! A commit may arrive after its client has given up on it and made newer ones, perhaps through another
 //! coordinator. If the client numbers its commits, the member takes this node's place as the proposer, so `apply`
 //! compares the member's own numbers.
+//!
+//! The SDK numbers its commits. Kafka's protocol has no such number, so its front ignores commits on an older
+//! connection of a member. That rule does not fit the SDK, which has one connection for each Tokio runtime.
 
 use super::Groups;
 use super::cell::Coordinated;

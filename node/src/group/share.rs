@@ -3,6 +3,9 @@
 //! Every member gets all partitions of its topics in which the group has progress. So the assignment follows
 //! from the image, each response repeats it, and a member keeps the epoch of its join. The coordinator
 //! remembers only each member's last heartbeat, and a new one grants everybody a whole session.
+//!
+//! Locks divide the work, so an assignor would add only state. A lock names its member, and a node takes
+//! acknowledgements without a share session, because sessions end with their node.
 
 use super::consumer::HEARTBEAT_WAIT;
 use super::{coordinates, coordinator};

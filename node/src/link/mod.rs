@@ -1,5 +1,5 @@
 //! Links to other clusters: the tasks that copy records, offsets and settings, and that change the direction of topics.
-//! `ops/docs/internals/design/links.md` has the rules.
+//! The modules of `strandline_core::link` have the rules.
 //!
 //! In a cluster without links, nothing here runs.
 

@@ -2,6 +2,26 @@
 //!
 //! A leader decides by the state that it has applied, under the lock with which it appends. A new state comes with a
 //! new leader epoch, so the records of one epoch are all copied or all written by clients.
+//!
+//! A leader that has missed the change gets nothing acknowledged by a follower that has seen it.
+//!
+//! | State | Clients' writes | Records are copied |
+//! |---|---|---|
+//! | copying | refused: POLICY_VIOLATION, gRPC `REJECTED`, HTTP 409 `copied-topic` | from the other cluster |
+//! | closing | wait: NOT_ENOUGH_REPLICAS, which every client retries | from the other cluster, until the ends match |
+//! | open | accepted | to the other cluster |
+//! | returning | wait, as in closing | to the other cluster, until the ends match |
+//!
+//! The fence covers produce requests, restores and the addition of a partition to a transaction. A topic that is
+//! copying or closing also refuses DeleteRecords and new partitions. A deleted topic leaves its link.
+//!
+//! A topic that becomes returning aborts its open transactions, whose producers could not complete them. It can become
+//! copying only when their markers are written, because a marker takes an offset.
+//!
+//! A returning topic still recognises repeated batches. A producer whose response was lost in the change of epoch
+//! learns that its batch is stored, and does not write it again on the other side. In a link to Kafka, a copying topic
+//! does the same. A mirror that copies does so below the offsets at which a switch opened the other side. After a
+//! promotion it refuses the repetition, because the rejoin may be about to cut that batch.
 
 use super::admission::producer_of;
 use super::produce::FirstCopy;

@@ -9,6 +9,9 @@
 //! Invariant: a tick would change nothing in a resting partition. Every event makes its partition due after it has
 //! changed the state ([`Partition::carry_out`]), and a tick clears that before it reads the state. Damage that only the
 //! log knows of, and a disk that stalls, are no events of a partition: [`Broker::tick`] watches for those.
+//!
+//! A follower that has acknowledged the whole log is caught up for any length of time, so an idle partition needs no
+//! timer. High watermarks are saved only if a partition was ticked since the last save.
 
 use super::broker::Broker;
 use super::repair::RepairTurns;

@@ -6,6 +6,14 @@
 //!
 //! An answer stays true: the report of the damage has begun a leader epoch, in which tombstones are removed only as far
 //! as this replica acknowledges them again.
+//!
+//! Each of the others may lead before this replica has caught up, so all are asked. A replica names the highest offset
+//! up to which it has removed tombstones, or was allowed to, which covers a pass that is still running. For one that
+//! does not respond, the leader's log end counts, because compaction touches only committed records.
+//!
+//! Copying the log again in every case would keep a node out of sync for long: a bad sector in the journal gives all
+//! its logs a lost end, and nearly all of them have lost nothing. If the node restarts while a log that began again is
+//! catching up, the old copy stays in `orphaned/`.
 
 use super::{Partition, RoleState};
 use futures::future::join_all;

@@ -1,4 +1,9 @@
 //! A schema from a request: parsed, compared with the versions of a subject, and made ready to be stored.
+//!
+//! Each stored schema has the sum of its text and references alone, and for Avro that of its text with the references
+//! written out. A lookup that matches one of these parses only the request. Otherwise the node compares normalized
+//! texts with the versions that have the same type and references. It keeps their sums in memory and not in the
+//! metadata, so versions of earlier releases are found too, and a release may improve the normal form.
 
 use super::contract::Contract;
 use super::error::{Code, RegistryError, excerpt, invalid_schema};

@@ -1,4 +1,4 @@
-//! The schema registry of one node (`ops/docs/internals/design/registry.md`). The state is part of the metadata, and `apply`
+//! The schema registry of one node. The state is part of the metadata, and `apply`
 //! has the last word on every change. This module parses, compares, checks rights and proposes.
 //!
 //! * `read`, `list`: requests that change nothing; `register`, `alter`: those that do
@@ -11,6 +11,9 @@
 //!
 //! Invariant: an answer comes from an image that has every change acknowledged before the request began. The
 //! exceptions are reads that can only miss a permanent deletion; `read` describes them.
+//!
+//! Clients take turns for the threads that parse and compare. A node caches 4 MiB of parsed text and 100 000 sums of
+//! normalized texts. A setting has at most 64 KiB.
 
 mod alter;
 mod candidate;

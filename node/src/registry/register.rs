@@ -5,6 +5,18 @@
 //!        ▲                                                                 │
 //!        └──────────────────────────── Outdated ───────────────────────────┘
 //! ```
+//!
+//! Comparing schemas can take seconds, and its rules change between releases. Neither is acceptable in `apply`. So a
+//! command carries the index of the image by which its node judged. `apply` rejects it as `Outdated` if the subject, a
+//! referenced subject or the settings in force have changed since, and the node judges again, for up to 10 s. A subject
+//! that no longer exists counts as changed when its context last lost a subject. After its first collision, a request
+//! queues behind the node's other requests for that subject.
+//!
+//! Modes, ranges, references and the size limit are checked only in `apply`, which the rehearsal runs on a copy of the
+//! image.
+//!
+//! Registering a schema that the subject already has reads Raft's index too. A lagging node could otherwise respond
+//! with a removed id, and the producer would write records that nobody can decode.
 
 use super::candidate::{self, Candidate, Content, version_number};
 use super::error::{Code, RegistryError, excerpt, invalid_schema};

@@ -2,6 +2,10 @@
 //!
 //! A read never waits: it returns records from the cache, or starts the load of what is missing and returns a
 //! [`Miss`]. A cold read misses three times: the listing of a run, the header of an object, and a block.
+//!
+//! Blocks have checksums of their own, because that of a batch covers neither offset nor epoch. A missing, damaged or
+//! unreachable object is a retriable storage error: `OFFSET_OUT_OF_RANGE` would reset the consumer. The cache is in
+//! memory, because writes to a cache on the disk would delay the journal's syncs.
 
 mod ahead;
 mod cache;

@@ -12,7 +12,23 @@
 //!   error, because a newer image may have it.
 //! - A client without the right gets the same error whether or not a topic of that name exists.
 //!
-//! `ops/docs/internals/design/clients.md` lists where the protocols differ on purpose.
+//! Two checks start in the fronts. A right on the cluster is checked once for a request. Produce and fetch remember
+//! their decisions for each connection or stream until the ACLs change.
+//!
+//! The protocols differ on purpose in these points, which stay in the fronts:
+//!
+//! | Operation | Kafka | gRPC |
+//! |---|---|---|
+//! | Quotas | throttles after the response; refuses at a debt of 30 s | waits before the request; refuses at a debt of 8 s; a fetch returns at most one second's bytes |
+//! | Fetch | checks rights before each read, and for a whole session when the rules change | checks rights when the request arrives |
+//! | List offsets | reports the leader epoch of the record | reports the current leader epoch |
+//! | Delete records | refused for topics that are only compacted | allowed, because restoring a backup needs it |
+//! | Commit a negative offset | stored and returned | refused; a stored one counts as none |
+//! | Delete offsets | reports an error for each partition | fails as a whole |
+//! | List groups | only those that this node coordinates | all groups |
+//! | List users, ACLs, quotas | from the node's own metadata | from the newest metadata |
+//! | User names with a colon, rules that deny a super user something | accepted | refused |
+//! | Rules without `authorizer.enable` | `SECURITY_DISABLED` | can be changed |
 
 mod appends;
 mod bottlenecks;

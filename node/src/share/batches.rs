@@ -3,6 +3,11 @@
 //!
 //! Delayed records leave a batch one by one, over a longer time than it stays here. So the cache also keeps
 //! an *extract* of such a batch: a copy of the records that are due next.
+//!
+//! A worker that gets less than a quarter of a batch gets a thinned copy, so that a single job does not cost a whole
+//! batch. A batch stays for at most a minute, and an extract without a time limit. The extracts cover about 50 MB of
+//! waiting records for each node. Beyond that, and in batches of fewer than eight records, a record may still cost a
+//! read.
 
 use crate::context::Context;
 use crate::error::ServeError;

@@ -1,4 +1,11 @@
 //! One request for records, from its arrival until it has locked some or its time is over.
+//!
+//! Records are read first and locked afterwards, so that no lock runs while a fetch waits for the disk or for memory. A
+//! Kafka fetch waits only briefly while its session has locks, and quotas delay it before it locks: clients send their
+//! acknowledgements behind the fetch, and none while they are throttled.
+//!
+//! An empty fetch waits a quarter of the time since a backlog moved at another node, because some clients ask one node
+//! at a time. It waits 1 ms more for each other member, which bounds the empty fetches of a large group.
 
 use super::elsewhere::other_suspect;
 use super::queue::Queue;

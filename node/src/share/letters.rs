@@ -2,6 +2,8 @@
 //!
 //! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a failed call.
 //! So a letter may be written twice, but with the same id, by which its topic's `dedup.key` can drop it.
+//!
+//! The id has the record's offset and leader epoch, and the last reset, so no other letter is dropped.
 
 use super::status::named;
 use crate::context::Context;

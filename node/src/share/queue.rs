@@ -1,5 +1,8 @@
 //! One group in one partition, for one leader epoch and until the next reset: the deciding `SharePartition`,
 //! the fetches that wait for it, and the task that serves them.
+//!
+//! A record wakes one waiting fetch, and the next one 5 ms later. So a hundred idle workers do not race for it, and one
+//! that is stuck does not hold it back.
 
 use super::Common;
 use super::letters::{self, Letter, LetterCopy};

@@ -1,5 +1,8 @@
 //! The link of another cluster raises a group's start offset. That is no reset: workers with receipts are not
 //! members, so they may have begun here meanwhile, and only the partition's leader knows all their locks.
+//!
+//! Kafka treats a new start offset as a reset, and refuses it while the group has members. So the link tags its
+//! request, and this leader only finishes the unlocked records below the offset. A late request undoes no work.
 
 use super::Shares;
 use super::reader::Reader;

@@ -3,6 +3,9 @@
 //! Only spans with the target [`SPANS`] are exported. Libraries create their own spans, even while they
 //! export traces, and those stay here. Without an endpoint nothing subscribes to that target, and a span
 //! costs one atomic load.
+//!
+//! The log never shows that target. Span links could tie a broker's span to the HTTP requests in its batch, but they
+//! would have to travel with each record.
 
 use crate::exit::Failure;
 use axum::http::HeaderMap;

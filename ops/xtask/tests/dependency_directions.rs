@@ -2,7 +2,7 @@
 //! touch the outside world.
 //!
 //! If a check fails, either the code is in the wrong place or the design changes. In the second case, explain
-//! why under `ops/docs/internals/design/` before you add a row below.
+//! why in `ops/docs/internals/decisions.md` before you add a row below.
 
 #![allow(clippy::disallowed_methods, reason = "reads the sources of the workspace")]
 

@@ -3,6 +3,9 @@
 //! Backup and restore (`ops/backup/src/state.rs`) and links (`node/src/link/catalog/walk.rs`) go through
 //! [`StateKind::ALL`], and match each kind without a wildcard. A new field of [`Image`] does not compile until the table
 //! at the end of this file gives it a kind, or a reason to have none.
+//!
+//! The list is in the order in which another cluster must get the kinds. A backup uses the SDK, and a link uses Kafka's
+//! protocol, so each has its own code for a kind.
 
 use crate::image::Image;
 

@@ -14,6 +14,15 @@
 //!
 //! `rule` decides, `task` asks and acts, and `merge` joins the readable entries of several damaged logs. Source:
 //! Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage", FAST 2018.
+//!
+//! A voter that forgets an entry could form a majority with a lagging voter, which erases the entry on the third. One
+//! that forgets its vote could confirm a leader that was replaced. Some losses leave no trace, so every restarted
+//! member asks. A clean stop is no exception, because a copy of a stopped node looks clean. A node that does not know
+//! its former end asks so many voters that every majority has one of them.
+//!
+//! The leader accepts that a follower's log has become shorter (`allow_log_reversion`). The node registers only after
+//! the repair, and touches no partition before it has applied its registration. So old metadata never removes a
+//! partition.
 
 mod merge;
 mod rule;

@@ -2,6 +2,9 @@
 //!
 //! The writer overwrites it after each sync of a frame, and does not sync it. So it is exact after the death of the
 //! process, and older or unreadable after a power loss. It never names a frame that was not durable.
+//!
+//! If the note is old, damage of more than one bit in the last frame looks like a torn tail, and only the comparison of
+//! logs protects its entries. A last frame with one wrong bit counts as damage only if the note names it.
 
 use super::frame::{seal, unseal};
 use crate::types::{LogId, Vote};

@@ -34,6 +34,9 @@
 //! its own node has applied it. For the others they may be outdated, because a node that dies does not learn that it has
 //! left the ISR: then acknowledged records are lost. So the recovery counts as an unclean election of every partition
 //! (`unclean_epoch`). A surviving replica may follow a leader that lacks records which it knows to be committed.
+//!
+//! Closing transactions stay. If the copy has a closing commit of an older client, and a log has forgotten that marker
+//! and has a later transaction of the same epoch open, that one is committed there.
 
 use crate::handle::RaftConfig;
 use crate::io::create_dir_durably;

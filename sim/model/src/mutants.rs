@@ -59,7 +59,7 @@ pub const MUTANTS: &[(&str, &str)] = &[
     ("reset_counts_once_flushed", "delete-crash"),
 ];
 
-/// The same for the rules of rewinds, which `ops/docs/internals/design/links.md` states.
+/// The same for the rules of rewinds, which `node/core/src/partition/rewind.rs` states.
 pub const REWIND_MUTANTS: &[(&str, &str)] = &[
     ("rewind_empties_isr", "rewind-delete"),
     ("rewind_binds_later_leaders", "rewind-crash"),

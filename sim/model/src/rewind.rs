@@ -1,4 +1,4 @@
-//! Rules of rewinds (`ops/docs/internals/design/links.md`): a link cuts acknowledged records that the other cluster has lost.
+//! Rules of rewinds (`node/core/src/partition/rewind.rs`): a link cuts acknowledged records that the other cluster has lost.
 
 use crate::log::Log;
 use crate::metadata::{BROKERS, Metadata};

@@ -1,5 +1,5 @@
 //! A model of a tiered partition: local retention, trims, elections and a link's rewind, by the rules in
-//! `ops/docs/internals/design/tiering.md`.
+//! `node/src/partition/tier/mod.rs`.
 //!
 //! There are two replicas. A record is its leader epoch, an object has one record, and replication is one
 //! step, because the main model covers it. Commands take effect at any time after their proposal, and an

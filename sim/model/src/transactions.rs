@@ -1,4 +1,4 @@
-//! The leaders' rules for transactions (`ops/docs/internals/design/transactions.md`): one producer with two transactions, one
+//! The leaders' rules for transactions (`node/core/src/partition/transactions.rs`): one producer with two transactions, one
 //! partition on two brokers, and images that lag.
 //!
 //! Batches stay in the network for ever, so each may arrive late, twice, and at either broker. A log may forget a

@@ -1,4 +1,8 @@
 //! Steps of the conditions that bound the clients' latency while a fault lasts (I55).
+//!
+//! The nodes have their default timeouts, except for the sessions of KIP-848 groups. Ending a job or a transaction may
+//! take twice as long as a write, and a read or a delivery four times as long. The trace has the figures in the lines
+//! of `latency`.
 
 use crate::harness::Harness;
 use crate::invariants::i55_latency::{self, Bounds};

@@ -8,6 +8,12 @@
 //! ```
 //!
 //! The nodes have the smallest budgets for requests and responses, so that a few megabytes fill them.
+//!
+//! Three quarters of each bystander's writes and commits take at most 300 ms, and every operation 2 s. Beside a flood,
+//! the bounds are 8 and 14 syncs. `sim/tests/bystander.rs` runs each neighbour but the churn in `cargo test`, because a
+//! partition's limit of 50 000 producers cannot be lowered.
+//!
+//! Not covered: no neighbour uses HTTP, and the stalled reader and the churn use only Kafka's protocol.
 
 use super::common::before_faults;
 use super::{Condition, bounded};

@@ -1,5 +1,12 @@
 //! A minority of the nodes falls sick and stays so, with the default timeouts. After a short time the clients must be
 //! served as fast as by a healthy cluster (I55). Then the usual faults meet the cluster in that state.
+//!
+//! From 20 s after the fault began, three quarters of each client's writes and commits take at most 150 ms, and every
+//! operation 6 s.
+//!
+//! The Kafka producers leave a node that responds only if it sends them away: one uses `acks=1`, and the other retries
+//! at the same node after `REQUEST_TIMED_OUT`, as librdkafka does. They write to the partitions in turn, because the
+//! first request to a frozen node costs a Kafka client its own timeout, however late it comes.
 
 use super::common::{Ending, before_faults, draw_ms, take_down};
 use super::{Condition, bounded, queues};

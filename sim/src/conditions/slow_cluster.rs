@@ -1,6 +1,9 @@
 //! Syncs or round trips take up to 2 s on so many nodes that every majority waits for them, and the controller dies. With
 //! the default timeouts, the others must elect a new one and keep it (I19), serve clients at their speed (I55), and take
 //! the dead node back. Then the usual faults meet the slow cluster.
+//!
+//! The check begins 5 s and 8 such delays after the dead node was fenced. Three quarters of each client's writes and
+//! commits take at most 8 delays, and every operation 5 s and 8 delays.
 
 use super::common::{before_faults, draw_ms};
 use super::{Condition, bounded};

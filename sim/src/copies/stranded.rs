@@ -1,4 +1,4 @@
-//! Intact batches that their node cannot use, by the known limitations in `ops/docs/internals/design/storage.md`. They do not
+//! Intact batches that their node cannot use, by the known limitations of `storage/src/recovery` and `damage`. They do not
 //! count as good copies, which matters only if no other replica has them.
 //!
 //! * Behind a destroyed header, nothing proves where the next batch of that segment begins.

@@ -1,4 +1,19 @@
 //! Damage of stored files: which seeds have it, and the ways in which one file goes bad.
+//!
+//! | Share | Damage |
+//! |---|---|
+//! | a half | Any file of one node is flipped, zeroed, shortened, deleted, or loses synced writes. Or its whole disk returns to a snapshot of the last 8 s |
+//! | a sixth | The files of one log are damaged on all replicas, at different records |
+//! | a twelfth | The same batch is damaged on all replicas, or on all but one |
+//!
+//! In the other explorations, only bits of logs flip, while all replicas are in sync. Conditions take part only if
+//! `Condition::allows_damage` lists them. Damage often aims at the last write of the journal or the Raft log. After a
+//! crash of all nodes, they return in any order within 5 s.
+//!
+//! The product's own limits bound the damage. No fault takes the last good copy of `meta` or `checkpoint`, or the last
+//! file of a volume. After a crash, a replica waits 30 s for another log; then a short one may lead without the records
+//! that no node in service has. A voter waits 5 s, and is restarted before they end only if it has lost a term, or
+//! entries that another voter may lack too.
 
 use super::FaultKind;
 use super::plan::{PlannedFault, Scope, Target};

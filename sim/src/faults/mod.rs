@@ -4,6 +4,12 @@
 //! Faults within the declared tolerance may cost time, and faults beyond it may cost availability, but
 //! neither may produce a wrong answer. Most explorations [`damage`] files at any time, and the oracle knows
 //! which good [copies](crate::copies) are left. A disk is wiped only while every partition has all its replicas in sync.
+//!
+//! To add a kind, inject it in `carry_out`, and give it a colour in `sim/runner/src/timeline/lanes.js`. It must end
+//! when everything heals, and count only when it takes effect. If it is listed in `ASIDE` of `plan.rs`, it does not
+//! change which other faults existing seeds draw. `FaultKind` is public and exhaustive, so a new kind breaks the API.
+//! Reports therefore count stale names and a missing listener as `deaf node`, a snapshot of a disk as `older copy`, and
+//! all other damage as `bit rot`.
 
 pub mod bucket;
 pub mod damage;

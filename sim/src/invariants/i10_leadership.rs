@@ -1,6 +1,6 @@
 //! I10: at most one leader per (partition, epoch); epochs strictly increase; no ISR contains a fenced broker.
 //! Source: hazards 4 and 5 in hazards.md, KIP-497, and the table of commands in replication.md. A leadership
-//! that has ended is not resumed in its epoch (`ops/docs/internals/design/replication.md`, 7).
+//! that has ended is not resumed in its epoch ("Roles" in replication.md).
 //!
 //! Checks the role of every replica, and each new agreed state: the leader is in the ISR; ISR and ELR are
 //! disjoint and consist of replicas; nobody in an ISR is fenced; a new leader comes with a higher leader

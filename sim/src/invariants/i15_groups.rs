@@ -1,7 +1,7 @@
 //! I15: at most one owner per partition and generation; generations increase; a commit of a fenced owner is
 //! refused (checked by I14, which knows the generation of every accepted commit); and no member commits a
 //! partition that belongs to another in the same generation. Source: hazards 27, 29 and 31 in hazards.md,
-//! KIP-429, and `ops/docs/internals/design/groups.md`. This file covers the classic protocol, [`super::i15_consumers`]
+//! KIP-429, and `node/core/src/group/classic/mod.rs`. This file covers the classic protocol, [`super::i15_consumers`]
 //! the consumer protocol.
 //!
 //! Checks the assignments in the newest agreed state, decoded by the oracle's own parser, the partitions that

@@ -4,6 +4,14 @@
 //! Not a [`super::Invariant`], because it does not hold after every step. The run polls [`converged`] after
 //! healing and [`identical`] once nobody writes, until a time limit, and then reports what is still missing.
 //! The run itself checks that acknowledgements resume, clients end and everything can be read back.
+//!
+//! Time in which a partition waits for the operator to accept a lost disk or lost records does not count. If its ISR is
+//! empty, one replica was on a lost disk, and the ELR has only one other member, `crash.election.wait.ms` does not
+//! count either. A node that is marked as slow after relapses has its longer calm time in addition, but only for its
+//! own return to the ISRs, and only for as many relapses as injected faults have hit it.
+//!
+//! The cluster may begin to move a replica just before a run ends. So the checks of the final logs demand all records
+//! only from the ISR. Any other replica must be right up to its own end.
 
 use super::{Check, Violation};
 use crate::history::Tp;

@@ -5,6 +5,8 @@
 //!
 //! A kind of finding that this file does not know counts as false, so a new one needs a rule here if a recovered
 //! cluster can have it. Findings about the clients' behaviour and the operator's settings are not judged.
+//!
+//! Any problem that a node reports after damage or beside a wrong clock is accepted.
 
 use super::i57_safe_stop::{Harm, harms, is_replaced, minimum, racks};
 use super::{Check, named};

@@ -6,6 +6,10 @@
 //!
 //! An *act* is something that an operator does, or a disaster, while faults go on: a cutover, a switch, the move of a
 //! group. In a *rest* all faults end, the copy must catch up, and both logs are read and compared.
+//!
+//! Not covered: the group uses only the SDK. There are no strays, `--fence`, `--since`, skips or switches of single
+//! topics. Nothing checks that a link respects a pause or its rate limit. The rewind before a promotion is that of a
+//! plain topic.
 
 mod acts;
 mod application;

@@ -9,6 +9,9 @@
 //! neither end is told, unless [connections recover](Network::let_connections_recover).
 //!
 //! A network belongs to the thread that created it, and ends when that thread creates the next one.
+//!
+//! A segment has at most 9000 bytes, and is retransmitted after 200 ms. A connection has at most 64 KiB in flight. A
+//! hold drops retransmissions, so a long one takes no more memory.
 
 mod kernels;
 mod links;

@@ -11,6 +11,8 @@
 //! | A half-open connection drops data, and blocks its port after a reset | its handshake is completed first |
 //! | Closed sockets block their port | [`Tcp::free_port`] |
 //! | Closed sockets wait for their peer forever | [`Tcp::expire`] |
+//!
+//! The crate is pinned. With a new version, remove each addition whose test passes without it.
 
 use super::kernels::{Endpoint, Kernels, Route, Segment};
 use super::links::Flow;

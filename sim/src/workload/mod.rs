@@ -1,6 +1,9 @@
 //! Clients of a run. They use the ordinary SDK, except those in [`kafka`] and [`http`], and record everything
 //! they attempt and are told in the history. The [`applications`] report to invariants of their own, and the
 //! [`neighbours`] record nothing.
+//!
+//! A fifth of the explorations have the clients of `access`, a fifth those of `registry`, and a quarter those of
+//! `transactions`. The other special workloads come with conditions.
 
 pub mod access;
 pub mod admin;

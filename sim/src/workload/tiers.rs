@@ -4,6 +4,10 @@
 //! An idempotent producer that has died keeps its last batches local for longer than a run lasts. So three
 //! further topics have producers without idempotence, and with timestamps out of order. A *prober* reads them
 //! at random offsets, looks up times and deletes records. A *switcher* turns uploads and tiering off and on.
+//!
+//! Not covered: an object is lost for good only while the disks have its records. A restore runs only together with a
+//! backup; for the bucket alone, I52 checks which objects it would choose. Orphans that land late may stay, because no
+//! run lasts until the daily pass. Beside queues or links, I51 checks only the leader epochs.
 
 use super::offsets::delete_some;
 use super::produce::TopicKind;

@@ -11,6 +11,10 @@
 //! Invariants: a [`Metric`] is a constant in a table of its crate, so that documentation and output cannot
 //! differ; each source limits the number of its label values; incrementing a counter costs one or two relaxed
 //! atomic additions and never decides anything.
+//!
+//! Values are gathered and not pushed, because most are known anyway, and a pushed gauge is wrong as soon as its
+//! partition moves away. The leaders of a group's partitions report its lag, so the sum over the nodes is exact without
+//! an extra request. Storage has no clock: `Disk::clock` only measures flushes, and is zero on a simulated disk.
 
 mod latency;
 mod meter;

@@ -17,6 +17,16 @@
 //!
 //! Invariants: while a checkpoint is the newest durable one, no byte that it lists changes, no file that it
 //! lists is removed, and no journal file from its position on is reused.
+//!
+//! Later checkpoints sync up to 16 files one by one (64 if they may pause), and more by one `syncfs`. That takes less
+//! processor time for many files, but also waits for what other programs wrote to the same file system. The logs of one
+//! `flush=interval` are synced together in the same way. Where `syncfs` cannot be relied on, every checkpoint syncs
+//! file by file, and may miss a write error of a file that was closed with unsynced bytes.
+//!
+//! ext4 drops dirty pages for which it finds no blocks, and the sync succeeds. So after each sync of segments, also of
+//! replayed and compacted ones, the store looks for holes in what it has written (`SEEK_HOLE`). A hole ends the
+//! process. That does not cover bytes that recovery finds in a file and keeps. A file that was closed before its bulk
+//! was synced is checked only by the next checkpoint, which logs a warning if it cannot open the file.
 
 mod head_start;
 mod manifest;

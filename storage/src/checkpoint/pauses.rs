@@ -1,5 +1,9 @@
 //! Pauses between the steps of a checkpoint for which nobody waits. Without them it keeps the device and a processor busy
 //! for 10 to 50 ms, and acknowledgements queue up behind it.
+//!
+//! Only checkpoints for a full journal file or for removed segments pause. They stop pausing when somebody waits for a
+//! checkpoint, a backlog waits for the journal, or the journal or the disk runs short of space. A node with a log of
+//! `flush=interval` never pauses, because the same thread syncs that log.
 
 use crate::shared::Shared;
 use std::time::Duration;

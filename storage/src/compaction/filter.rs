@@ -14,6 +14,12 @@
 //! begins to age once no batch of its transaction is left, and then goes like a tombstone: after its retention time,
 //! and only if every replica has it. A replica that had the batches and missed the marker would count them to the
 //! producer's next transaction.
+//!
+//! Known limitation: a commit marker stays only for `delete.retention.ms`, since a busy producer's markers of seven
+//! days would outweigh a compacted log. A new replica may continue with a second leader whose cleaner is further ahead
+//! than that. It then keeps superseded records without their marker. Its stable end stays there, and with it its
+//! retention, its compaction and its readers of committed records, until the producer's next marker arrives or the
+//! replica leads and sweeps. Other replicas go on.
 
 use super::keys::KeyMap;
 use super::transactions::{AbortedBatches, Remains, Unfinished};

@@ -13,6 +13,12 @@
 //!
 //! If there are more such aborts than lost offsets, the batches of those transactions become fillers instead. A replica
 //! that copies a loss [follows its source](super::precedent).
+//!
+//! The old file is copied to `orphaned/`. A range that may hold a marker is not given up while an earlier range
+//! remains, which may hide the start of its transaction.
+//!
+//! The intact batches inside the range are given up too. If one held a tombstone that compaction had not applied yet,
+//! the key's older value is valid again.
 
 use super::precedent::{Precedents, Treatment};
 use super::rewrite::Rewrite;

@@ -12,6 +12,18 @@
 //! * A segment with a hole is closed, except during recovery.
 //! * State that was built around a hole is never saved, and is built again when the hole changes.
 //! * Compaction leaves a log with a hole alone.
+//!
+//! State that was in memory or in an index before the damage stays in use. Until a hole is gone, state that was built
+//! around it behaves as follows:
+//! * A producer may skip as many sequences as the hole can hide. A retry of a damaged batch is not recognized.
+//! * The idempotency keys of the hole are unknown.
+//! * An open transaction may begin in the hole, so the stable end stays before it. Committed reads and lookups from
+//!   there on fail. If the hole may hold a marker, they fail from the oldest transaction that is open before it.
+//! * A lookup by time fails if the record found directly follows the hole, or if only the hole can have that time. If
+//!   timestamps are out of order, it may miss an earlier match in the hole.
+//! * A search for delivery times across the hole fails, so that no queue skips a delayed record.
+//!
+//! Retention and truncation remove holes like records.
 
 mod loss;
 mod precedent;

@@ -8,6 +8,8 @@
 //! | its records | continues after the loss |
 //! | the filler of a loss | loses its batches here too |
 //! | neither, after compaction or retention | may be unknown there, so this log decides |
+//!
+//! In the last case, and if the source has damaged that batch, the two replicas may disagree about the outcome.
 
 use super::loss::replaces_lost_records;
 use crate::producers::Producers;

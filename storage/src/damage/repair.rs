@@ -17,6 +17,11 @@
 //! This log's removals do not matter if the source sends only markers and fillers.
 //!
 //! Otherwise the repair takes all segments up to the last such removal from that one source.
+//!
+//! The batches are collected in a file, and their checksums, offsets and leader epochs are checked. Usually only the
+//! hole crosses the network, and each source may supply a part of it. A copy from the log start swaps all its segments
+//! at once, and needs one source without damage in that part. If every replica needs such a copy, the holes stay, and
+//! their loss cannot be accepted.
 
 use super::loss::{filler_like, replaces_lost_records};
 use super::precedent::Precedents;

@@ -9,6 +9,11 @@
 //! 3. Intact batches lead to it over more bytes than one batch may have, so they are not all inside a record.
 //!
 //! Otherwise the hole extends to the next boundary that is known: an entry of the index, or the end of the segment.
+//!
+//! A wrong base offset counts as a destroyed header if the batch before it has a wrong length, magic byte or count of
+//! offsets, or if both batches together exceed `max.message.bytes`. So does the third in a row, and one whose batch
+//! fails its checksum. A hole may thus include intact batches. A repair of its first batch shows where the next one
+//! begins, and gets them back.
 
 use super::{Boundary, Hole, View};
 use crate::disk::{BLOCK, DiskFile, is_device_error};

@@ -1,5 +1,14 @@
 //! Repair from the output of a repair or compaction that no checkpoint listed before a crash. Such a file may hold the last
 //! good copy of a batch, and the crash may have come before the hole was recorded.
+//!
+//! Known limitations:
+//! * Batches from which compaction or an idempotency key has removed records may have to be fetched again, and batches
+//!   after a lost end are not served. In both cases the file moves to `orphaned/`.
+//! * A file that is shorter than the old segment counts as unfinished, and is removed. So is the source of a partial
+//!   repair if the segment begins before the end of an accepted loss, because it could revive aborted records.
+//! * A power loss may bring back a segment that was replaced and deleted. The start deletes it unread, even if its
+//!   replacement has been damaged since. It reads a file that a repair or compaction wrote only if that damage is
+//!   already known.
 
 use super::repair::RangeRepair;
 use super::{Boundary, Hole, Piece, lacks_records};

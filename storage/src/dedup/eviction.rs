@@ -1,6 +1,9 @@
 //! Makes room in the budget that the key indexes of all logs share (`dedup.max.keys`).
 //!
 //! The topic with the most keys loses its oldest ones, so a busy topic does not shorten the window of a quiet one.
+//!
+//! One budget covers all partitions, so that a node with ten thousand is bounded too. It is divided by topic because a
+//! log does not know users, and a topic can have any number of partitions.
 
 use crate::log::PartitionLog;
 use crate::shared::Shared;

@@ -20,6 +20,13 @@
 //! An index cannot make other indexes forget entries. The store does that before the budget is used up
 //! ([`KeyBudget::is_short`]): the topic with the most entries loses its oldest. An index that finds no room
 //! nevertheless forgets its own oldest entry, but always keeps one.
+//!
+//! Comparing the keys themselves would cost a read of the log for each repetition. They are hashed before the log is
+//! locked.
+//!
+//! A new leader builds the table in its first append, under the partition's lock. After two million entries that append
+//! is refused as retriable, and the next attempt continues. A table on every replica would cost a quarter of the
+//! processor time of a 200-byte record, and shorten a failover by under a tenth.
 
 use super::table::Table;
 use std::collections::VecDeque;

@@ -22,6 +22,14 @@
 //! it never appends a record whose key it has not compared. Records without the key are always appended.
 //! Every offset that is returned as the first record's is in the log, and counts as acknowledged only when it
 //! is durable there (see the partition).
+//!
+//! The index is in the storage layer because truncation, resets, damage and the order of appends are decided here,
+//! under one lock. A batch with some known records is rewritten without them, and not refused, because a client cannot
+//! know which of its records are new. Keys expire by append time, so that a producer's clock cannot shorten or extend
+//! their lifetime (compare KIP-937).
+//!
+//! Only the keys of flushed records are saved, because a power loss may remove the others. The first append after a
+//! start reads up to a megabyte of records.
 
 mod eviction;
 mod file;

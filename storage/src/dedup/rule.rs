@@ -5,6 +5,8 @@
 //!   another `dedup.window.ms`    holds at once, for the keys that are still remembered
 //!   another `dedup.key`          the old one stays in force until the new keys have been read
 //! ```
+//!
+//! If a new `dedup.key` applied at once, all replicas would refuse records at the same time.
 
 use super::{Dedup, KeyBudget};
 use crate::log::Inner;

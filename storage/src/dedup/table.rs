@@ -12,6 +12,8 @@
 //!
 //! Invariants: a number is found between its tag's home and the first line with an empty slot; tag 0 marks an
 //! empty slot and is never stored; at least a quarter of the slots are empty, or there are no lines.
+//!
+//! A lookup in hashbrown would read two cache lines.
 
 /// Slots per line.
 const SLOTS: usize = 8;

@@ -7,6 +7,11 @@
 //!
 //! A sync of the file system also writes what other programs have left. If a sync takes too long, the journal's
 //! worker takes the held appends itself, with their bytes.
+//!
+//! The journal's second copy of every byte is wasteful for bulk. With 12 logs, batches of 128 KiB and 32 MiB waiting
+//! (`storage/examples/load.rs`), the segments have 1.8 times the throughput of the journal, write 1.01 instead of 2.3
+//! bytes per byte, and take half the CPU time. The price is that these bytes have no second copy on the node. The sync
+//! must reach the disk and report every error, so bulk goes to the segments only where `disk/syncfs.rs` trusts it.
 
 use super::choice::{Choice, Load, Pressure};
 use super::format::Place;

@@ -16,6 +16,14 @@
 //! ```
 //!
 //! A release without this file leaves it behind; its generation is then below that of the checkpoint, and it is ignored.
+//!
+//! If the file is damaged or unreadable after a crash, the segments of the journaled logs decide: if any holds an
+//! append that the replay has not reached, the end of the journal counts as lost. An append that was in progress at the
+//! crash looks the same, so under load, damage of this file alone can mark the node's logs.
+//!
+//! A lost end goes unnoticed if this file is missing or empty, or if it is damaged and no segment holds an append of
+//! the lost groups. After a power loss, damage of the groups behind its position passes for a torn write. Only the
+//! comparison with other replicas finds such a loss.
 
 use super::JOURNAL;
 use crate::disk::{BLOCK, Disk, DiskFile, OpenMode, PatientReads, is_device_error};

@@ -9,6 +9,10 @@
 //!
 //! Prepared files are written past the page cache: only recovery ever reads them, and direct writes cost half
 //! as much (a tenth, if the file's pages have already left the cache).
+//!
+//! A group is copied into an aligned buffer for that. Direct writes without the copy would be cheaper still, but need
+//! batches at block addresses. `O_DSYNC` in place of `fdatasync` and huge pages for the buffer make no measurable
+//! difference, and pieces of 1 MiB that stay in the processor's cache are slower.
 
 use super::format::padded;
 use crate::disk::{BLOCK, BlockBuffer, DirEntry, Disk, DiskFile, OpenMode};

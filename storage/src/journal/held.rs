@@ -2,6 +2,16 @@
 //!
 //! Recovery needs the entries in the order of their sequence numbers. So a held append gets its number only when it
 //! joins the queue. It keeps its place among the entries of its own log.
+//!
+//! An append is held if its log then has at least 64 KiB waiting here, or if it has 8 KiB while 128 KiB are queued. Any
+//! other operation on a log first releases that log's held appends. A checkpoint releases those that it covers, because
+//! it records their numbers. So the journal's format is that of a single queue, and recovery has no rule for held
+//! appends.
+//!
+//! The other queues on a write's way make the same distinction at 64 KiB: `node/src/context/journal_room` and
+//! `node/src/partition/replica/turns.rs`. A small write still waits for bulk in its own partition, on its own
+//! connection, and in the socket buffers between two nodes. It also waits while its replication stream has no room in
+//! the follower's journal, which may happen when a node catches up on many partitions.
 
 use super::choice::Load;
 use super::segment_sync::{SegmentSync, Target};

@@ -22,6 +22,18 @@
 //! * A file is reused only after a checkpoint that covers all of it is durable.
 //!
 //! In builds with assertions, `JournalWriter::check_invariants` checks them after each group.
+//!
+//! Syncing the segments themselves would cost more. These figures are MB/s, median latency and CPU s/GB, with 64
+//! batches outstanding on two cores:
+//!
+//! | Batch, partitions | fdatasync for each file, 4 threads | one syncfs for each group | shared journal |
+//! |---|---|---|---|
+//! | 16 KiB, 12 | 724, 1.3 ms, 0.98 | 1 266, 0.73 ms, 0.26 | 1 796, 0.54 ms, 0.33 |
+//! | 16 KiB, 1 000 | 154, 6.2 ms, 5.0 | 399, 2.5 ms, 0.74 | 828, 1.0 ms, 0.89 |
+//! | 1 KiB, 12 | 42, 1.4 ms, 17 | 105, 0.60 ms, 3.2 | 342, 0.19 ms, 1.8 |
+//! | 1 KiB, 1 000 | 17, 3.4 ms, 42 | 57, 1.1 ms, 5.4 | 245, 0.26 ms, 2.8 |
+//!
+//! Segments that only refer to journal files would save the second write, but make the reads of a log non-sequential.
 
 mod bulk;
 mod checksum;

@@ -11,6 +11,11 @@
 //! Bulk is synced in the segments instead. Then this worker releases the followers' pages, see [`crate::page_cache`].
 //!
 //! Durability does not depend on this module: only a checkpoint's sync frees the journal.
+//!
+//! The exact allowance depends on the directory id, so that replicas that share a device do not write in step. Short
+//! ranges are left to the checkpoint: with thousands of quiet partitions, writing them earlier would multiply the
+//! requests to the device. So are the bytes of topics with `flush=os`, which under bulk delay the acknowledgements of
+//! other topics at each checkpoint. Compaction starts the write-back of each 256 KiB that it writes.
 
 use super::Pending;
 use super::format::Place;

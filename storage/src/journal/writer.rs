@@ -1,4 +1,13 @@
 //! The journal's worker: writes the pending entries as one group, syncs it and notifies the logs.
+//!
+//! It does not wait for further entries before a small group. At 2 000 requests a second, a wait of 150 to 300 µs would
+//! save a tenth of the processor time, but raise the p99 from 7 to 12 ms. A pause of 1 ms between groups would save
+//! syncs, and not lower the p99. Under load, groups grow by themselves.
+//!
+//! The worker has its own thread, which costs a wake-up on each replica. Syncing small groups in a task of the runtime
+//! would save no measurable processor time. A sync that hangs would also stop the tasks that have yielded on its
+//! thread, because no other thread of tokio can take them. And a second thread would have to watch each sync, since the
+//! runtime's other threads may sleep without polling sockets and timers.
 
 use super::files::PIECE_BYTES;
 use super::format::{self, Op, Place};

@@ -11,6 +11,10 @@
 //!
 //! A mark at the log end says that records may be missing after it ([`Inner::ends_whole`]). No read can disprove that.
 //! A start turns a mark in front of the end into holes, and moves it to the end if the log has lost that as well.
+//!
+//! A read that fails changes nothing, and the next one may succeed, so it never stops a node. Before the kernel writes
+//! a part of a page that is not in memory, it reads the page. If that fails, `write` returns the same error as for a
+//! failed write, and reading the page tells which it was.
 
 use super::{Health, Inner, PartitionLog, StorageFault};
 use crate::disk::is_device_error;

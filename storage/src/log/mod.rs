@@ -7,6 +7,10 @@
 //!
 //! Methods take one short lock, write to the page cache and never wait for the disk to finish. The workers of
 //! the journal and of the checkpoint make the bytes durable.
+//!
+//! The directory of a new log is created and synced on a reader thread, one log after the other, so that its first
+//! append only creates a file. A truncation and the first append after a start do read under the log's lock. A device
+//! that retries a bad sector for seconds then delays the node's other partitions.
 
 mod aborted;
 mod append;

@@ -3,6 +3,15 @@
 //!
 //! This read serves only the usual case. It gives up at anything else, such as damage, an error of the disk or a batch
 //! without records. The caller then makes an ordinary read, which alone judges and reports faults.
+//!
+//! A Kafka fetch without TLS takes this path when it reads at least 128 KiB from a segment, on the file systems whose
+//! `syncfs` is reliable. The connection then splices the checked bytes to its socket. `sendfile` after the check would
+//! not do: the kernel may evict a page while a client is slow, and the call would then wait for the disk on a thread of
+//! the runtime, and send unchecked bytes.
+//!
+//! Reads beyond the store's pipes are copied. Pinned bytes count towards `fetch.inflight.max.bytes` like others. If
+//! another program writes into a segment between the check and the delivery, only the client's checksum shows it. The
+//! simulated disk pins a copy, from 256 bytes on.
 
 use super::PartitionLog;
 use super::read::{ReadPlan, ReadRequest};

@@ -32,6 +32,26 @@
 //! names the last applied one as its predecessor, the group had no entry of this log. Otherwise the log is whole if its
 //! segments lead up to that entry. A log without a later entry adopts what its segments hold and has a lost end, unless
 //! the chains of the other logs account for all lost entries.
+//!
+//! Opening before the checkpoint needs three rules:
+//! * The journal's files and the checkpoint's name are synced first, because a killed process may have left them in the
+//!   page cache.
+//! * The next start may read the same journal again. The number of a torn group is reused, and the newer generation
+//!   wins.
+//! * Directories whose removal a checkpoint had noted are removed at once, because the next log of that name has the
+//!   same file numbers.
+//!
+//! Index files without a segment are removed. Recovery itself makes such a removal durable, which `syncfs` does not
+//! always do. A checkpoint follows a write within three minutes, and damage of the entries that it covers has no
+//! effect.
+//!
+//! Known limitations:
+//! * Only a start repairs a segment from the journal. A running node needs another replica, even for its newest
+//!   records.
+//! * If a group is lost and the segment lacks its batches, as after a power loss, the log ends there. Its later records
+//!   are only in `orphaned/`. So may be those of lost groups if the process died before its first checkpoint.
+//! * A lost group may have raised a log start. Deleted records then return, unless a leader has the higher start.
+//! * In a log without the journal, a bad batch after the last checkpoint passes for a torn write.
 
 mod adoption;
 mod bad_appends;

@@ -10,6 +10,16 @@
 //!   a1  b1  a2  commit(a)  c1  abort(b)  c2 │ commit(c)        stable end: c1
 //!                                     high watermark
 //! ```
+//!
+//! A segment is closed at 65 536 aborted transactions, so that its list stays at about 2 MiB. A lost index is rebuilt
+//! from the index before it, with the checksums of all batches verified, because one wrong bit could hide a marker.
+//! That of a compacted segment is rebuilt from the log's first transaction: an earlier index may show a transaction as
+//! open whose marker was removed.
+//!
+//! A producer is forgotten only after its marker is replicated, because the marker's number keeps late batches out.
+//! Retention and compaction stop at the stable end, and on the leader at the oldest unconfirmed marker, which the next
+//! leader must find. DeleteRecords stops only at the high watermark, since an operator asked for it; the stable end
+//! then rises to the log start. A log without a transactional batch reports its stable end without a lock.
 
 mod aborted;
 #[cfg(test)]

@@ -1,4 +1,6 @@
 //! Shared connections by address, and the pauses between attempts to open one.
+//!
+//! Fetch and Produce have their own connections, because a quota of the other cluster pauses a whole connection.
 
 use super::{Dial, RemoteError, Session};
 use kafka_protocol::messages::ApiKey;

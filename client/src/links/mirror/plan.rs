@@ -4,6 +4,23 @@
 //! Every step names the version of the topic that it changes. A switch opens a topic here only if it has, in this
 //! order, read the version here, changed the version there, and found the version here unchanged. So of two switches in
 //! opposite directions at most one succeeds, and a request that arrives late has no effect.
+//!
+//! No node can send commands to the other cluster, so the SDK takes the steps, with credentials for each side. It
+//! remembers nothing that a repeated command would need.
+//!
+//! | Step | Here | There | Condition |
+//! |---|---|---|---|
+//! | 1 | closing | open | The copy is at most 5 s behind |
+//! | 2 | closing | returning | |
+//! | 3 | open | returning | Both logs are acknowledged and end at the same offsets. Groups' offsets were copied since, or 3 s have passed |
+//! | 4 | open | copying | |
+//!
+//! An interrupted switch can be reversed. Before step 3 the old primary has every record, and opens again once the
+//! other side is back to copying. After step 3 the reverse switch first takes step 4. A cluster begins to copy only
+//! after the other was seen open, because copying may cut its records.
+//!
+//! `promote` opens topics without a condition, and marks them as promoted. `rejoin` checks these marks, takes steps 2
+//! and 4, and then removes them.
 
 use std::collections::BTreeMap;
 use strandline_wire::v1::LinkTopicState::{Closing, Copying, Open, Returning};

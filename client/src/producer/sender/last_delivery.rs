@@ -4,6 +4,9 @@
 //! A program that drops its producer at the end of `main` also ends the runtime, and with it this task, a
 //! moment later. Records that are not acknowledged by then are delivered by a new runtime on its own
 //! thread, and the end of the old runtime waits for that thread.
+//!
+//! Nothing can be awaited in `drop`, and blocking there would stop a current-thread runtime. The separate thread is not
+//! used with an application's own connector, which may need its runtime, as the simulation's does.
 
 use super::Sender;
 use crate::error::Error;

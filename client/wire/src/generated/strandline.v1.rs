@@ -3607,7 +3607,7 @@ pub struct MovedTopicsResponse {
     #[prost(string, repeated, tag = "2")]
     pub topics: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// One step of a switch between two Strandline clusters. The SDK orders the steps; ops/docs/internals/design/links.md has the rules.
+/// One step of a switch between two Strandline clusters. The SDK orders the steps; client/src/links/mirror/plan.rs has the rules.
 /// All topics change or none. REJECTED if one has another version.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct StepMirrorRequest {

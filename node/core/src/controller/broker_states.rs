@@ -1,6 +1,23 @@
 //! Decides the [`BrokerState`] of each broker, and records it in the metadata for the other nodes and the next controller.
 //!
 //! The controller acts on its own decisions at once, and so also in a cluster whose metadata version cannot record them.
+//!
+//! The record lets a topic that is created on any node avoid the same disks as restoration, and tells the next
+//! controller how long a node has been away. An outage is recorded in steps, so a short restart writes nothing.
+//!
+//! | State | The node | Its replicas and its vote |
+//! |---|---|---|
+//! | up | is in service, and its disk has room | stay |
+//! | nearly full | takes records, but no further replicas | stay; balancing relieves the disk |
+//! | full | takes no records | the replicas go to others; the vote stays |
+//! | away | is down, and probably only restarts | stay |
+//! | awaited | has been down for `replica.replace.after.ms`, but half of the nodes are away together | stay |
+//! | lost | has been down for that time | go to others, as far as there are any |
+//! | replaced | is down, and has neither | it counts for nothing until it returns |
+//!
+//! The guard against a mass failure compares the nodes that are away or awaited with those that are up. A lost node
+//! stays so, and is not compared again. So single deaths never add up to a mass failure, even if a dead node keeps a
+//! partition's only replica. A node that was drained and stopped is replaced at once.
 
 use super::{Controller, Effect, Membership, Subject};
 use crate::disk::DiskHealth;

@@ -11,6 +11,18 @@
 //! unless something else has changed.
 //!
 //! The plan exists only in this controller's memory. The next controller makes its own from what the image shows.
+//!
+//! A queue of orders in the metadata would delay restoration. `Rebalance` names a partition epoch, so that a late
+//! proposal cannot replace a person's order. Balancing uses half of the places for copies, so that a lost replica does
+//! not wait for a large move. Pins are explicit state, because a list of replicas does not show who chose it. Old
+//! clusters begin with balancing off, since their partitions that were placed by hand have no pins.
+//!
+//! Restoration places one replica at a time, and the plan that follows it would often move one of them on. So the
+//! controller remembers which replicas have moved, and takes others for leaders and load. It forgets them when a plan
+//! is empty, when a node joins or returns, or when a topic is deleted. The next controller does not know them, and may
+//! move a few once more.
+//!
+//! The plan is computed on the controller's own task, so heartbeats wait meanwhile.
 
 use super::ranking::{NodeState, usual_bytes};
 use super::reassignment::{self, has_begun};

@@ -13,6 +13,12 @@
 //!
 //! No step undoes an earlier one, and each lowers its own cost, so a plan ends and a plan for its result is empty. Only
 //! the difference between the first and the last state is carried out: a partition moves at most once.
+//!
+//! The sum of all leaders comes last, and never causes a copy. If it came before the load, the partitions of topics
+//! with one replica could never move for their bytes.
+//!
+//! For a topic's leaders, the plan looks for a chain of handovers: node 1 gives a partition to node 2, which gives
+//! another to node 3. A single handover often does not exist although a chain does.
 
 use super::ranking::{
     CountedPartition, MARGIN, NewReplica, NodeIndex, NodeState, REPAIR_RESERVE, Ranking, SPREAD_RESERVE,

@@ -14,6 +14,10 @@
 //! The result is the target of a reassignment, which removes no replica before its replacement is in sync. So a
 //! partition never has less than before. Where nothing can be done, nothing is proposed; the partition stays
 //! under-replicated and shows as such.
+//!
+//! Such a partition is set aside until it, a node or the room on a disk changes. The loads come from the index; a new
+//! controller first asks for all sizes. The replacement of a preferred leader goes to a node that leads few partitions
+//! of the topic, so that the leaders need no further copy.
 
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, target_replicas};
 use super::reassignment::has_begun;

@@ -2,6 +2,11 @@
 //!
 //! A copy is planned only where it fits. Otherwise the loss of one broker would fill the disks of all others, and a
 //! cluster that had only lacked replicas would refuse every write.
+//!
+//! Cordoned brokers and unhealthy disks get no replicas, and others only what leaves `disk.reserved.bytes` and the
+//! headroom of leaders free. A copy whose target is down for a minute goes to another broker. A slow disk keeps the
+//! copies that have started, because often the copying makes it slow. Reassignments to a nearly full disk are refused
+//! until it is healthy.
 
 use super::ranking::target_replicas;
 use std::collections::BTreeMap;

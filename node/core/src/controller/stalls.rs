@@ -5,6 +5,8 @@
 //!
 //! The cause may outlast the replica. So its broker does not get that partition again before it restarts, or a day has
 //! passed.
+//!
+//! A new controller counts from its own start, and does not know where replicas have failed.
 
 use super::space::FRESH_MS;
 use super::{Controller, reassignment};

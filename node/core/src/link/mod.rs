@@ -1,4 +1,9 @@
-//! The decisions of links between clusters (`ops/docs/internals/design/links.md`).
+//! The decisions of links between clusters.
+//!
+//! Each partition's leader copies its own partition (`pull`), and after a cutover writes it back to Kafka (`push`).
+//! `groups` and `queues` decide about the progress of groups, `catalog` about all other state, and `turn` about changes
+//! of direction. `node/src/partition/fence.rs` has the states of a topic, and `partition/rewind.rs` the rules for a
+//! cut.
 
 pub mod catalog;
 pub mod groups;

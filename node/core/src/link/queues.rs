@@ -4,6 +4,22 @@
 //! partition is judged by its progress alone: a copy follows the other side, and progress that workers have
 //! made here gives way only to progress that is further, or to a reset in a mirror's primary. Either way
 //! records may come again, but none is skipped.
+//!
+//! | Progress here | Action of the link |
+//! |---|---|
+//! | none, or a copy | copies it, capped at the high watermark here; resets too, and deletions until the topic opens |
+//! | in a mirror, with another time of creation or reset than the primary's | copies it with that time, or reports the members that keep it out |
+//! | made here, and behind the progress there | copies it while the topic is a copy; in an open topic it may be a reset, and stays |
+//! | made here, with a higher start offset | raises the start offset in Kafka; a mirror sends nothing |
+//! | begun here above the start offset there | reports it: neither side has finished the records in between |
+//!
+//! Nothing is copied to a topic to which a member here subscribes. A primary's progress waits for records as offsets
+//! do. The first member, and a worker in a partition without progress, fetch the group first. They are refused while
+//! the group is known to have progress there that has not been copied.
+//!
+//! Settings come from a mirror's primary. They come from Kafka until the group runs here; then the keys that are set
+//! here are copied to Kafka, if it supports them. `cutover` and every comparison first make the pending changes, so a
+//! switch takes the last acknowledgements along.
 
 use super::catalog::settings::SettingsThere;
 use super::groups::common_end;

@@ -3,6 +3,13 @@
 //!
 //! The caller reads the leaders here, then the ends there, and proposes the change on the condition that the leader
 //! epochs here are still those that it has read.
+//!
+//! A topic opens when this holds for every partition. The log end there has not moved for the quiet time. The log here
+//! is joined, ends at the same offset, and is acknowledged. With `--fence`, the ACL is in place there, and the link may
+//! still write. The leaders there were then looked up again, and gave the same ends. Kafka has no conditional change,
+//! so a record that is written to it after this check is a stray.
+//!
+//! A returning topic begins to copy when no transaction is open here, and the other side has acknowledged every record.
 
 use strandline_record::Offset;
 

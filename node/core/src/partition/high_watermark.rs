@@ -3,6 +3,33 @@
 //! HW := max(HW, min over the maximal ISR of the acknowledged ends, the leader's own included), and only
 //! while the committed ISR has at least `min.insync.replicas` members and the ELR has none. A member that has
 //! acknowledged nothing in this leader epoch under its current broker epoch keeps the high watermark where it is.
+//!
+//! # Why the ELR holds it back
+//!
+//! After a power cut, the metadata learns of the crashes one by one. The first replica to be fenced leaves an ISR that
+//! looks sufficient, although its other members are dead too. If that removed it from the candidates, the order of the
+//! commands would decide which disk is trusted, and one late node with one bad sector could keep a complete log from
+//! leading.
+//!
+//! So a fenced replica always joins the ELR, and only a leader that runs can empty it. Every candidate then has every
+//! acknowledged record:
+//! 1. A leader that has not seen the fence still waits for the replica's acknowledgements, as for any member.
+//! 2. A leader that has seen it, or was elected later, sees the ELR under the same partition epoch, and holds its high
+//!    watermark.
+//! 3. It goes on when it sees a higher partition epoch with an empty ELR. By then the replica is no candidate in the
+//!    agreed metadata either.
+//!
+//! The leader asks only when a sufficient ISR has records above the high watermark. So a failure costs a busy partition
+//! one Raft commit, and an idle partition nothing until its next write, which needs a majority of the voters. Until
+//! then `topic describe` shows the fenced replica in the ELR. The leader also asks when a replica outside the ISR
+//! fetches below the high watermark: it may be a candidate that has returned with an older copy of its disk.
+//!
+//! The high watermark cannot move first and be reported afterwards: if all replicas crashed before the report was
+//! agreed, a candidate would lack acknowledged records. Deciding by the uptimes of the processes who was in sync would
+//! make a clock part of the decision.
+//!
+//! A replica that reports a lost end leaves the candidates at once. If it does so before any other member is fenced, it
+//! is not recorded as a former member, and a single other replica leads only after `crash.election.wait.ms`.
 
 use strandline_record::Offset;
 

@@ -6,6 +6,13 @@
 //! mark; when the follower reaches it, the mark moves to the present.
 //!
 //! The time from one mark to the next is a *round*. The rounds of a follower that gains on its leader get shorter.
+//!
+//! Under steady writes, a follower whose syncs take 80 ms is always 80 ms behind a high watermark that two faster
+//! replicas move, although it would keep up as a member. So the leader holds the high watermark until that follower has
+//! reached it, which is always safe. The pause is about as long as every write waits once the follower is a member. A
+//! follower that still gains causes none, because it arrives by itself. Neither does one that is marked as slow and not
+//! needed. After a wait in vain, the next one begins only when the follower has completed another round, so a follower
+//! that hangs delays writes once.
 
 use super::Durability;
 use std::collections::BTreeMap;

@@ -3,6 +3,24 @@
 //! To the other replicas a rewind is an unclean election, and they follow by its rules. The leader's own cut is not
 //! durable at once, and it may be made by a later leader, so every replica asks here whenever it is about to lead. A log
 //! that has been cut needs no second cut, and neither does one that has followed it.
+//!
+//! `sim/model/src/rewind.rs` shows that each of the first five rules is needed:
+//! 1. `RewindPartition` leaves the leader alone in the ISR, as an unclean election does.
+//! 2. Every replica that is about to lead cuts its log, not only the first: a power loss may undo a cut.
+//! 3. A log with a record of the rewind's epoch or a later one is not cut.
+//! 4. An empty log without an epoch is cut only in the rewind's own epoch. A later one may have begun at the leader's
+//!    log start, after the cut.
+//! 5. The leader proposes `EndRewind` when a record after the cut is acknowledged, and all below the rewind's offset.
+//! 6. Before the cut, the records from its offset on are copied to `orphaned/` and synced, without markers and aborted
+//!    records. The partition has no leader meanwhile, and stays without one if the disk has no space for them.
+//! 7. A compacted partition begins again at 0, because a record that is cut may have superseded an earlier one.
+//! 8. If the cut takes a transaction's marker, the log is cut again at that transaction's first offset: a copy has no
+//!    offset for a new marker. After four such cuts it begins again at 0. So a former primary whose transactions
+//!    overlapped without a pause copies the whole partition again.
+//!
+//! Rules 7 and 8 apply only while the topic copies from the other cluster. `RewindPartition` also lowers committed
+//! offsets, and those in open transactions, to the cut, because the offsets above it will hold records that no group
+//! has read.
 
 use super::LogState;
 use strandline_metadata::links::Rewind;

@@ -1,9 +1,34 @@
 //! The leader's rules for transactions: which batches it appends, and which markers it writes and confirms.
-//! `ops/docs/internals/design/transactions.md` gives the reasons, and `sim/model/src/transactions.rs` checks the rules.
+//! `sim/model/src/transactions.rs` checks rules 1 to 5 in all orders of two transactions and an election.
 //!
 //! The caller holds the partition's lock, and passes the transactions of its newest image, and only if that image has
 //! the caller's leader epoch. Every batch and marker in the log was then written under this image or an older one, so
 //! no rule needs to ask Raft whether the image is current.
+//!
+//! 1. The leader decides only with such an image. So a stale leader can only add to a transaction that a marker will
+//!    still end.
+//! 2. It appends a transactional batch only if the image shows the request's transactional id with that producer id,
+//!    that epoch and this partition in an open transaction. A batch of version 2 first adds its partition, unless that
+//!    is below `min.insync.replicas`, where no marker could be confirmed. For an older client's batch that the image
+//!    refuses, the leader reads Raft's index once. The connection waits meanwhile, at most 3 s.
+//! 3. Before a batch, it writes the missing markers of that producer.
+//! 4. It writes a marker for each closing transaction, also for one without batches here, unless the log has a marker
+//!    with that number or a later one, or an open batch of a later epoch. After a failed write it tries every 100 ms.
+//! 5. A marker is appended whatever `min.insync.replicas` says, and confirmed when the high watermark has passed it. A
+//!    node's confirmations collect for 50 ms, unless an older client's next transaction waits for one.
+//! 6. The *sweep* ends a transaction that is open in the log, but neither open nor closing in the image. It runs at the
+//!    start of a leadership, every minute, and before each batch or marker of the producer. It commits only if the
+//!    producer's last transaction is provably that one and was committed.
+//!
+//! Only a log that has lost a confirmed marker needs the sweep, as after an unclean election. Atomicity is then lost
+//! with the records: the sweep aborts a committed transaction whose producer has ended another one since.
+//!
+//! An older client's batches must not get the outcome of its next transaction either. So from metadata version 8 on, an
+//! unclean election aborts the partition's open transactions. The sweep also ends an older client's batches from before
+//! the election, unless the number of its last marker in the log proves that they belong to the closing transaction.
+//!
+//! A commit does not check that the transaction's batches are replicated, so their acknowledgements always wait for all
+//! in-sync replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::transactions::{

@@ -1,4 +1,12 @@
 //! The delayed records that the cursor `next` has passed and the cursor `due` has not reached.
+//!
+//! A million waiting records must not be open entries, so progress has this second cursor. Moving `next` passes the
+//! records after `due`, without a look at the clock. Moving `due` admits the earliest passed record whose time has
+//! come. The earliest ones are in memory, and the `.due` files lead to the next ones. Times follow the cluster's clock,
+//! so a leader whose own clock is wrong goes on.
+//!
+//! A record that an operator settles before its time is listed with the bit `OpenState::EARLY`, even when it is
+//! finished. `due` removes the mark when it arrives there, instead of admitting the record.
 
 use std::collections::BTreeSet;
 use strandline_metadata::share::{Due, ShareCursor};

@@ -14,7 +14,24 @@
 //! - With ordering, only the first entry of a key is available, and only while no entry of that key is
 //!   locked.
 //!
-//! `ops/docs/internals/design/queues.md` has the reasons.
+//! Reasons
+//! * Backoff, order, delay and death are only reasons why an open record is not available. So one list, one save and
+//!   one limit cover all four.
+//! * A lock is saved with its holder after 0.1 s, and a delivery is counted when it ends. So a fetch needs no
+//!   agreement, and a short job costs one save. A change of leader may add one delivery.
+//! * A save is repeated until it is agreed or refused. In Kafka, rollbacks raced with expiring locks (KAFKA-18084,
+//!   KAFKA-19476).
+//! * Keys are not tied to members, so a change of members stalls no key. Their hashes are not saved, so a new leader
+//!   first reads its open records.
+//! * Progress does not expire, because the metadata does not know the records that wait above the cursor.
+//! * A receipt has the leader epoch of its record. So a late accept is safe after a failover, and is refused if an
+//!   unclean election has replaced the record.
+//! * A new leader cuts all progress where its epoch ends in the log. Otherwise new records at lost offsets would count
+//!   as finished.
+//!
+//! If an unclean leader lacks the whole epoch of a group's last record, the cut is at the end of the epoch before, as
+//! for a consumer (KIP-320). Records that only this replica kept below that end are then skipped. The safe cut would be
+//! the log start, which would run every job again.
 
 mod admission;
 mod after_jump;

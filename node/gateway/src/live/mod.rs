@@ -15,6 +15,10 @@
 //! Invariants: a viewer has a position instead of a queue; if it falls behind the start of the ring, it gets
 //! a new snapshot. The messages of a run are numbered without gaps. A snapshot with all messages after it
 //! gives the current view.
+//!
+//! The collector uses the view of the node with the largest metadata index. A tick carries only sums and the ten worst
+//! partitions and groups; lists come in pages. A watch of the metadata would save the polling, but change the protocol
+//! for few viewers. The sampler's interval grows with the cluster, because every gateway runs one.
 
 mod cluster_view;
 mod collector;

@@ -17,6 +17,17 @@
 //!   larger than the budget is served too.
 //! - Reads wait in the order of their arrival, and only while all of their pools are full.
 //! - Only the first read of a response waits, so that no reader holds memory while it waits for more.
+//!
+//! A node checks each batch, so unlike Kafka it holds a response in memory until its client has read it. Consumers that
+//! start together would take `fetch.max.bytes` each. So a read takes its bytes before it goes to the disk.
+//! * The size limit of a response falls with the square of the free memory, so that the first readers leave room for
+//!   many.
+//! * A read that waits for memory does not give up at the request's maximum wait: some clients take an empty response
+//!   for the end of the log.
+//! * The size of a batch is unknown before it is read. If it is larger than the bytes taken and no memory is free, it
+//!   is dropped, and read again when there is.
+//! * gRPC responses are encoded in pieces around the batches. tonic's encoder would copy them into a buffer that stays
+//!   with the stream.
 
 mod pools;
 mod reservation;

@@ -7,6 +7,18 @@
 //! The *backlog* is the sum of the reserved bytes and of those that the journal has not made durable.
 //! `produce.inflight.max.bytes` bounds it. Only this node's own work lowers it: a [`Room`] is never kept while waiting
 //! for another node or for a client.
+//!
+//! Restores and dead letters ask here too. A request takes its room after its transaction is verified, and gives it up
+//! before it waits for a schema. A write that is larger than three quarters of the room counts as that much until it is
+//! appended.
+//!
+//! A follower asks for room when a message has arrived. It reads no further message meanwhile, but goes on
+//! acknowledging. Once three eighths of the room are in use, it asks its leader for more bulk only after its flush, or
+//! after 100 ms.
+//!
+//! A produce request leaves the queue when its client has gone. One with `acks=0` stays, because its producer would not
+//! send it again. The end of a Kafka connection is seen only if no further request precedes it. A request's timeout
+//! begins when it has room: if it were refused for waiting, its producer's later requests would pass it.
 
 mod queue;
 mod usage;

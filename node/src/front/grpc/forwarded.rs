@@ -2,6 +2,20 @@
 //!
 //! The gateway names the user's principal, which it has learned from `CheckAccess`. It sends no credentials: the call may
 //! do only what both the user and the gateway may do, so a false name gains nothing. The audit log has both names.
+//!
+//! Without credentials, no token is verified again for each call, and an HTTP consumer outlasts the token with which it
+//! joined. A handler cannot reach further than its caller, whatever the data or a group's assignment leads it to. In a
+//! task without a caller, the gateway's client refuses every call.
+//!
+//! The gateway still asks `CheckAccess` where no call can carry the caller:
+//!
+//! | Case | Reason |
+//! |---|---|
+//! | the rule of a route | It refuses before the body is read, and guards what the gateway serves from memory |
+//! | the topic of each written record | All callers share the producers' batches |
+//! | the poll of a consumer | It has fetched ahead |
+//! | ingested events | A tenant has no right on the pipeline's topics |
+//! | lists and new topics, below metadata version 13 or beside a node without ACLs | Such a node may ignore the caller |
 
 use crate::access::{Door, Gateway, Identity, Resource};
 use crate::error::ServeError;

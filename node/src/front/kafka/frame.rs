@@ -4,6 +4,11 @@
 //! budget that all connections share; while there is none for the whole frame, its connection is not read; a
 //! connection that has not sent a byte of a frame holds no buffer; [`Frames::fill`] may be dropped at any moment
 //! without losing a byte.
+//!
+//! The first request of a connection may be large. A limit of 64 KiB until a valid ApiVersions request would be the
+//! obvious guard against huge length prefixes (CVE-2022-34917). But kafkajs, @platformatic/kafka and kafka-python 2.0
+//! send that request only on their first connection, and would retry a large one on the others forever. So the limit
+//! applies only before a required login, which the invariants make safe.
 
 use crate::front::receiving::{Budget, Held};
 use bytes::{BufMut, Bytes, BytesMut};

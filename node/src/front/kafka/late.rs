@@ -5,6 +5,17 @@
 //!   only on the newest connection that the member has used ([`LateCommits`]).
 //! - It must not act on the producer's next transaction (KAFKA-17754), which has the same epoch before KIP-890. So it
 //!   counts only if nothing has changed the transactional id behind its connection's back ([`Connection::seen`]).
+//!
+//! For that, a connection remembers the Raft index at which it was accepted, and that of its own last change of the id.
+//! Its commands are refused if the id has changed after both, and the node closes the connection. A live client
+//! connects again and repeats the request; a late request has nobody to repeat it. The epoch is checked first, so that
+//! a fenced producer gets the proper error. A node never repeats a command that was refused because its image was
+//! behind: the client may have given up while the node was cut off. It catches up, and returns NOT_COORDINATOR.
+//!
+//! The rule misses a request that waits together with its connection until a stalled node accepts it. Only a client
+//! that sends no ApiVersions on that connection can make one. Nor does it cover offsets and batches, which use other
+//! connections. If an older client gives one up and aborts without a new epoch, and it arrives during the next
+//! transaction, it counts there, as with Kafka.
 
 use super::redirects::Redirects;
 use super::takeovers::{MAX_PERIODS, Takeovers};

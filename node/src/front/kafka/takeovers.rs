@@ -3,7 +3,15 @@
 //! The producer continues on a connection that it already has to this node, and kafkajs does not survive if that is
 //! closed as late ([`super::late`]). A client that used the connection only for other requests while another node was
 //! the coordinator had not given it up then, and sends its next request about the id after the takeover.
-//! `sim/model/src/connections.rs` checks the rule, and `ops/docs/internals/design/transactions.md` has its limits.
+//!
+//! So a connection has also seen the changes up to the fence that made its node the coordinator, if all of this holds:
+//! * It carried Produce, Metadata, FindCoordinator or TxnOffsetCommit while another node was the coordinator.
+//! * Since before that period of unchanged brokers began, it has not changed the id.
+//! * The node has not been fenced since.
+//!
+//! `sim/model/src/connections.rs` shows a torn transaction without any one of the three. The rule misses a late request
+//! that was sent on such a connection to a node that was not the coordinator, and that arrives after that node's
+//! takeover and before the producer's next request. Kafka accepts that one too.
 
 use crate::context::Context;
 use parking_lot::Mutex;

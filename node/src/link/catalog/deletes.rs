@@ -3,6 +3,8 @@
 //! If the pass copies an old value, and compaction there removes the key's deletion before the pass reaches it, the key
 //! stays alive here. That needs a pass that is longer than `delete.retention.ms`. `--hold-deletes` raises that setting
 //! there until the copy has caught up. The partition's leader marks a copy that is too far behind (`pull::stale`).
+//!
+//! `--hold-deletes` leaves a copy alone that is already older than `delete.retention.ms` there.
 
 use super::describe::{self, DescribedTopics, TOPIC};
 use super::{Failure, Round};

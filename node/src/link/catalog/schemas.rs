@@ -1,5 +1,14 @@
 //! Copies and compares the registry of another Strandline cluster. Schemas travel as they are stored and are not parsed,
 //! so the mirror accepts all that the primary has. Kafka keeps its schemas in a topic.
+//!
+//! The mirror fetches the registry without texts, compares it, and fetches the texts that it lacks. It follows a
+//! context if it has no other schemas in it, and then refuses clients' changes of it. A primary refuses them while a
+//! topic is returning.
+//!
+//! Each fetch response to a mirror carries a mark of the registry. When the mark changes, the mirror copies the schemas
+//! before it appends the records. A source leader whose metadata lags can still send a record ahead of its schema, and
+//! producers remember ids. So a promotion skips 10 000 ids in each context: such an id is unknown, and never means
+//! another schema.
 
 use super::peer::{self, Question, TEXTS_MAX};
 use super::walk::{Differing, Task, Walk};

@@ -7,6 +7,8 @@
 //! | DescribeAcls | nothing; asks for all rules of subjects too | nothing; marks a subject |
 //! | DescribeUserScramCredentials | nothing | the keys of the credential; needs Alter on the cluster |
 //! | Fetch | nothing | in the response, under [`STATE_TAG`]: a mark that changes with each new schema |
+//!
+//! A topic's place says whether it is open, so that a primary never restores a deleted topic from its own mirror.
 
 use bytes::Bytes;
 use strandline_core::link::catalog::PlaceThere;

@@ -5,6 +5,24 @@
 //!       ▲                                                               │
 //!       └──── members or a newer commit there; Links::return_group ─────┘
 //! ```
+//!
+//! The group's coordinator exchanges the offsets once a second. One request reads up to 256 groups of a coordinator
+//! (KIP-709). Before Kafka 3.0 each group takes a request, so idle ones are read only every five seconds.
+//!
+//! The first join or commit, also within a transaction, waits until the group has its newest offsets and the copy has
+//! reached them. After the deadline, the last known ones count, and the node logs a warning. If a partition is then
+//! known to have an offset there and none here, the request fails with an error that clients retry. A paused link
+//! fetches the offsets too, but does not wait for the copy. Requests that only read change nothing.
+//!
+//! A group that is listed there, and whose offsets were never read, is refused likewise. Refusing every group without
+//! copied offsets would lock out all new groups while the other side is down.
+//!
+//! A new member waits for dead ones if the group has newer commits there, because Kafka Streams stops without leaving
+//! its group. A heartbeat of any member ends the wait.
+//!
+//! While a group runs there, its offsets, resets and deletions are proposed here with `CopyOffsets`. While it runs
+//! here, they are committed there without membership. It returns only when it has no members here, or by an operator's
+//! order. In a mirror, every group belongs to the open side, which exchanges nothing.
 
 mod differences;
 mod exchange;

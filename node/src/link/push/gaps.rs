@@ -9,6 +9,8 @@
 //! * By an *empty transaction*, where that request is missing or denied. Each partition has a transactional id, and
 //!   taking it over ends whatever an earlier leader has begun. Kafka's coordinator may write a marker twice when a broker
 //!   fails, which the copy can only detect.
+//!
+//! WriteTxnMarkers takes up to 500 markers at once. It is used with Apache Kafka if the link's user has ClusterAction.
 
 use super::copier::Assignment;
 use super::outbox::{Ask, UNANSWERED};

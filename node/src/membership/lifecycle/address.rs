@@ -1,4 +1,13 @@
 //! A member that has moved to another address.
+//!
+//! Raft's membership holds the peer addresses. Without these rules, a node that restarts with another `listen.peer` or
+//! `advertise.peer` would be unreachable, never learn of a leader, and be unable to register:
+//! * The controller moves the members whose address differs from the registered one (`Effect::MoveMember`).
+//! * A member that has moved asks for admission like a new node. It gets that only while it is registered under the
+//!   same data directory, so a removed node stays removed.
+//! * If no process listens at an address, the one that `form.cluster` lists for that node is tried too. So all members
+//!   may move at once, as with `strandline dev --peer-port`. Each message carries the id of its recipient, and a node
+//!   does not respond to messages meant for another node.
 
 use super::ASK_AGAIN_MAX;
 use crate::context::Context;

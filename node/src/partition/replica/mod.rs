@@ -13,6 +13,15 @@
 //! Messages travel as frames on their own connection ([`frame`]). Each side sends something at least
 //! every [`KEEP_ALIVE`], and closes the stream after [`SILENCE`] without a message, because a peer or the
 //! network can fail without closing the connection.
+//!
+//! A small record takes two messages for each follower: the record, and the follower's next request, which carries the
+//! flushed end. That request waits for the flush only where further records are unlikely to arrive meanwhile: the topic
+//! has `flush=ack`, the response has at most 64 KiB, all earlier records are acknowledged, and the response took at
+//! least 5 ms longer than the shortest one of the stream. Otherwise it goes at once, so that transfer and flush
+//! overlap, and the acknowledgement follows separately. The next tick sends a request that still waits.
+//!
+//! A high watermark travels with the next records of its partition. Without any, the next tick sends it, in one message
+//! with those of all other partitions.
 
 mod fetcher;
 mod frame;

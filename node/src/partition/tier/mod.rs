@@ -11,7 +11,34 @@
 //! Invariant: the leader raises its local start only to an *agreed* remote end, and deletes objects only
 //! below an *agreed* log start. Both stay safe however stale the leader is. Local retention passes only offsets
 //! whose objects it has just seen in the bucket.
-//! `ops/docs/internals/design/tiering.md` has the rules.
+//!
+//!
+//! The *remote end* is the end of the last run, or the log start. Commands and paths name the leader epoch, so an old
+//! leader can neither agree on anything nor overwrite an object. A new leader finds the whole state in the image that
+//! elects it, and keeps these rules:
+//! 1. It uploads from the remote end on, below the last stable offset and below unconfirmed markers. An upload is due
+//!    when an object is full, a segment has closed, or `remote.log.upload.interval.ms` has passed.
+//! 2. A node has four objects under way. The next run begins only when the outcome of the last command is known. Puts
+//!    have a thread of their own, because signing hashes a whole object in one step.
+//! 3. Before and after each put it reads the cluster's id object, which a wrong or unmounted bucket lacks.
+//! 4. Local retention stops at the agreed remote end, at the bound of all retention, at `dedup.window.ms`, and at
+//!    batches that an idempotent producer may repeat. So producer state and idempotency keys need no upload. Before
+//!    each removal it lists the objects and reads their headers, and it stops at the first hole. Followers delete
+//!    nothing by themselves.
+//! 5. Retention and DeleteRecords agree on the log start first. Whole runs and local segments expire without the
+//!    bucket; single objects need a listing.
+//! 6. It writes the log start into the bucket. Then it deletes the objects of its own and earlier epochs that end at or
+//!    below that start, and no others. The same listing shows holes. It lists at the start of a leadership, daily, and
+//!    after a trim.
+//! 7. A log that does not reach the remote end in the agreed epoch, as after an unclean election, begins again there.
+//!    Its records that the bucket lacks go to `orphaned/`.
+//! 8. A local start above the last run leaves a gap. Readers pass it, and it never raises the log start.
+//! 9. It fills a hole from its disk, or with empty batches after `accept-loss`, and reads the result back.
+//! 10. A run of its own or a later epoch that it has not written is of an abandoned history, if a majority confirms its
+//!     leadership after the listing. It marks that run, and deletes that history's log starts.
+//!
+//! A link's rewind applies rule 7, saves the cut records of both tiers, lowers the remote end, and only then cuts the
+//! local log. Until it ends, no upload or trim passes its offset. So any later leader can tell which steps are left.
 
 mod align;
 mod applied;

@@ -1,5 +1,18 @@
 //! The table of topic keys. A row has everything about its key: validation, settings, the answers of both
 //! protocols and the manual's page follow from it.
+//!
+//! A new row has Kafka's name and default:
+//! * `key` takes name, metadata version, type with limits, and default. Use the newest version; if that has been
+//!   released, add the next one in `version.rs`.
+//! * `doc` is the text for users, and `fill` writes the value into the settings.
+//! * `synonym` names Kafka's broker key for the default. Use `node_default` instead if a node has that configuration
+//!   key.
+//! * Give a number Kafka's range. If the broker supports less, add `limited`: `fill` then gets the nearest limit, and
+//!   the topic keeps what was declared.
+//! * `refuses` marks a key that can make a leader refuse a single record, and names the property that is checked.
+//!
+//! To give an effect to a key of `STORED_CONFIGS`, move its row and keep its version and type: all releases must accept
+//! the same commands. Mark it `optional`, so that requests with it still succeed during an upgrade.
 
 use super::ConfigKind::{self, Boolean, Choice, Ratio, Text};
 use super::NodeDefault::{Agreed, Local};

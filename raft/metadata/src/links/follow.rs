@@ -1,4 +1,18 @@
 //! The role of a cluster in a mirror, and the changes with which a link follows the other cluster.
+//!
+//! Settings follow the direction of their topic. Users, ACLs, quotas and schemas belong to no topic, and follow the
+//! role:
+//!
+//! | Event | Role |
+//! |---|---|
+//! | `mirror start` | as ordered |
+//! | the last running copy opens | primary, in the same Raft entry |
+//! | the last open topic begins to copy | mirror, in the same Raft entry |
+//! | both clusters have the same role | the one that copies more topics becomes the mirror; until then neither follows |
+//! | metadata version 7, or an older release in the other cluster | the cluster that copies most of the link's topics is the mirror |
+//!
+//! A topic opens only after a fresh copy of all kinds of state, in a switch and in a cutover. The node that takes the
+//! step makes that copy. An older view cannot undo it, because `FollowLink` names its proposer's image.
 
 use super::{LinkKind, LinkNote, Links};
 use crate::access::{Acl, CredentialChange};

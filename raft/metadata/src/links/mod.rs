@@ -1,7 +1,16 @@
-//! Links to other clusters, and the topics and groups that belong to them (`ops/docs/internals/design/links.md`).
+//! Links to other clusters, and the topics and groups that belong to them.
 //!
 //! Commands that replace a link or a linked topic carry `seen`, the index of the proposer's image, and are
 //! `Outdated` if the item has changed since. The proposer then reads it again.
+//!
+//! The commands with which a link deletes a copy or changes its settings carry it too, so they cannot reach a topic
+//! that has opened meanwhile. A command that opens a topic can also name the leader epochs in which the log ends were
+//! read. `CreateLinkedTopic` creates and links a topic in one step, before any client can write.
+//!
+//! The tables exist from metadata version 7 on, unless the cluster never had a link. Their *notes* are the ACLs, quotas
+//! and users that were copied from the other cluster, and the link's changes to that cluster. The type of stored
+//! passwords and keys has no `Display`, and its `Debug` hides the text. A recovery pauses every link, because copying
+//! into a topic that has opened since would cut the records that clients wrote.
 
 mod follow;
 mod link;

@@ -4,6 +4,15 @@
 //! The intended number changes only by the command of a person. The controller, which drains nodes and replaces
 //! lost ones, uses commands that leave it alone. So a partition that has too few replicas for a while gets them
 //! back.
+//!
+//! CreateTopic records the number. SetReplication sets it for a topic or a partition; when all partitions have the
+//! same, it becomes the topic's. OrderReassignment takes it from its target. Without a target it restores the previous
+//! replicas and number, unless the controller has planned the reassignment. From metadata version 4 on, a number above
+//! that of the brokers means one replica on each. The upgrade to version 3 records the largest number among a topic's
+//! partitions.
+//!
+//! From version 14 on, Rebalance stores a target of balancing with its rule, if the partition epoch is current.
+//! OrderReassignment pins the partition, and SetPlacementRule pins or releases it.
 
 use super::partitions;
 use super::store::{Applied, existing_partition, find_partition, put_partition, stale};

@@ -1,7 +1,19 @@
-//! The agreed state of the schema registry, from metadata version 5 on (`ops/docs/internals/design/registry.md`).
+//! The agreed state of the schema registry, from metadata version 5 on.
 //!
 //! Three maps are stored: schemas, subjects and contexts. The indexes follow from them, and only the `put_` methods
 //! change either. [`Registry::check`] lists the invariants.
+//!
+//! Every node has all schemas in memory. The proposer compresses each text with zstd, and `apply` never reads it.
+//! `registry.max.bytes` limits the sum. That limit travels in the command, because nodes may be configured differently
+//! and must decide alike.
+//!
+//! A context is never removed, only taken off the list, so its largest id stays known and no id is given twice. An
+//! import is the exception: it may bring a schema with the id of one that was deleted permanently, because a cluster
+//! must be able to replace its trial schemas with the real ones. Clients that have cached the old id must be restarted
+//! then.
+//!
+//! Two schemas are equal if type, canonical text, references, metadata and rules are. `apply` compares SHA-256 sums of
+//! these. The guid is Confluent's MD5 sum; it is only stored and looked up, so an imported one is kept.
 
 mod changes;
 mod invariants;

@@ -2,6 +2,9 @@
 //!
 //! A record has been admitted if its offset is below `next`, and it has no due time or its [`Due`] is at most
 //! the cursor's. An admitted record is finished unless it is open.
+//!
+//! The command line decodes exported progress, as a backup does, so its dry runs count exactly without a call of their
+//! own.
 
 use super::{MAX_OPEN_RECORDS, MAX_REASON_BYTES, OpenState, SavedLock};
 use rpds::RedBlackTreeMapSync as Map;

@@ -1,4 +1,15 @@
 //! Tiered storage: which records are in the bucket, and which prefixes of the bucket await their deletion.
+//!
+//! For each partition the image has the log start, the *runs*, and the leader epochs of their records. A run is a
+//! directory of up to 500 objects of one leader. An entry for each object would grow without bound, and one listing
+//! finds an offset or a time in a run.
+//! * An object is a range of offsets and not a segment, because replicas close their segments at different offsets
+//!   (KAFKA-15168). It lists all aborted transactions that overlap it, so no reader searches later objects
+//!   (KAFKA-16780).
+//! * The number of a run has a time and a random part, because leader epochs repeat when an older copy of the cluster's
+//!   data is put back.
+//! * The bucket's id is in the name of its object, so that a late put cannot overwrite it.
+//! * Raft's leader counts the age of a deleted topic's tombstone, so that a wrong clock deletes no object early.
 
 mod log;
 

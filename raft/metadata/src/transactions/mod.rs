@@ -1,4 +1,4 @@
-//! The agreed state of transactions. `ops/docs/internals/design/transactions.md` gives the reasons.
+//! The agreed state of transactions.
 //!
 //! ```text
 //!   BeginProducer ──► nothing open ── AddToTransaction, AddTransactionOffsets ──► open
@@ -10,6 +10,29 @@
 //! ```
 //! The transactions of an id are numbered from 1 on. A producer id belongs to one transactional id for good, and an
 //! id that has expired gets a new producer id, so producer id and number identify a transaction.
+//!
+//! The number is counted modulo 2³² and stored in the marker, so a log itself says which transactions it has ended. The
+//! last epoch is 32 766: the command that would raise it allots a new producer id instead, and the markers get 32 767.
+//!
+//! | | Explicit flow: older Kafka clients | Implicit flow: `transaction.version` 2 (KIP-890), the SDK |
+//! |---|---|---|
+//! | A partition is added by | the producer, with AddPartitionsToTxn | the leader that gets the first batch |
+//! | Offsets | need an open transaction; AddOffsetsToTxn opens one | open one |
+//! | An end | keeps the epoch | raises it, also if nothing is open |
+//! | The next transaction adds the same partition | when the last one's marker there is confirmed | at once |
+//!
+//! The explicit flow must wait because its batches look alike in consecutive transactions. A leader with a stale image
+//! would append a batch of the next transaction to the last one, unless its log has that one's marker.
+//!
+//! After a timeout, the producer's identity (id and epoch) becomes the previous one. It cannot commit, but gets the new
+//! identity from an implicit abort or from `BeginProducer`. After another producer has taken the id, there is no
+//! previous identity.
+//!
+//! An internal compacted topic, as in Kafka, would need loading after a failover, coordinator epochs, requests for
+//! markers, and a second protocol that ties offsets to the outcome. With only an outcome for each producer, and not its
+//! partitions, there would be no timeouts, no description, and no bound on what must be remembered. With a second Raft
+//! group for transactions and offsets, the checks of group members would span two logs; that remains the way to take
+//! this load off the first group.
 
 mod invariants;
 mod rejection;

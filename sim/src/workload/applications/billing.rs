@@ -6,6 +6,9 @@
 //!
 //! The *seller* changes its schema every few seconds. The *sink* keeps each transaction open for many seconds, as a stream
 //! processor does between checkpoints. So the biller's offsets are usually ahead of the invoices that can be read.
+//!
+//! Not covered: a migration has no schemas, and billing starts only when its offsets have arrived. Records are not
+//! decoded. Only one backup of a run is restored; the others are checked by their manifests.
 
 use super::{DELIVERY_TIMEOUT, Deployment, Process, topic, unless_rebalanced};
 use crate::conditions::shell::all_logs;

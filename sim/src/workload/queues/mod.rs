@@ -5,6 +5,11 @@
 //! ```
 //!
 //! Besides the faults of the run, the workers have [`Mishaps`] of their own.
+//!
+//! Not covered: beside a link, workers are killed before their cluster closes. Workers that start in the copy are
+//! checked only for lost, invented, aborted and early jobs. At most one clock jumps. A Kafka member acknowledges in
+//! separate requests. Only new jobs must arrive within 2 s. Those from the fault phase have 30 s to be finished, and up
+//! to 60 s more for clock error.
 
 pub mod producer;
 mod transport;

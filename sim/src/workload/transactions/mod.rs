@@ -7,6 +7,8 @@
 //! ```
 //!
 //! Besides the faults of the run, the producers have [`Mishaps`] of their own.
+//!
+//! I28 does not compare the records of these topics.
 
 mod copier;
 pub(super) mod journal;

@@ -3,6 +3,14 @@
 //! No placement may have more writable partitions, or survive more losses of one node or one rack, in replicas or in
 //! voters. The [`search`] finds the best one. The cluster may fall short only where its status names a reason, and that
 //! reason is true. Each accepted order must have ended, and each node that is down and not needed must count for nothing.
+//!
+//! | Reason | The judge checks that | It then allows |
+//! |---|---|---|
+//! | `records-away` | no member of the ISR or the ELR runs | no leader |
+//! | `mass-failure` | half of the nodes have failed together | anything |
+//! | `drained` | the placement is the best one without the drained nodes | nothing else |
+//! | `pinned` | a person has placed the partition | a worse spread over racks |
+//! | `racks-unknown` | most running nodes have no rack, or half of the nodes have failed | a worse spread over racks |
 
 mod search;
 

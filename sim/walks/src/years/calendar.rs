@@ -2,6 +2,9 @@
 //!
 //! Each year is a shuffled deck with one card for each day, so that every seed has the same mix. Some events have
 //! sequels, such as the return of a zone. A quarter of all events is disturbed by a second, small one.
+//!
+//! With fewer than three racks, a node restarts in place of a zone. Topics have 1, 2, 3 or 5 replicas, and from one
+//! partition to a fiftieth of all, or to two for each node.
 
 use super::{DAY_MS, Shape};
 use crate::cluster::{Cluster, HOUR_MS, MINUTE_MS, Process, SECOND_MS, partition_name, rack_name};

@@ -11,6 +11,9 @@
 //! Too little and too much are measured against the tolerance around the mean of a node's peers, or against the loads
 //! that were reached if those are further apart. The bound splits partitions at will, and ignores that a node needs
 //! replicas of a topic to lead some of it. So no controller can always reach it.
+//!
+//! It takes the bytes of each rack from the placement that was reached, and never exceeds the bytes that were copied,
+//! which the walk asserts.
 
 use super::rules::{Census, NodeLoad, even_range, rack_limit};
 use crate::cluster::Traffic;

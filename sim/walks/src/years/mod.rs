@@ -12,6 +12,9 @@
 //!
 //! The judge of outcomes is that of the small histories, and `rules` adds those for even loads. They and `least` use
 //! nothing of the controller, so that they cannot share its mistakes.
+//!
+//! The cluster is at rest when nothing has been copied or proposed for four hours. It breaks the rule `rest` if it is
+//! still busy after 90 days or 50 commands for each partition, or acts again without an event.
 
 mod calendar;
 mod least;

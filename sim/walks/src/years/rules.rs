@@ -2,6 +2,28 @@
 //!
 //! A rule binds only where it can be kept. So each finding comes with its proof: a node that could take the replica, or a
 //! replica that could take the leadership.
+//!
+//! | Rule | It is broken if |
+//! |---|---|
+//! | `disks` | a disk is more than 90 % full, and its rack has room for some of its replicas |
+//! | `topic-leaders` | a node leads two partitions of a topic more than another, which is in its rack or could take one over |
+//! | `leaders` | a node leads 10 % more than another, which could take a partition over without making its topic uneven |
+//! | `bytes` | a node is more than 15 % from the mean of its peers, and followers could close half of the gap between two peers |
+//! | `replica-counts` | a node is more than 15 % from the mean of its peers, and very small followers could close the gap |
+//! | `one-move` | a replica comes to a node and leaves it, or the reverse, for one event |
+//! | `no-copies` | a restart, a new controller or a short outage causes a copy |
+//!
+//! Unlike those of the judge, these rules have exceptions:
+//! * They are not checked during a mass failure, and do not ask for a move of a pinned partition.
+//! * `topic-leaders`, `bytes` and `replica-counts` do not ask for a copy that would break `one-move`.
+//! * A partition does not count for the leaders while its preferred leader has given it up for a full disk.
+//! * A zone that fails for hours returns whether or not the cluster is at rest, so the rules are checked after its
+//!   return.
+//! * A partition that has begun to move may move again if a topic is deleted, if the controller changes, if a person
+//!   gives an order, if a full disk takes records again, or if a node returns that was away when the copy began. The
+//!   report counts these second moves too.
+//! * The first new controller after a change of nodes or topics may copy replicas. It has fresh sizes, and does not
+//!   know which replicas have just moved.
 
 use super::report::{Size, Spread};
 use crate::cluster::{Cluster, Traffic, partition_name, target_replicas};

@@ -7,6 +7,17 @@
 //!
 //! A copy keeps offsets, timestamps, keys, values, headers and the codec. It has no producers and no transactions:
 //! markers, aborted records and offsets that compaction has emptied become fillers ([`crate::filler_batch`]).
+//!
+//! So a copy never has an open transaction, or a producer id that collides with a local one. Records keep their bytes,
+//! except in formats 0 and 1, and in a first batch that begins before the log end.
+//!
+//! The copy stops before a batch that is damaged, above 60 MiB, or above 256 MiB decompressed, because replicas and
+//! consumers could not read it. A batch that an operator skips becomes a filler only if it is unreadable: the skip
+//! stays in the metadata, and another replica there may have the batch intact. A response without a whole batch covers
+//! no offset, since a quota or a size limit looks the same as a gap.
+//!
+//! No checksum covers the first offset of a batch. If it is damaged there, the copy has the records that a consumer
+//! there would get, and a comparison finds no difference.
 
 mod committed;
 mod compare;

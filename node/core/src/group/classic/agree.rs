@@ -1,5 +1,12 @@
 //! A rebalance's path through Raft: proposing commands, recognising their effect in the image, and yielding
 //! to another coordinator.
+//!
+//! JoinGroup must tell members the next generation before the group's leader can assign. With a single command at the
+//! end of a rebalance, the successor of a coordinator that dies in between would announce the same generation to other
+//! members. A commit of the first set would then carry a generation that becomes current without it.
+//!
+//! The two steps cost two Raft round trips instead of one, and one command for each static member that restarts. A
+//! coordinator recognises a generation by its content, not by its number alone.
 
 use super::state::{GroupState, PendingAssignment, Phase, Replacement};
 use super::types::*;

@@ -4,6 +4,14 @@
 //! * [`settings`]: the settings of a copy
 //! * [`access`]: which rules, quotas and users to add and remove
 //! * [`schemas`]: the changes of a mirror's registry
+//!
+//! A copy that is deleted here comes back. A topic that is missing there is marked once up to five brokers are asked by
+//! name, most of them respond, and all responses agree. `--follow-deletes` deletes it after another 10 s. A topic is
+//! marked as recreated if it has another id. Without ids (before Kafka 2.8), it is marked if it has fewer partitions or
+//! returns after a gap; otherwise only the comparison of records notices that.
+//!
+//! A default there is copied if it keeps more, or is another cleanup policy, timestamp type or batch size. With
+//! `dedup.key`, a copy drops no record, and learns the keys as it appends.
 
 pub mod access;
 pub mod schemas;

@@ -3,6 +3,15 @@
 //! Kafka does not tell when an offset was committed. So the link stores both offsets as it last compared them
 //! ([`LinkNote::Offset`]), and the side that has changed since is the newer one. If both have changed, the higher offset
 //! counts: the group has processed the records below it on one side or the other.
+//!
+//! * A higher offset here is sent as soon as the group has no members there. Members alone do not undo it, since they
+//!   may be dead.
+//! * A lower offset here is sent if the link wrote the one there, and has seen no member there since. Otherwise it
+//!   waits for `migrate group --back`.
+//! * After a change there, the group runs there once it has no members here.
+//!
+//! The notes need metadata version 8, and a link keeps about 200 000. Without them, no offset there is lowered, and a
+//! higher one counts only while the group has members there, or after `--back`.
 
 use super::{NO_OFFSET, OffsetsThere, Position, common_end};
 use std::cmp::Ordering;

@@ -2,6 +2,15 @@
 //!
 //! Both sides have the same record at the same offset, so an offset is copied as it is. It is only ever lowered, to the
 //! end of the log that receives it: a group may then read records again, but it skips none.
+//!
+//! Offsets are copied without leader epochs: a consumer that finds an epoch above the partition's waits for it forever.
+//!
+//! Only copied offsets are removed, and only offsets that were committed here are sent. A mirror sends only those
+//! committed since the topic's entry last changed, because a former primary's older ones may lie above the coming cut.
+//! With members on both sides, each side keeps its own offsets.
+//!
+//! `apply` refuses copied offsets for a group that has moved here, has members here or has offsets in an open
+//! transaction. Otherwise a late copy, or a moment without members, would bring old offsets back.
 
 mod merge;
 mod snapshots;

@@ -3,6 +3,11 @@
 //! An application commits an offset with or after its results, in topics that the link cannot know. So offsets count
 //! only when every partition has reached a high watermark that was read after them. Until then they are in memory only:
 //! a restart or a new coordinator delays them, and a promotion finds nothing to correct.
+//!
+//! One late partition therefore delays all groups. A new group has the log start as its offset meanwhile, so that
+//! `auto.offset.reset=latest` skips nothing. Lower offsets do not wait. Offsets in closing topics wait only for closing
+//! topics, because writers wait for a switch. In a link to Kafka no offset waits, because `cutover` and `back` wait for
+//! all records.
 
 use super::Position;
 use std::collections::{BTreeMap, VecDeque};

@@ -13,6 +13,22 @@
 //!   leader there, no broken connection and no failure since.
 //! * A lower high watermark there is no loss by itself: the leader there must also refuse a fetch at our log end.
 //! * The position is the log end. Nothing has to be remembered across a restart.
+//!
+//! The tail is the last eight batches, or fewer if they exceed 1 MiB. Records are compared instead of epochs, because
+//! that works with every version, in both directions and after losses. The comparison skips a batch there that was
+//! damaged after it was copied. In a compacted topic, a record that only one side has is no difference, unless it lies
+//! after the last one here, where the copy has the fillers of a transaction that the other side never saw. The
+//! exception is a key whose tombstone is older than `delete.retention.ms`.
+//!
+//! Topic ids show that the topic there was recreated. Before Kafka 2.8, a copy stops if it has no record in common with
+//! the log there.
+//!
+//! Retention pauses in a copy, and compaction runs. The log start follows the one there, up to the high watermark here.
+//! With a start time, the offset is looked up only while the log starts at 0, and never lies above its first record.
+//!
+//! Appends do not wait for acknowledgements. A node asks for at most 128 MiB of one link at a time, and for nothing
+//! while its journal is behind or its disk nearly full. Nodes share the link's rate by the number of partitions that
+//! they lead, so uneven partitions stay below it.
 
 mod lag;
 mod search;

@@ -1,5 +1,7 @@
 //! Fetch: waits for enough data, an error, or the time-out. Record batches are written next to the response
 //! without copying.
+//!
+//! Fetch responses alone are encoded by hand, because `kafka-protocol` would copy the records.
 
 use super::fetch_answer::{FetchAnswer, PartitionAnswer, Records};
 use super::{NONE, Node, epoch_of, node_of};

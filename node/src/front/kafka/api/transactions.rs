@@ -1,5 +1,24 @@
 //! The requests of a transactional producer: InitProducerId, AddPartitionsToTxn, AddOffsetsToTxn, TxnOffsetCommit and
 //! EndTxn. The version of a request says whether it follows `transaction.version` 2 (KIP-890).
+//!
+//! The less obvious choices follow from the clients' behaviour:
+//! * A node that is marked as slow returns NOT_COORDINATOR, because a client keeps its coordinator until it gets an
+//!   error.
+//! * A node without a majority returns COORDINATOR_NOT_AVAILABLE. After COORDINATOR_LOAD_IN_PROGRESS a client stays at
+//!   that node, and librdkafka gives a transaction up after REQUEST_TIMED_OUT for AddPartitionsToTxn.
+//! * InitProducerId waits for old markers before it proposes, too. A repetition after CONCURRENT_TRANSACTIONS then uses
+//!   up no epoch.
+//! * AddOffsetsToTxn opens the transaction, so that an older client can abort after a refused TxnOffsetCommit. It
+//!   proposes nothing if its connection has just opened it, which saves the usual transaction an agreement.
+//! * TxnOffsetCommit is checked only when it is applied, because generations and member epochs are agreed before a
+//!   member learns them.
+//! * An older client's TxnOffsetCommit counts only at the group's coordinator, on the producer's newest connection
+//!   there. It travels beside the connection that EndTxn uses, so `seen` cannot tell that it is late.
+//! * A stale member epoch is ILLEGAL_GENERATION, and a fenced producer's TxnOffsetCommit gets INVALID_PRODUCER_EPOCH.
+//!   Java ends at codes that it does not expect there, and librdkafka does not end at PRODUCER_FENCED there.
+//! * Producer id 0 with epoch 0 in InitProducerId means "none", and no transactional id gets producer id 0. Every new
+//!   producer of @platformatic/kafka names them; as a previous identity they would let it continue its predecessor's
+//!   transaction.
 
 use super::commits::{OffsetInRequest, check_offset};
 use super::{Code, NONE};

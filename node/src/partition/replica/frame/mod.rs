@@ -15,6 +15,11 @@
 //!
 //! Invariants: a length is checked against its limit before it is used; [`FrameReader::next`] may be dropped
 //! at any await without losing data; a read buffer holds at most one frame.
+//!
+//! A tonic stream would cost a quarter of a node's processor time under `bench produce`. tonic gathers each message in
+//! a new buffer before it decodes it, HTTP/2 cuts and windows what the kernel cuts and windows as well, and a message
+//! passes three tasks on its way. The frames keep what HTTP/2 would provide: limits before memory is reserved,
+//! deadlines for the preface, the first request and the opening, a bound on streams, and keep-alive messages.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use std::collections::VecDeque;

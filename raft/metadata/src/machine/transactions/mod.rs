@@ -2,6 +2,18 @@
 //!
 //! Each command checks everything first and then changes the image, at a cost in proportion to the partitions and
 //! offsets of its own transaction.
+//!
+//! Any command may be applied twice, or after its client has given up and continued elsewhere:
+//!
+//! | Command | Danger | Rule |
+//! |---|---|---|
+//! | `BeginProducer` with an identity | a repetition fences its own sender (KAFKA-13412) | the previous identity gets the present one, and nothing changes |
+//! | `BeginProducer` without one | a late proposal fences the producer that has begun since | refused if a producer has begun after the proposer's image |
+//! | any of the implicit flow | it joins or ends the next transaction | that one has another epoch; a repeated end gets the first response |
+//! | explicit `AddToTransaction`, `EndTransaction` | it ends the next transaction with half of its records (KAFKA-17754) | the rule of `node/src/front/kafka/late.rs` |
+//! | explicit `AddTransactionOffsets` | it opens a transaction, or joins the next | refused if none is open, or if the proposer's image lacks the last end |
+//! | `AddTransactionOffsets` | it replaces a newer offset | ordered as plain commits are |
+//! | `AbortTransaction`, `MarkersWritten` | it concerns a later transaction | they name the number |
 
 mod ending;
 mod pending;

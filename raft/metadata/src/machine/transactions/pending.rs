@@ -2,6 +2,13 @@
 //!
 //! Of two offsets for one group and partition, the one that was sent later holds, whichever is decided first. So a
 //! commit removes the pending offsets that were sent before it.
+//!
+//! That holds as far as the commit's node has seen them. A deletion does the same, and reads Raft's index first. A
+//! plain commit saves that round, so a pending offset that its node has not applied yet counts as the later one.
+//!
+//! A group with pending offsets does not expire, nor does an offset that a pending one would replace. The age of an
+//! offset counts from the end of its transaction. A producer that names no member may commit for a group with members.
+//! KIP-1251 does not apply to plain commits: their clients repeat them, and a late one could replace a newer offset.
 
 use super::{Sender, opened, put, removal, reply};
 use crate::command::{CommitMember, ProposalOrder, Rejection};

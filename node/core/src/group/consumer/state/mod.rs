@@ -3,6 +3,10 @@
 //! Invariants:
 //! * `sessions` has an entry for each agreed member, and no other;
 //! * requests are queued only while a proposal is in progress.
+//!
+//! The version that `AlterConsumerGroup` compares is the Raft index of the group's last change. A counter would return
+//! when a group is deleted and created again, and an old proposal would then apply to the new group. Changes that
+//! arrive during a proposal share the next one: six members that join at once cost two log entries.
 
 mod classic;
 
