@@ -23,12 +23,19 @@ Examples:
     strandline cluster status --json | jq .brokers
 ";
 
+const MANUAL: &str = "\
+Manual:
+    /usr/share/doc/strandline/manual/index.html             in the Debian package and the container image
+    PREFIX/share/doc/strandline/manual/index.html           in the archive
+    ops/docs                                                in the sources
+";
+
 #[derive(Debug, Parser)]
 #[command(
     name = "strandline",
     version = crate::version::VERSION,
     about = "Strandline, a replicated event-streaming broker: runs nodes and works with clusters",
-    after_help = format!("{EXAMPLES}\n{}", exit::HELP),
+    after_help = format!("{EXAMPLES}\n{MANUAL}\n{}", exit::HELP),
     propagate_version = true,
     max_term_width = 110,
     disable_help_subcommand = false,

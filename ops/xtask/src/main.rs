@@ -35,8 +35,6 @@ const CONFIGURATION_PAGE: &str = "ops/docs/reference/configuration.md";
 const TOPIC_CONFIGURATION_PAGE: &str = "ops/docs/reference/topic-configuration.md";
 /// Page that is generated from the tables of metrics.
 const METRICS_PAGE: &str = "ops/docs/reference/metrics.md";
-/// Page that is generated from the definitions of the command line.
-const COMMANDS_PAGE: &str = "ops/docs/reference/commands.md";
 /// Page whose tables of requests are generated.
 const KAFKA_PAGE: &str = "ops/docs/develop/kafka.md";
 
@@ -72,7 +70,6 @@ fn main() -> ExitCode {
                 (CONFIGURATION_PAGE, || write_page(CONFIGURATION_PAGE, "list")),
                 (TOPIC_CONFIGURATION_PAGE, || write_page(TOPIC_CONFIGURATION_PAGE, "topics")),
                 (METRICS_PAGE, || write_page(METRICS_PAGE, "metrics")),
-                (COMMANDS_PAGE, || write_page(COMMANDS_PAGE, "commands")),
                 (KAFKA_PAGE, write_kafka_tables),
             ],
         ),

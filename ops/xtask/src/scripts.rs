@@ -63,6 +63,7 @@ pub const TOOLS: &[(&str, &str)] = &[
     ("ops/bench/queues", "the speed of queues, compared with Kafka's share groups"),
     ("ops/bench/stalls", "the p99 of each second, with a broker and of the disk alone"),
     ("ops/bench/transactions", "the speed of transactions, compared with Kafka"),
+    ("ops/docs/site", "builds the manual as a site"),
     ("ops/package/all", "builds the archive, the Debian package and the wheel, with checksums"),
     ("ops/package/archive", "builds the archive"),
     ("ops/package/build", "builds the program for packages"),

@@ -73,7 +73,9 @@ fn relative_links_lead_to_existing_files_and_headings() {
                 "" => root().join(&page),
                 file => root().join(&page).with_file_name(file),
             };
-            let is_there = path.exists() && (heading.is_empty() || anchors(&read(&path)).contains(heading));
+            // The site's build writes that page. A test of the command line checks the links to its headings.
+            let needs_heading = !heading.is_empty() && !path.ends_with("commands.md");
+            let is_there = path.exists() && (!needs_heading || anchors(&read(&path)).contains(heading));
             if !is_there {
                 dead.push(format!("{}: {target}", page.display()));
             }
@@ -126,16 +128,16 @@ fn the_walks_through_the_code_name_existing_functions() {
 }
 
 #[test]
-fn the_index_lists_every_page() {
+fn the_contents_list_every_page() {
     if crate::lacks_git() {
         return;
     }
-    let index = read(&root().join("ops/docs/README.md"));
-    let listed: BTreeSet<&str> = index.lines().flat_map(links).chain(["README.md"]).collect();
+    let contents = read(&root().join("ops/docs/SUMMARY.md"));
+    let listed: BTreeSet<&str> = contents.lines().flat_map(links).chain(["SUMMARY.md"]).collect();
     let pages = pages();
     let of_manual = pages.iter().filter_map(|page| page.strip_prefix("ops/docs").ok()?.to_str());
     let missing: Vec<&str> = of_manual.filter(|page| !listed.contains(page)).collect();
-    assert!(missing.is_empty(), "ops/docs/README.md lacks {missing:?}");
+    assert!(missing.is_empty(), "ops/docs/SUMMARY.md lacks {missing:?}");
 }
 
 #[test]

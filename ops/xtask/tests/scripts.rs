@@ -7,8 +7,14 @@ use strandline_xtask::root;
 use strandline_xtask::scripts::{CHECKS, TOOLS};
 
 /// Scripts that only other scripts use.
-const PARTS: &[&str] =
-    &[".ci/common", ".ci/reuse", "ops/package/common", "ops/package/image-root", "ops/package/stage"];
+const PARTS: &[&str] = &[
+    ".ci/common",
+    ".ci/reuse",
+    "ops/docs/find-mdbook",
+    "ops/package/common",
+    "ops/package/image-root",
+    "ops/package/stage",
+];
 
 #[test]
 fn every_script_is_listed() {

@@ -1,4 +1,4 @@
-//! The list of all commands and their reference page, `ops/docs/reference/commands.md`, generated from clap's definitions.
+//! The list of all commands and their reference page, generated from clap's definitions.
 
 use crate::cli::Cli;
 use crate::exit::{Exit, Failure};
@@ -11,8 +11,6 @@ use strandline_node::config::KEYS;
 
 const HEAD: &str = "\
 # Commands
-
-<!-- Written by `cargo xtask fix` from the help texts in ops/cli/src. Change them there. -->
 
 `strandline COMMAND --help` prints the same information for one command.
 ";
@@ -44,7 +42,7 @@ pub fn list(name: &str, out: Output) -> Result<(), Failure> {
     })
 }
 
-/// Content of `ops/docs/reference/commands.md`. A test compares the file with it; `cargo xtask fix` rewrites the file.
+/// The page that `ops/docs/site` puts in place of `ops/docs/reference/commands.md`.
 pub fn page() -> String {
     let root = root();
     let commands = leaves(&root);
@@ -170,15 +168,36 @@ fn cell(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::path::Path;
+
+    /// The text of all pages in a directory of the manual, and below it.
+    fn pages_in(directory: &Path) -> String {
+        let mut text = String::new();
+        for entry in std::fs::read_dir(directory).unwrap() {
+            let path = entry.unwrap().path();
+            if path.is_dir() {
+                text += &pages_in(&path);
+            } else if path.extension() == Some("md".as_ref()) {
+                text += &std::fs::read_to_string(path).unwrap();
+            }
+        }
+        text
+    }
 
     #[test]
-    fn the_commands_page_is_up_to_date() {
-        let file =
-            std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference/commands.md"));
-        assert!(
-            file.unwrap() == page(),
-            "ops/docs/reference/commands.md is out of date: run `cargo xtask fix`"
-        );
+    fn the_manual_links_only_to_existing_commands() {
+        let page = page();
+        let headings = page.lines().filter_map(|line| line.strip_prefix("## "));
+        let anchors: Vec<String> =
+            headings.map(|heading| heading.trim_matches('`').replace(' ', "-").to_lowercase()).collect();
+        let manual = pages_in(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs"));
+        let mut links = 0;
+        for rest in manual.split("commands.md#").skip(1) {
+            let (anchor, _) = rest.split_once(')').unwrap();
+            assert!(anchors.iter().any(|known| known == anchor), "a dead link: commands.md#{anchor}");
+            links += 1;
+        }
+        assert!(links > 0);
     }
 
     #[test]
