@@ -41,7 +41,7 @@ pub struct MoveProgress {
     pub copying: bool,
     /// Number of bytes that the new replicas still have to copy, if known.
     pub bytes_left: Option<u64>,
-    /// Why the partition moves; empty if the node runs release 5 or earlier.
+    /// Why the partition moves; empty if the node runs release 0.3.0 or earlier.
     ///
     /// | Rule | Reason |
     /// |---|---|
@@ -73,7 +73,7 @@ pub struct Wait {
 pub enum Balancing {
     /// It moves replicas and leaders without a command.
     On,
-    /// `auto.balance.enable` is `false`, or is not set in a cluster that release 5 or an earlier one has formed.
+    /// `auto.balance.enable` is `false`, or is not set in a cluster that release 0.3.0 or an earlier one has formed.
     #[default]
     Off,
     /// [`Admin::pause_balancing`] has paused it.
@@ -197,7 +197,7 @@ impl Admin {
     }
 
     /// Returns what moves, drains and changes of the number of replicas wait for, the most urgent first. With
-    /// `drained_node`, only what holds up the drain or the removal of that node. Nodes of release 6 or earlier name nothing.
+    /// `drained_node`, only what holds up the drain or the removal of that node. Nodes of release 0.4.0 or earlier name nothing.
     ///
     /// # Errors
     /// Those of [`moves`](Self::moves).
@@ -287,7 +287,7 @@ impl Admin {
     /// the lost ones, so groups are moved back to the first of them. Open transactions in the partition are aborted.
     ///
     /// # Errors
-    /// `REJECTED` if a replica is running, or if no node can take one; `LEADER_NOT_AVAILABLE` from nodes of release 6 or
+    /// `REJECTED` if a replica is running, or if no node can take one; `LEADER_NOT_AVAILABLE` from nodes of release 0.4.0 or
     /// earlier.
     pub async fn elect_empty(&self, partition: &TopicPartition, to: Option<u64>) -> Result<()> {
         self.elect(partition, to, Election::Empty).await

@@ -461,7 +461,7 @@ fn differences(facts: &Facts, findings: &mut Vec<Finding>) {
                  delete everything",
                 nodes(&open)
             ),
-            "Require authentication and TLS (page security.md of the manual), or let only known machines through the \
+            "Require authentication and TLS (the manual's page operate/security), or let only known machines through the \
              firewall",
         );
     }

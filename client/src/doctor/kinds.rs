@@ -28,8 +28,8 @@ impl fmt::Display for Urgency {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FindingKind {
-    /// Stable name for scripts, such as `disk-full`. It is also the anchor of the section in the page
-    /// `troubleshooting.md` of the manual.
+    /// Stable name for scripts, such as `disk-full`. It is also the anchor of the section in
+    /// the manual's page operate/troubleshooting.
     pub name: &'static str,
     /// Title in words, such as "Disk full".
     pub title: &'static str,

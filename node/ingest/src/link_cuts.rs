@@ -12,7 +12,7 @@ use strandline_client::{Error, OffsetSpec, TopicPartition};
 
 /// The remedy for a cut that a gateway cannot follow by itself.
 pub(crate) const REMEDY: &str = "stop this cluster's gateways and delete their stores, after you have read \
-                                 ops/docs/operate/mirroring.md, schemas and ingested events";
+                                 the manual's page operate/mirroring, schemas and ingested events";
 
 impl Ingest {
     /// Drops the events at `offsets`, which the log has lost, if a link has cut them. The caller rewinds the store

@@ -461,7 +461,8 @@ impl Ingest {
 pub(super) fn outdated(version: RulesVersion) -> String {
     format!(
         "events are read with version {version} of the rules; for version {} run `strandline topic alter {EVENTS} \
-         --config {}`, after you have read what changes: ops/docs/reference/release-notes.md, versions of the rules",
+         --config {}`, after you have read what changes: \
+         the manual's page reference/release-notes, versions of the rules",
         RulesVersion::LATEST,
         format_args!("dedup.key={}", RulesVersion::LATEST.dedup_key())
     )

@@ -303,7 +303,7 @@ node_config! {
         /// Maximum idempotency keys (`dedup.key`) remembered for all partitions together. Above the limit the
         /// topic with the most keys loses its oldest ones before their window ends, and a resend of their records is
         /// stored again.
-        /// `ops/docs/operate/sizing.md` has the memory per key.
+        /// The manual's page operate/sizing has the memory per key.
         dedup_max_keys: usize = STORE.dedup_keys_max, "dedup.max.keys", "4000000" [1, 1_000_000_000];
         /// Size of one journal file. The journal makes records of all partitions durable with one sync.
         journal_file_bytes: u64 = STORE.journal_file_bytes, "journal.file.bytes", "64MiB" [MIB, 4096 * MIB];
@@ -379,7 +379,7 @@ node_config! {
         /// receiving; 0 is no limit. Replicas that are or were in sync catch up without a limit.
         replica_copy_bytes_per_second: u64 = 32 * MIB, "replica.copy.bytes.per.second", "32MiB" same_everywhere;
         /// Keeps racks, disks, leaders and load even without a command. If it is not set, a cluster balances
-        /// itself unless it was formed by release 5 or earlier.
+        /// itself unless it was formed by 0.3.0 or earlier.
         auto_balance_enable: Option<bool> = None, "auto.balance.enable", "true" same_everywhere;
         /// Time between a change of nodes or topics and the moves of automatic balancing.
         auto_balance_delay: Duration = ms(30_000), "auto.balance.delay.ms", "30000" [1000] same_everywhere;
@@ -523,7 +523,7 @@ node_config! {
         /// choice; `postgres://USER:PASSWORD@HOST:PORT/DATABASE` or `postgres:host=HOST user=USER …` is shared by all
         /// gateways; `none` disables ingestion.
         ingest_store: String = "sqlite".to_owned(), "ingest.store", "postgres://strandline@db.example/events";
-        /// TOML file whose `[ingest]` table configures the pipeline, or `none`. See `ops/docs/develop/ingest.md`.
+        /// TOML file whose `[ingest]` table configures the pipeline, or `none`. See the manual's page develop/ingest.
         ingest_config: String = "none".to_owned(), "ingest.config", "/etc/strandline/ingest.toml";
         /// Enables development mode. `?simulateFailure=true` then makes the store fail for an event.
         ingest_development: bool = false, "ingest.development", "true";

@@ -1,4 +1,4 @@
-//! Access rights in the registry (`ops/docs/reference/permissions.md`).
+//! Access rights in the registry (`ops/docs/operate/security.md`).
 
 use super::Call;
 use super::error::RegistryError;

@@ -1,5 +1,5 @@
-# Alerts for Strandline. `finding` names the section of ops/docs/operate/troubleshooting.md; `strandline cluster doctor` uses the same
-# words. The metrics are documented in ops/docs/reference/metrics.md. Tests: alerts_test.yml (`promtool test rules`), and
+# Alerts for Strandline. `finding` names the section of the manual's page operate/troubleshooting; `strandline cluster doctor` uses the same
+# words. The metrics are documented in the manual's page reference/metrics. Tests: alerts_test.yml (`promtool test rules`), and
 # ops/deploy/check, which stops a node of a real cluster and expects the matching alerts.
 #
 # Every target needs the label `strandline_cluster`, which every aggregation keeps, so that one cluster cannot hide the fault of

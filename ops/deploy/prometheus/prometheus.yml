@@ -9,7 +9,7 @@ rule_files:
 
 scrape_configs:
   - job_name: strandline
-    # For nodes with TLS and logins. ops/docs/operate/security.md adds the user.
+    # For nodes with TLS and logins. The manual's page operate/security adds the user.
     # scheme: https
     # tls_config: { ca_file: /etc/prometheus/strandline-ca.pem }
     # basic_auth: { username: prometheus, password_file: /etc/prometheus/strandline.password }

@@ -104,6 +104,22 @@ fn files_that_the_manual_names_exist() {
     assert!(missing.is_empty(), "named in the manual, but not there:\n{}", missing.join("\n"));
 }
 
+/// A message says "the manual's page operate/security", which a reader finds both in the site and in the sources.
+#[test]
+fn pages_that_messages_name_exist() {
+    if crate::lacks_git() {
+        return;
+    }
+    let arguments = ["grep", "-hoE", "manual's page [a-z]+/[a-z-]+"];
+    let found = Command::new("git").args(arguments).current_dir(root()).output().expect("git runs");
+    let found = String::from_utf8(found.stdout).expect("the pattern matches only text");
+    let named: BTreeSet<&str> = found.lines().filter_map(|line| line.rsplit(' ').next()).collect();
+    assert!(named.contains("operate/troubleshooting"), "{named:?}");
+    for page in named {
+        assert!(root().join(format!("ops/docs/{page}.md")).exists(), "a message names the page {page}");
+    }
+}
+
 /// The steps of `architecture.md` have the form "1. `FILE` `FUNCTION`: …".
 #[test]
 fn the_walks_through_the_code_name_existing_functions() {

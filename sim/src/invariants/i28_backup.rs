@@ -1,5 +1,5 @@
 //! I28: a backup that reports success is complete, and a restore that reports success brings all of it back.
-//! Source: "Back up and restore" in operating.md.
+//! Source: backup.md.
 //!
 //! The condition `backup` calls these checks; they are not in [`super::all`].
 //!

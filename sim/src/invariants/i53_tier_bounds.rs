@@ -76,7 +76,7 @@ pub fn drained(views: &BTreeMap<u64, NodeView>, bucket: &SimBucket) -> Result<()
 }
 
 /// Whether a local log has more than local retention leaves. That keeps the segments from the first batch on that an
-/// idempotent producer may repeat, whatever their size (`tiering-rules.md`).
+/// idempotent producer may repeat, whatever their size (`tiering.md`).
 fn is_too_large(batches: &[Batch]) -> bool {
     let removable = &batches[..first_repeatable(batches)];
     let exceeds_retention = bytes_after_first(batches) > LOCAL_RETENTION_BYTES_MAX + SEGMENT_BYTES_MAX;

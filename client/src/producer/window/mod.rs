@@ -20,7 +20,7 @@
 //! - Batches are sent in order. A batch that must be sent again waits until no later one is outstanding, so
 //!   that a later batch never travels ahead of an earlier one that the broker lacks.
 //! - At the start of an identity and after a failed attempt, the oldest batch is sent alone until the broker has it.
-//!   A broker that does not know the producer takes a batch that comes twice for the oldest one. A broker of release 6
+//!   A broker that does not know the producer takes a batch that comes twice for the oldest one. A broker of release 0.4.0
 //!   or earlier takes any batch for it.
 //! - Once a batch was reported as indeterminate, nothing is sent after it until its outcome is known. If it
 //!   is not in the log, the broker refuses all later batches, and a later one without an answer could not be

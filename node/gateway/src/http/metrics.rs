@@ -21,7 +21,7 @@ use tracing::{Instrument, Span};
     path = "/metrics",
     tag = "health",
     responses(
-        (status = 200, description = "All metrics; ops/docs/reference/metrics.md documents them", content((String = "text/plain"), (String = "application/openmetrics-text")))
+        (status = 200, description = "All metrics; the manual's page reference/metrics documents them", content((String = "text/plain"), (String = "application/openmetrics-text")))
     )
 )]
 pub(crate) async fn metrics(State(app): State<AppState>, headers: HeaderMap) -> impl IntoResponse {

@@ -10,7 +10,7 @@
 //! protocols. Record batches are not decoded or copied; they are read from the request's frame and written
 //! next to the response's other bytes.
 //!
-//! Supported requests and versions: [`requests`]. Differences from Apache Kafka: `ops/docs/reference/kafka-differences.md`.
+//! Supported requests and versions: [`requests`]. Differences from Apache Kafka: `ops/docs/develop/kafka.md`.
 
 mod answer;
 mod api;

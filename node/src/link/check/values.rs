@@ -1,6 +1,6 @@
 //! The values in force on a Kafka cluster that will act differently here: those of topics, groups and brokers.
 //!
-//! Values at Kafka's own defaults are left out, because `ops/docs/reference/kafka-differences.md` has those differences.
+//! Values at Kafka's own defaults are left out, because `ops/docs/develop/kafka.md` has those differences.
 
 use super::Survey;
 use crate::config::{NodeConfig, WithoutEquivalent, key, without_equivalent};

@@ -1,4 +1,4 @@
-# ops/docs/operate/kubernetes.md explains the tasks that these values are for.
+# The manual's page operate/kubernetes explains the tasks that these values are for.
 
 image:
   # From the Dockerfile, in a registry that the cluster can pull from.
@@ -15,7 +15,7 @@ replicas: 3
 # from or to 1 or 2. Set it yourself for that if you deploy the output of `helm template`.
 joinOnly: false
 
-# Keys of ops/docs/reference/configuration.md, such as `log.retention.ms: 30d`. Put numbers of 16 or more digits in quotes.
+# Keys of the manual's page reference/configuration, such as `log.retention.ms: 30d`. Put numbers of 16 or more digits in quotes.
 config: {}
 
 # The volume of each node. Kubernetes does not let an upgrade change these.

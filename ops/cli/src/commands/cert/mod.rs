@@ -18,7 +18,7 @@ const DEFAULT_DAYS: u32 = 365;
 ///
 /// Your own authority issues them; it is two files in --dir. Every node and client gets `ca.pem`, and its own
 /// certificate and key. Keep `ca.key` away from the nodes: who has it can be any node and any user. A company's
-/// authority can issue the certificates as well; ops/docs/operate/security.md says what they must contain.
+/// authority can issue the certificates as well; the manual's page operate/security says what they must contain.
 #[derive(Debug, clap::Subcommand)]
 pub enum CertCommand {
     /// Create a CA that issues certificates

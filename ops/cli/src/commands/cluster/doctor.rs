@@ -33,7 +33,7 @@ Exit codes, for monitoring:
     8  warnings: everything works, but the next failure may stop something
     9  critical: clients fail, or records are at risk
 
-Each finding has a section in the page troubleshooting.md of the manual.")]
+Each finding has a section in the manual's page operate/troubleshooting.")]
 pub struct DoctorArgs {
     /// Leave out findings of this kind, such as open-to-strangers; may be repeated
     #[arg(long, value_name = "KIND", value_parser = kind)]

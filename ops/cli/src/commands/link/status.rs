@@ -117,7 +117,8 @@ fn remedy(command: &str, topic: &LinkTopic, stop: &str) -> String {
             "the copy may have the only records of the topic, and you can keep it through `{command} finish`"
         )
     } else {
-        "\"When something stops\" in the manual's migrating.md has the remedy for each cause".to_owned()
+        "\"When something stops\" in the manual's page operate/migrating has the remedy for each cause"
+            .to_owned()
     }
 }
 

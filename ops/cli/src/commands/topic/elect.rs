@@ -218,7 +218,7 @@ async fn elect_one(
         return match admin.elect_empty(partition, to).await {
             // Older nodes take the request for an ordinary unclean election.
             Err(error) if error.code() == Some(ErrorCode::LeaderNotAvailable) => Err(Failure::from(error)
-                .hint("only nodes of release 7 or later can begin a partition again; upgrade them, or start a replica")),
+                .hint("only nodes newer than 0.4.0 can begin a partition again; upgrade them, or start a replica")),
             elected => Ok(elected?),
         };
     }

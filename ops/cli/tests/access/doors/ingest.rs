@@ -35,7 +35,7 @@ enum Needs {
 
 use Needs::{Each, Scoped};
 
-/// Method, path, query and right. `permissions.md` has the same table.
+/// Method, path, query and right. `security.md` has the same table.
 const ROUTES: &[(&str, &str, &str, Needs)] = &[
     ("POST", "/api/events", "", Scoped(Write)),
     ("POST", "/register_event", "", Scoped(Write)),
