@@ -9,7 +9,7 @@ pub fn topic_markdown() -> String {
         "# Topic configuration\n\n\
          <!-- Written by `cargo xtask fix` from the table in raft/metadata/src/configs/table.rs. Change it there. -->\n\n\
          This page lists the settings of a topic. Set them when you create the topic, or change them later:\n\n\
-         ```console skip=needs a topic `orders`\n\
+         ```console skip=needs the topic orders\n\
          $ strandline topic create orders --config retention.ms=7d --config cleanup.policy=compact,delete\n\
          $ strandline topic alter orders --config retention.ms=30d\n\
          $ strandline topic describe orders\n\

@@ -27,12 +27,13 @@ const RELEASED_PAGES = [
 // The first releases named these without their folder.
 const WITHOUT_FOLDER = RELEASED_PAGES.filter((name) => !/mirroring|release-notes/.test(name));
 
-/// Returns the anchors of the open page, the links in its text, its broken pictures, and how much wider than the window it is.
+/// Returns what the checks need to know of the open page. `excess` is by how much it is wider than the window.
 function inspect() {
   return {
     anchors: [...document.querySelectorAll("[id]")].map((element) => element.id),
     links: [...document.querySelectorAll("main a[href]")].map((link) => link.href),
     brokenPictures: [...document.querySelectorAll("main img")].filter((image) => image.naturalWidth === 0).map((image) => image.src),
+    showsFence: [...document.querySelectorAll("main p")].some((paragraph) => paragraph.textContent.includes("```")),
     excess: document.documentElement.scrollWidth - document.documentElement.clientWidth,
   };
 }
@@ -41,9 +42,10 @@ async function checkPages(browser) {
   const page = await openPage(browser, { viewport: { width: 390, height: 844 } });
   const problems = [];
   page.on("request", (request) => {
-    if (!/^(file|data):/.test(request.url())) problems.push(`${page.url()} requests ${request.url()}`);
+    const url = request.url();
+    const isLocal = url.startsWith("data:") || (url.startsWith("file:") && existsSync(fileURLToPath(url)));
+    if (!isLocal) problems.push(`${page.url()} requests ${url}`);
   });
-  page.on("requestfailed", (request) => problems.push(`${page.url()} lacks ${request.url()}`));
 
   // The other files in the root are redirects, and the contents for browsers without scripts.
   const names = readdirSync(site, { recursive: true }).filter((name) => /^(\w+\/.*|index|formats)\.html$/.test(name));
@@ -54,7 +56,8 @@ async function checkPages(browser) {
     found.set(join(site, name), await page.evaluate(inspect));
   }
 
-  for (const [path, { links, brokenPictures, excess }] of found) {
+  for (const [path, { links, brokenPictures, showsFence, excess }] of found) {
+    if (showsFence) problems.push(`${path} has a block of code that Markdown does not recognize`);
     if (excess > 0) problems.push(`${path} is ${excess} px wider than a phone`);
     problems.push(...brokenPictures.map((picture) => `${path} does not show ${picture}`));
     for (const link of links.filter((link) => link.startsWith("file:"))) {
