@@ -398,6 +398,7 @@ pub(super) fn encoded(text: &str) -> String {
 ///
 /// While an error keeps a partition from being read, each poll without events fails with that error. The consumer
 /// continues by itself when a missing permission is granted. After other errors, leave the group and join it again.
+/// After 503 `schemas-unavailable`, just poll again: no event is skipped.
 #[utoipa::path(
     get,
     path = "/v1/groups/{group}/consumers/{consumer}/records",

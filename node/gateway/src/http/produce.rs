@@ -162,8 +162,8 @@ pub(crate) struct BatchProduceResult {
 /// the value is stored as text unless a column `valueEncoding` says `base64`. In other tables, each row becomes a
 /// value, as a JSON object. Text may be in UTF-16, and may begin with a byte order mark.
 ///
-/// The query parameters `key` and `partition` have no effect, so an event that lacks the member gets 400. They are
-/// allowed with CloudEvents and with `body=value`.
+/// `key` and `partition` belong in the event, and have no effect in the query. If the query has one of them and an
+/// event lacks that member, the response is 400, except with CloudEvents and with `body=value`.
 ///
 /// Each user has its own values of `Idempotency-Key`. A retry also gets the first response if it arrives while the
 /// first request is running. A gateway keeps at most `http.idempotency.max.keys` responses and 32 MiB, and evicts
