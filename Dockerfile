@@ -5,18 +5,20 @@
 # It therefore keeps no compiled dependencies, and each change of the sources compiles everything again.
 
 # A Debian with Rust and a C compiler. The image keeps only its C library, its certificates and BusyBox.
+# Unless it has mdBook 0.5, the build compiles that tool for the manual, even with PROGRAM.
 ARG BASE=docker.io/library/rust:1.95-slim-bookworm
 
 FROM ${BASE} AS tools
 RUN command -v busybox || { apt-get update && apt-get install --yes --no-install-recommends busybox-static; }
 
 FROM tools AS files
-# A file of the context to take instead of compiling, such as `strandline` in the clone's root. It must run on BASE.
+# A file of the context to take instead of compiling the binary, such as `strandline` in the clone's root.
+# It must run on BASE.
 ARG PROGRAM=""
 # Cargo's profile. `release` compiles sooner than `packaged`, and the unoptimized `dev` soonest.
 ARG PROFILE=packaged
-# Compilers that run at once. Fewer need less memory, except in the last step of `packaged`. The default sets 2 GiB aside, and
-# starts one for each further GiB, up to the number of cores.
+# Compilers that run at once. Fewer need less memory, except in the last step of `packaged`. The default sets 2 GiB of
+# the available memory aside, and starts one compiler for each further GiB, up to the number of cores.
 ARG CARGO_BUILD_JOBS=default
 # The commit that `strandline --version` prints.
 ARG GIT_COMMIT=""

@@ -5,9 +5,9 @@
 //! order; work that waits for the cluster holds no turn; a runtime without workers, such as the simulation's, gets no
 //! thread.
 //!
-//! The work runs under `block_in_place`, on half as many threads as there are workers, and at least two. A pool would
-//! copy each record and cross threads twice, and the SDK's `Codec` would need to know it. Neither the JSON Schema
-//! validator nor the Protobuf parser can be interrupted, so their steps are counted first.
+//! The work runs under `block_in_place`, on half as many threads as there are workers, and at least two. A thread pool
+//! would copy each record and cross threads twice, and the SDK's `Codec` would need to know about the pool. Neither the
+//! JSON Schema validator nor the Protobuf parser can be interrupted, so their steps are counted before they run.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -26,7 +26,8 @@
 //! | the lock of a partition | one short operation | only that partition's clients wait |
 //!
 //! A Kafka fetch that holds memory for requests ends its long poll when another request waits for that memory, but not
-//! before 500 ms. That memory is still held during three waits, which the reserve makes up for:
+//! before 500 ms. That memory is still held during three waits. The reserved eighth keeps them from stopping a client
+//! that uses little:
 //!
 //! * Any other Kafka request keeps it until its response is ready, for example during a rebalance.
 //! * A produce request keeps it while it waits for the journal, for a schema, or up to 3 s for its transaction.
