@@ -43,6 +43,9 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 ///
 /// If the gateway's store is behind the position of the id, the stream waits for it. Partitions that were added since
 /// are read from their start.
+///
+/// A failed event is sent when it is redriven and counted. From then on, all responses show the `partition` and
+/// `offset` of the redriven record.
 #[utoipa::path(
     get,
     path = "/api/events/stream",

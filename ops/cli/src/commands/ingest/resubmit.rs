@@ -22,8 +22,9 @@ Examples:
     strandline ingest resubmit --all
     strandline ingest resubmit --all --tenant acme --client shop --from 2024-01-15
 
-Reads ingest.rejected and ingest.events from their beginning, or from --from. Needs Read on these topics and on
-ingest.rules; Create, Read and Write on ingest.resubmitted; and Write on the topics to which it writes.")]
+Reads ingest.rejected and ingest.events from their beginning, or from --from. Needs Read on these
+topics and on ingest.rules; Create, Read and Write on ingest.resubmitted; and Write on the topics to
+which it writes.")]
 pub struct ResubmitArgs {
     /// Ids of rejected events, as GET /api/events?status=rejected shows them
     #[arg(value_name = "ID", value_parser = id, required_unless_present = "all")]

@@ -48,11 +48,12 @@ Example:
 
 The current and the new rules are compared on the newest 1 000 accepted and 1 000 rejected events.
 
-The effect of id_headers, of a tenant's users and of quotas is not shown, and schemas are not tried on the
-records of other topics. The report also lists the losses that `revert` cannot undo: deleted webhooks with their
-undelivered messages, and a shorter retention.
+The effect of id_headers, of a tenant's users and of quotas is not shown, and schemas are not tried
+on the records of other topics. The report also lists the losses that `revert` cannot undo: deleted
+webhooks with their undelivered messages, and a shorter retention.
 
-Needs Read on ingest.rules, ingest.events and ingest.rejected, and on ingest.webhooks to count the messages.")]
+Needs Read on ingest.rules, ingest.events and ingest.rejected, and on ingest.webhooks to count the
+messages.")]
     Try(FileArgs),
     /// Make the rules in a file the newest revision
     #[command(after_help = "\
@@ -63,8 +64,8 @@ Examples:
 Events that were counted stay as they are. An event to which the new rules give another identity counts again if
 it is sent again; `strandline ingest rules try` shows how many would.
 
-Comments in the file are not kept. The revision is written directly to the topic, so no gateway verifies its
-author.
+Comments in the file are not kept. The revision is written directly to the topic, so no gateway
+verifies its author.
 
 Needs Read and Write on ingest.rules, and Create for the first change.")]
     Set {
