@@ -56,10 +56,9 @@ Examples:
     strandline group reset billing --topic orders --to 2026-01-31T12:00:00Z
     strandline group reset billing --topic orders --to latest --create
 
-A move forward counts aborted records too, because consumers with read_uncommitted get them; a note then \
-names the offset for read_committed. Without --partition, it is refused if it would skip records in several \
-partitions. A move of more than 10 000 records counts offsets, which include markers of transactions and \
-gaps.
++N counts aborted records too, because consumers with read_uncommitted get them; a note then names the \
+offset for read_committed. Without --partition, +N is refused if it would skip records in several \
+partitions. Above 10 000, +N and -N count offsets, which include markers of transactions and gaps.
 
 An offset outside a partition is replaced by the nearest end of the partition, with a note. Exits with 6 while \
 the group has members: stop them first. Exits with 3 if the group does not exist, unless --create is given.")]

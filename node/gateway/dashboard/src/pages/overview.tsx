@@ -85,7 +85,7 @@ export function Overview({ live, theme }: { live: Live; theme: string }) {
       <div className="stats">
         <Stat label="Events in" meaning={MEANING.writeRate} value={rate(tick?.in)} note={`${byteRate(tick?.bytesIn)} written`} />
         <Stat label="Events out" meaning={MEANING.eventsOut} value={rate(tick?.out)} note={`${byteRate(tick?.bytesOut)} read`} />
-        <Stat label="Write p99" meaning={MEANING.writeLatency} value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
+        <Stat label="Write p99" meaning={own && !tick?.writes ? MEANING.gatewayLatency : MEANING.writeLatency} value={millis((tick?.writes ?? own)?.[2])} note={`${own && !tick?.writes ? "this gateway" : "all protocols"}, last second`} />
         <Stat label="Backlog" meaning={MEANING.backlog} value={compact(tick?.depth)} note={pending ?? "records unread by groups"} />
         <QueuedJobs />
         <Stat

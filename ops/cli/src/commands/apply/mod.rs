@@ -78,7 +78,7 @@ x- are ignored, so they can hold anchors. Variables in the text are not replaced
 
 --prune compares the prefixes with an object's name, a queue's group, an ACL's resource, and a quota's user \
 or else its client id. Only the prefix * covers ACLs of the cluster and default quotas. Dead-letter topics \
-need their own prefix, such as dlq.shop. These objects stay:
+need their own prefix, such as `dlq.shop.`. These objects stay:
 
     - the topics of the file's queues and of the ingest pipeline
     - the dead-letter topic of any queue that stays

@@ -23,7 +23,7 @@ Examples:
 The command needs Alter on the cluster. Intact batches inside a lost range are given up too. If the \
 range held a tombstone that compaction had not applied yet, the key's older value is valid again.
 
-It names each transaction that counts as aborted. If that transaction continued after the gap, its later \
+The output names each transaction that counts as aborted. If one continued after the gap, its later \
 records keep their own outcome. Replicas may disagree about the outcome if the source of a copy has \
 compacted, deleted or damaged the transaction's last batch.
 

@@ -90,8 +90,8 @@ Examples:
     strandline topic alter orders --replication 3 --dry-run
 
 The numbers of a dry run are estimates. Retention deletes whole segments, so some records stay longer, and \
-the count for retention.bytes assumes records of equal size. To predict compaction, it reads keys for at \
-most 4 seconds and up to about 250 000 keys in a partition; beyond that, it reports `at least`.
+the count for retention.bytes assumes records of equal size. To predict compaction, the dry run reads keys \
+for at most 4 seconds and up to about 250 000 keys in a partition; beyond that, it reports `at least`.
 
 A note says if a value will not have the effect that its name suggests."
     )]
