@@ -321,7 +321,7 @@ def comparison_section(found: Results) -> str:
     setting += cold_rounds_remark(found)
     reading = ("A ratio is the median of the rounds' ratios, and favours Strandline above 1. "
                f"Strandline is *{Verdict.WORSE}* if it lost every round, and *{Verdict.BETTER}* only if its whole range beats the other system's. "
-               f"Ratios that differ by a factor of more than {RATIO_SPREAD_MAX} are *{Verdict.UNCLEAR}*. "
+               f"Otherwise the two are *{Verdict.EQUAL}*, or *{Verdict.UNCLEAR}* if the ratios differ by a factor of more than {RATIO_SPREAD_MAX}. "
                f"`{FILE.relative_to(DOCS.parent.parent)}` has every turn, and `ops/bench/compare --redraw` prints them.")
     return (f"## Compared with other brokers\n\n{paragraph(setting)}![The ratios as bars](../images/{PICTURE.name})\n\n"
             f"{others_table(found)}{paragraph(reading)}{cache_misses(found)}{shares_table(found)}{readers_table(found)}")

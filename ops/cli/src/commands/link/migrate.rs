@@ -42,8 +42,9 @@ Exits with 8 if something is lacking, and with 4 if the old cluster cannot be as
     /// compacted topics.
     ///
     /// Until a topic is open, the link follows its settings, and those defaults of the old cluster that keep
-    /// more records or compress them. If the old cluster reports no retention, the copy has no limit. The
-    /// configuration of the brokers is not copied.
+    /// more records or compress them. If the old cluster reports no retention, the copy has no limit. A
+    /// `delete.retention.ms` or `segment.ms` of -1, as in Redpanda, becomes a hundred years. The configuration
+    /// of the brokers is not copied.
     ///
     /// The link follows ACLs and quotas until all topics are open, and again when the old cluster gets a new
     /// topic. It removes only entries that it has added, and none because its filters have changed. Quotas

@@ -62,9 +62,10 @@ Exits with 1 if a cluster lacks something or records differ, and with 4 if a par
     /// Closes the topics in the primary, waits until the copy is complete, and opens them here. If the command fails or
     /// is interrupted, run it again in the cluster that is to be the primary.
     ///
-    /// It compares both clusters before each of these steps, and copies settings, users, ACLs, quotas and
-    /// schemas once more. The primary refuses changes of them while its topics are closed. A topic that is
-    /// created during a switch of all topics is switched after the others.
+    /// It compares both clusters before it closes the topics, and again before it opens them. Settings, users,
+    /// ACLs, quotas and schemas are copied once more before a topic opens, and the switch fails if that does.
+    /// The primary refuses changes of them while its topics are closed. A topic that is created during a
+    /// switch of all topics is switched after the others.
     ///
     /// If you switch only some topics, their settings are copied in the new direction. For users, ACLs and
     /// all else that belongs to no topic, a cluster remains the primary until its last topic is switched.
