@@ -11,8 +11,8 @@
 //! * Two nodes that grant each other a pre-vote would split the vote, so the higher id lets the lower one go first.
 //!
 //! The leader, and each voter that hears it, refuse the pre-vote of a paused follower that wakes up. If the target of a
-//! transfer does not take over, the leader resigns after 850 ms. An attempt to connect that takes longer than a call
-//! may wait continues during later calls, for 8 s.
+//! transfer does not take over, the leader resigns after twice `raft.election.max.ms` and one heartbeat. An attempt to
+//! connect that takes longer than a call may wait continues during later calls, for 8 s.
 //!
 //! An election needs two round trips and three syncs in a row, and the first commit one more round trip and two more
 //! syncs.

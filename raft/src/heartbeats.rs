@@ -4,8 +4,8 @@
 //! openraft sends the next heartbeat only after the response to the last one. A member behind a slow network, or with a
 //! slow disk, would take that pause for the leader's death. So a heartbeat is repeated while its response is missing.
 //!
-//! A follower that has responded within 75 ms skips a round. So by default an idle one gets a heartbeat every 100 ms,
-//! and a busy one none. It campaigns after 600 ms of silence at the earliest.
+//! With the default settings, a follower that has responded within 75 ms skips a round. So an idle one gets a heartbeat
+//! every 100 ms, and a busy one none. It campaigns after 600 ms of silence at the earliest.
 
 use crate::proto::Message;
 use crate::proto::raft_client::RaftClient;

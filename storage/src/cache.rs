@@ -5,9 +5,9 @@
 //! Evicting takes the locks of other logs, so [`enforce_budget`] does it after the appending log's lock is
 //! released.
 //!
-//! A cached batch would keep its whole request in memory, so it is copied once. Only a Kafka request that consists of
-//! one batch of at least 128 KiB gets its offsets in the receive buffer. A pool of receive buffers would gain little,
-//! because the allocator reuses them.
+//! A batch is copied once, because a slice in this cache would keep its whole request in memory. The exception is a
+//! Kafka request that consists of one batch of at least 128 KiB: the leader stamps its offsets in the receive buffer. A
+//! pool of receive buffers would gain little, because the allocator reuses them.
 //!
 //! Readers of one cached batch share its bytes. Reads from files are not shared: the page cache already saves the
 //! disk's work, and a shared result would have to be withdrawn at each truncation and compaction.

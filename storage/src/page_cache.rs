@@ -4,8 +4,8 @@
 //! bytes then reuse the warm memory. Consumers read from leaders, soon after the records were written: those pages stay
 //! until newer ones of this store have taken their place.
 //!
-//! In a virtual machine that returns free memory to its host, the first write to any other page costs several times the
-//! copy.
+//! Warm memory matters in a virtual machine that returns free memory to its host. There, the first write to any other
+//! page costs several times as much as copying the bytes.
 //!
 //! Followers do not write past the page cache: that would save a tenth to a fifth of their processor time, but a small
 //! sync beside such writes would take half as long again. Consumers of old data rely on the kernel's own read-ahead,

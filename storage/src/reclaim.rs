@@ -7,13 +7,13 @@
 //! Invariants: only a file without any name and without another reader is shortened; no space is held back on a disk
 //! that is nearly full; bytes on their way to a client never change.
 //!
-//! So `df` shows the space up to about ten seconds later than `du`. The output of an abandoned compaction goes the same
-//! way. A file is freed in one step instead:
+//! `df` shows the freed space up to about ten seconds later than `du`. The output of an abandoned compaction goes the
+//! same way. A file is freed in one step instead:
 //! * if it has a hard link or is open elsewhere, as during a backup. It then stays whole until its last user lets go.
 //!   The store finds readers by asking for a write lease, so file systems without leases always take this path;
 //! * if less is free than twice the sum of the reserve and the space held back, or a write has found no space;
-//! * if 32 files wait already (fewer with a low limit on open files), or the process has only its spare descriptors
-//!   left.
+//! * if the waiting files take a sixteenth of the store's limit on open files, or the process has only its spare
+//!   descriptors left.
 //!
 //! Truncating a file zeroes the rest of the folio that holds its new end, even if a pipe or a socket refers to it. So
 //! the cached part of a file is freed only at multiples of the largest folio, usually 2 MiB.

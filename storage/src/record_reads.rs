@@ -4,8 +4,7 @@
 //!
 //! Kafka sends such batches so rarely that clients are not prepared: kafkajs and kafka-go repeat their fetch, and
 //! librdkafka doubles its fetch size until it reports an error. So the read skips them, across segments, until a batch
-//! with records follows. Each log remembers its newest run of empty batches, so that a client that waits before it does
-//! not have it read again and again.
+//! with records follows.
 //!
 //! If no record follows up to the high watermark, or the stable end, the fetch waits as at the log end. Its response
 //! then has one control batch at the last skipped offset (`node/src/front/kafka/api/fetch.rs`).

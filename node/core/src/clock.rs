@@ -10,13 +10,12 @@
 //! Each broker compares its own clock with that time. Both sides measure elapsed time with monotonic clocks,
 //! so a wall clock that is changed between two heartbeats is noticed before anything is decided by it.
 //!
-//! All clocks may be wrong for some seconds, when all machines start after a power failure. So a node also
-//! compares the first time that it hears with the newest time in its data directory.
-//!
-//! It doubts the time for an hour if that is earlier than its last dated append, and for a minute if it is more than an
-//! hour later. Queues do not wait for that minute if the metadata has a time from the last hour: that of the cluster's
-//! formation, or of any queue's save. In a node's first minute, and while it doubts the time, its saves repeat the
-//! newest earlier time. Retention ignores these times.
+//! All clocks may be wrong for some seconds, when all machines start after a power failure. So a node also compares the
+//! first time that it hears with the newest time in its data directory. It doubts the time for an hour if that is
+//! earlier than its last dated append, and for a minute if it is more than an hour later. Queues do not wait for that
+//! minute if the metadata has a time from the last hour: that of the cluster's formation, or of any queue's save. In a
+//! node's first minute, and while it doubts the time, its saves repeat the newest earlier time. Retention ignores these
+//! times.
 
 use std::collections::BTreeMap;
 use strandline_record::BrokerId;

@@ -8,8 +8,7 @@
 //! Raft's leader stores the ages every 2 to 10 s, from metadata version 8 on. A stored start would need a wall clock,
 //! or an agreed clock that advances all the time.
 //!
-//! The coordinator proposes the abort within 0.5 s after the timeout. The other nodes do so 5 s later, because a
-//! coordinator that has just started may know a lower age.
+//! The coordinator proposes the abort within 0.5 s after the timeout. The other nodes do so later.
 
 use std::collections::BTreeMap;
 use strandline_metadata::Command;

@@ -4,8 +4,7 @@
 //! handlers take [`extract`](crate::http::extract)'s requests, answer with a
 //! [`Problem`] on errors, and may use the functions of this module.
 //!
-//! The gateway applies authentication, admission control and metrics to these routes as to its own. The simulation has
-//! no extension, and so links no database.
+//! The simulation has no extension, and so links no database.
 
 pub use crate::app::is_topic_name;
 pub use crate::draft::Draft;

@@ -7,7 +7,9 @@
 //! A node's own deafness is not the silence of its members. While it is cut off it coordinates no group, so that members get
 //! whole sessions when it returns, as after a failover. Their time stands still while the process is paused.
 //!
-//! A panic in the core ends only the work on that group, which then continues from its committed state.
+//! A panic in the core ends only the work on that group, which then continues from its committed state. Members keep
+//! their partitions, and waiting requests are sent again. The request that caused the panic gets an error that clients
+//! do not retry, or it would hit one coordinator after another. The simulator still counts every panic as a failure.
 //!
 //! Invariants: a cell adopts state only from the image last applied here, so it never sees an older one after
 //! a newer; an idle cell without waiting requests and members is dropped, so that memory follows the groups
@@ -21,10 +23,6 @@
 //! Other commands need no coordinator's name. A commit is its member's request, and `apply` checks the member and the
 //! order of its commits. Offsets expire by the members in the image, and not by anybody's silence. The timeout of a
 //! transaction limits its age, which every node measures and none can overestimate.
-//!
-//! After a panic, members keep their partitions, and waiting requests are sent again. The request that caused it gets
-//! an error that clients do not retry, or it would hit one coordinator after another. The simulator still counts every
-//! panic as a failure.
 
 mod cell;
 mod consumer;

@@ -6,9 +6,9 @@
 //! question and at least as new as everything that this node has seen. So a node that is cut off, or that has
 //! just joined, does not take itself for removed because it asked a node that lags behind.
 //!
-//! A removed node exits with code 7. A response takes up to 7 s, and a node that is cut off keeps asking. Raft's leader
-//! proposes nothing for a node outside its membership, so a supervisor that restarts the node cannot register it again.
-//! A joining node becomes a learner before it registers, and is not affected.
+//! A removed node exits with code 7. A node that is cut off keeps asking, with growing pauses. Raft's leader proposes
+//! nothing for a node outside its membership, so a supervisor that restarts the node cannot register it again. A
+//! joining node becomes a learner before it registers, and is not affected.
 //!
 //! `remove-node` returns when the node has left Raft's membership. If the removed node itself is asked, it responds
 //! when it is unregistered, since it cannot see the rest.

@@ -1,9 +1,8 @@
 //! The refusal of clients' writes to a linked topic that is not open.
 //!
 //! A leader decides by the state that it has applied, under the lock with which it appends. A new state comes with a
-//! new leader epoch, so the records of one epoch are all copied or all written by clients.
-//!
-//! A leader that has missed the change gets nothing acknowledged by a follower that has seen it.
+//! new leader epoch, so the records of one epoch are all copied or all written by clients. A leader that has missed the
+//! change gets nothing acknowledged by a follower that has seen it.
 //!
 //! | State | Clients' writes | Records are copied |
 //! |---|---|---|

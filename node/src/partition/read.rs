@@ -1,9 +1,7 @@
 //! Reads from the leader: records and idempotent producers.
 //!
 //! A reader of committed records gets the stored batches and a list of the aborted transactions among them, and skips
-//! those itself, so the node copies nothing. The list has only transactions with a batch or a marker in the response,
-//! in their order, because kafkajs looks only at its head. The last stable offset moves with the high watermark, so it
-//! needs no event of its own.
+//! those itself, so the node copies nothing.
 //!
 //! The SDK searches a time up to the high watermark; ListOffsets ends at the last stable offset, as in Kafka. For a
 //! reader of committed records, the SDK reports the last stable offset as the end, so that a program that reads up to

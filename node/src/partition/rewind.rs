@@ -10,10 +10,12 @@
 //!
 //! The work is a [`LogCut`], so the replica has no role meanwhile.
 //!
-//! Meanwhile the status counts spare records as behind, and gives no seconds. They are deleted without a comparison
-//! with those that come back, also if the cut was too high. The list of lost records may name too many: spare ones that
-//! are back, if the leader changed before the topic opened, or if another rewind or an unclean election came before
-//! they were deleted; and aborted ones whose marker was cut. It names the upper part of a divided batch twice.
+//! Meanwhile the status counts spare records as behind, and gives no seconds. While the log there ends below the
+//! rewind's offset, the difference counts as behind too, and a switch waits. Spare records are deleted without a
+//! comparison with those that come back, also if the cut was too high. The list of lost records may name too many:
+//! spare ones that are back, if the leader changed before the topic opened, or if another rewind or an unclean election
+//! came before they were deleted; and aborted ones whose marker was cut. It names the upper part of a divided batch
+//! twice.
 
 use super::cut::LogCut;
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State};

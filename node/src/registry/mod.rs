@@ -12,8 +12,7 @@
 //! Invariant: an answer comes from an image that has every change acknowledged before the request began. The
 //! exceptions are reads that can only miss a permanent deletion; `read` describes them.
 //!
-//! Clients take turns for the threads that parse and compare. A node caches 4 MiB of parsed text and 100 000 sums of
-//! normalized texts. A setting has at most 64 KiB.
+//! Clients take turns for the threads that parse and compare.
 
 mod alter;
 mod candidate;

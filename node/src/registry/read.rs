@@ -4,9 +4,9 @@
 //! that is deleted permanently. The same applies to a version with its number if deleted ones count, which is
 //! how clients fetch references; there the node asks first, and answers without a majority too.
 //!
-//! That question waits for 1 s. A known id with a subject that does not have it is treated alike if there is one
-//! context; otherwise another context may have both. So consumers keep decoding while the metadata has no majority, and
-//! may see a schema that another node has just deleted permanently.
+//! The node waits 1 s for that majority. A known id with a subject that does not have it is treated alike if there is
+//! one context; otherwise another context may have both. So consumers keep decoding while the metadata has no majority,
+//! and may see a schema that another node has just deleted permanently.
 //!
 //! Every other read needs Raft's index, and fails with error 50001 after 3 s: a miss or a list from a lagging node
 //! would be wrong. Requests share these rounds, which bounds the load that unknown ids can cause.

@@ -1,9 +1,8 @@
 //! The writing of dead letters (KIP-1191), to a leader on this node or on another one.
 //!
-//! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a failed call.
-//! So a letter may be written twice, but with the same id, by which its topic's `dedup.key` can drop it.
-//!
-//! The id has the record's offset and leader epoch, and the last reset, so no other letter is dropped.
+//! The caller finishes a dead record only after [`write()`] has succeeded, and repeats a failed call. So a letter may
+//! be written twice, but with the same id, by which its topic's `dedup.key` can drop it. The id has the record's offset
+//! and leader epoch, and the last reset, so no other letter is dropped.
 
 use super::status::named;
 use crate::context::Context;

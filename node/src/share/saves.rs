@@ -1,7 +1,5 @@
-//! The saves of all queues of a node. One command is under way at a time, and the changes that arrive
-//! meanwhile share the next one.
-//!
-//! So the load on Raft follows the number of nodes, and not that of workers.
+//! The saves of all queues of a node. One command is under way at a time, and the changes that arrive meanwhile share
+//! the next one. So the load on Raft follows the number of nodes, and not that of workers.
 
 use super::Shares;
 use super::queue::Queue;

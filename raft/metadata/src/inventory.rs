@@ -4,8 +4,7 @@
 //! [`StateKind::ALL`], and match each kind without a wildcard. A new field of [`Image`] does not compile until the table
 //! at the end of this file gives it a kind, or a reason to have none.
 //!
-//! The list is in the order in which another cluster must get the kinds. A backup uses the SDK, and a link uses Kafka's
-//! protocol, so each has its own code for a kind.
+//! A backup uses the SDK, and a link uses Kafka's protocol, so each has its own code for a kind.
 
 use crate::image::Image;
 

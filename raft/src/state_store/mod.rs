@@ -4,8 +4,7 @@
 //! Contract of a [`StateStore`]: `load` returns exactly the state of some earlier `write` (not necessarily
 //! the last), or nothing. It never mixes two states.
 //!
-//! Committed offsets and transactions are written only every 4 096 entries, or with the next other change, because each
-//! write wakes all of sled's threads. The scrub flushes the store but does not read it; the next start checks it.
+//! The scrub flushes the store but does not read it; the next start checks it.
 
 mod items;
 mod sled_store;

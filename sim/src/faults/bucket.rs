@@ -1,8 +1,7 @@
 //! The faults of the bucket. They come one after another, beside the planned faults of the run.
 //!
 //! They are outages, delays, errors, flipped bits and lost objects, for one node or all. A node may get another bucket
-//! until its restart. A put or delete that has failed, or whose node has died, may land seconds later. Objects have 4
-//! KiB, and a run has three of them.
+//! until its restart. A put or delete that has failed, or whose node has died, may land seconds later.
 
 use super::FaultKind;
 use super::inject::Injector;

@@ -25,8 +25,8 @@
 //! Retention may raise the log start of a replica only if it still has as many bytes as the topic must keep.
 //! Followers adopt that log start. In a tiered partition, both tiers count and the log start is the agreed one.
 //!
-//! Queues, backups and tiered reads have the same exceptions. A dead-letter topic may lack as many letters as the
-//! election can have cut.
+//! Queues, backups and tiered reads have the same exceptions for an unclean election. A dead-letter topic may lack as
+//! many letters as the election can have cut.
 
 use super::ledger::Moment;
 use super::tier_ledger::{TierLedger, TieredPartition};

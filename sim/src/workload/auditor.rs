@@ -1,7 +1,7 @@
 //! The auditor asks the cluster what it says about itself: the verdict, `can-stop` and the doctor. It runs in the admin
 //! client's process, which no planned fault kills.
 //!
-//! It asks for the verdict every 2 s. Runs with links or applications have no auditor.
+//! Runs with links or applications have no auditor.
 
 use crate::history::EventKind;
 use crate::invariants::i58_true_findings::Finding;

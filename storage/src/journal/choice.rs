@@ -8,8 +8,8 @@
 //! returns sooner, and everything on the node waits for it. For a backlog of bulk, the choice follows what this disk
 //! has shown.
 //!
-//! The first measurement after a change of place does not count, since it also writes what the journal has left in the
-//! page cache. Otherwise the journal could look better permanently, at 60 % of the throughput.
+//! The first sync of the segments after bulk in the journal is not measured (`Choice::took`). If it were, the journal
+//! could look better permanently, at 60 % of the throughput.
 
 use super::format::Place;
 use super::write_back::ALLOWANCE_BYTES;

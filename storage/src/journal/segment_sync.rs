@@ -3,9 +3,9 @@
 //! A sync of the journal waits for all writes that the device has accepted. So bulk goes to the device one file at a
 //! time, and a large part of one file in pieces.
 //!
-//! That holds if half of the logs have 256 KiB or more. Otherwise one `syncfs` covers all segments. An `fdatasync` for
-//! each of many files with few bytes would halve the throughput, and a `syncfs` for all bulk would make a small sync
-//! behind it take four times as long.
+//! Files get their own syncs only if they are few, or if half of them have many bytes (`held.rs`). Otherwise one
+//! `syncfs` covers all segments. An `fdatasync` for each of many files with few bytes would halve the throughput, and a
+//! `syncfs` for all bulk would make a small sync behind it take four times as long.
 
 use super::choice::Load;
 use super::held::Ticket;

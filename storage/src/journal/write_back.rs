@@ -14,8 +14,9 @@
 //!
 //! The exact allowance depends on the directory id, so that replicas that share a device do not write in step. Short
 //! ranges are left to the checkpoint: with thousands of quiet partitions, writing them earlier would multiply the
-//! requests to the device. So are the bytes of topics with `flush=os`, which under bulk delay the acknowledgements of
-//! other topics at each checkpoint. Compaction starts the write-back of each 256 KiB that it writes.
+//! requests to the device. The bytes of topics with `flush=os` are left to it too, so under bulk they delay the
+//! acknowledgements of other topics at each checkpoint. Compaction starts the write-back of each 256 KiB that it
+//! writes.
 
 use super::Pending;
 use super::format::Place;

@@ -2,9 +2,6 @@
 //!
 //! The list of the active segment is in memory. That of a closed one comes from a cache, from its index file, or from
 //! its batches, and no lock is held while a file is read.
-//!
-//! `read_with_aborted` returns batches and their aborted transactions together, because compaction may run between two
-//! calls.
 
 use super::read::{ATTEMPTS, kept_changing};
 use super::state::{build_loaded, index_path};

@@ -3,8 +3,8 @@
 //! The files alone show a log's history. Their bytes never change, a truncation continues in a file with the next number,
 //! and a reset skips a number. Only a higher log start leaves no trace in them.
 //!
-//! A follower without the journal that dies before its reset to the leader's log start has reached the journal loses
-//! what it has fetched since, and fetches it again.
+//! With `flush=interval` or `flush=os`, a follower's reset to the leader's log start still goes through the journal. If
+//! the process dies before that entry is written, the follower loses what it has fetched since, and fetches it again.
 //!
 //! Logs with the journal do not adopt their segments after every crash. Adopted batches must be durable before they
 //! count, so almost every start under load would wait for a checkpoint.

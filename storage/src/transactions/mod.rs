@@ -19,7 +19,8 @@
 //! A producer is forgotten only after its marker is replicated, because the marker's number keeps late batches out.
 //! Retention and compaction stop at the stable end, and on the leader at the oldest unconfirmed marker, which the next
 //! leader must find. DeleteRecords stops only at the high watermark, since an operator asked for it; the stable end
-//! then rises to the log start. A log without a transactional batch reports its stable end without a lock.
+//! then rises to the log start. A log without a transactional batch reports its stable end without a lock. If a log's
+//! transactions cannot be read, readers of committed records get nothing from it, and retention waits.
 
 mod aborted;
 #[cfg(test)]

@@ -1,8 +1,8 @@
 //! A connection that is ready for use: its versions are known, it is logged in, and its cluster is the right one.
 //!
 //! Another cluster at a known address would look like one that has lost its records, and cause a rewind. ApiVersions is
-//! sent in version 0, which every broker supports, so there is no fallback. A connection is replaced after 80 % of its
-//! SASL session's lifetime, so a busy one never reauthenticates.
+//! sent in version 0, which every broker supports, so there is no fallback. A connection is replaced before its login
+//! expires, so a busy one never reauthenticates.
 
 use super::metadata::{VERSIONS, metadata_request};
 use super::{RemoteError, request_name};

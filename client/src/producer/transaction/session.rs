@@ -13,9 +13,8 @@
 //! A refused commit is followed by an abort under the same identity. The cluster accepts that only if the transaction
 //! was not committed and the id has no other producer, which tells a time-out from a fence.
 //!
-//! The calls go to the metadata leader, which each response names. Offsets travel with the commit, beside the last
-//! records: that saves one agreement in a row, and a late copy of earlier offsets cannot replace later ones. An abort
-//! does not wait for batches in flight, which have the old epoch and are refused or aborted.
+//! Offsets travel with the commit, beside the last records: that saves one agreement in a row, and a late copy of
+//! earlier offsets cannot replace later ones.
 //!
 //! A consumer remembers that it has released a partition with uncommitted records, and its next transaction is aborted.
 //! The group's check of the generation does not cover this: the consumer is a valid member again, and the partition's

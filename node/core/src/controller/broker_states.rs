@@ -2,8 +2,8 @@
 //!
 //! The controller acts on its own decisions at once, and so also in a cluster whose metadata version cannot record them.
 //!
-//! The record lets a topic that is created on any node avoid the same disks as restoration, and tells the next
-//! controller how long a node has been away. An outage is recorded in steps, so a short restart writes nothing.
+//! The record lets a topic that is created on any node avoid the same disks as restoration. An outage is recorded in
+//! steps, so a short restart writes nothing.
 //!
 //! | State | The node | Its replicas and its vote |
 //! |---|---|---|

@@ -10,12 +10,14 @@
 //! probably only restarts, and the cluster is as even as before when it is back. So no plan follows its return either,
 //! unless something else has changed.
 //!
-//! The plan exists only in this controller's memory. The next controller makes its own from what the image shows.
+//! The plan exists only in this controller's memory. The next controller makes its own from what the image shows. A
+//! queue of orders in the metadata would delay restoration.
 //!
-//! A queue of orders in the metadata would delay restoration. `Rebalance` names a partition epoch, so that a late
-//! proposal cannot replace a person's order. Balancing uses half of the places for copies, so that a lost replica does
-//! not wait for a large move. Pins are explicit state, because a list of replicas does not show who chose it. Old
-//! clusters begin with balancing off, since their partitions that were placed by hand have no pins.
+//! Further decisions:
+//! * `Rebalance` names a partition epoch, so that a late proposal cannot replace a person's order.
+//! * Balancing uses only half of the places for copies, so that a lost replica does not wait for a large move.
+//! * Pins are explicit state, because a list of replicas does not show who chose it.
+//! * Old clusters begin with balancing off, because their partitions that were placed by hand have no pins.
 //!
 //! Restoration places one replica at a time, and the plan that follows it would often move one of them on. So the
 //! controller remembers which replicas have moved, and takes others for leaders and load. It forgets them when a plan

@@ -13,10 +13,10 @@
 //! its disk. [`Ranking::level`] mixes them for one replica: a large replica feels the bytes, and an empty one the number.
 //! A move between two levels lowers the sum of the squares of all loads, so a series of such moves ends.
 //!
-//! The cost of a node for the racks does not depend on the other racks, so single moves reach the best placement. A
-//! node that is on standby, lost or being drained is skipped in a list of replicas, so that the others share its
-//! leaders evenly. Slow nodes and poor disks keep their preferred partitions: leadership already avoids them, and
-//! returns when they recover.
+//! What a node costs for a partition's racks does not depend on the other racks, so single moves reach the best
+//! placement. A node that is on standby, lost or being drained is passed over as a preferred leader, so that the others
+//! share its leaders evenly. Slow nodes and poor disks keep their preferred partitions: leadership already avoids them,
+//! and returns when they recover.
 
 use super::restoration::Fitness;
 use super::space::Space;

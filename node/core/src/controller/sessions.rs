@@ -20,8 +20,6 @@
 //! not open a stream: a refused connection proves that there is no process, so a broker that dies together
 //! with the old controller does not cost a session timeout. A probe without an answer proves less, and does
 //! not count during that time. Only a broker that has stopped responding to pings gets less time.
-//!
-//! The metadata of a broker that reports a stalled disk may stand still for only a tenth of the session timeout.
 
 use super::{Controller, ControllerConfig, Effect, Proposals, Subject};
 use crate::disk::DiskHealth;

@@ -13,7 +13,8 @@
 //! must agree: to a broker with a slow network, all others look slow. The states and the relapses are in the metadata, and
 //! the measurements at the brokers, so a new controller only begins the times again.
 //!
-//! Waits for acknowledgements alone would name no cause, and would miss a slow leader of the only busy partition.
+//! Measuring only the waits for acknowledgements would name no cause, and would miss a slow leader of the only busy
+//! partition.
 
 use super::{Controller, Effect, Subject};
 use crate::delays::{Delay, DelayReport};

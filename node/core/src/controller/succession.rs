@@ -13,8 +13,7 @@
 //! the leadership to each other, and nobody would do the controller's work. The pause of a deaf broker is short,
 //! because the cluster stands still meanwhile. So is that of a marked one, to which no broker hands over.
 //!
-//! A deaf broker hands over at most once in 10 session timeouts, and one with a poor disk at most once in 10 minutes. A
-//! controller's decisions are never forwarded to a later one.
+//! A controller's decisions are never forwarded to a later one.
 
 use super::sessions::Sessions;
 use super::{Controller, ControllerConfig, Effect, Membership};

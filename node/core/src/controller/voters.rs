@@ -9,8 +9,8 @@
 //! One change is made at a time. It is decided on Raft's own membership, and repeated until the membership
 //! shows it.
 //!
-//! A smaller set prefers members that respond to even racks, because a joint configuration needs a majority of the new
-//! set too.
+//! When the set shrinks, it matters more that its members respond than that its racks are even, because a joint
+//! configuration needs a majority of the new set too.
 
 use super::ranking::rack_risk;
 use super::sessions::Sessions;

@@ -11,8 +11,8 @@
 //! commands would decide which disk is trusted, and one late node with one bad sector could keep a complete log from
 //! leading.
 //!
-//! So a fenced replica always joins the ELR, and only a leader that runs can empty it. Every candidate then has every
-//! acknowledged record:
+//! So with `flush=ack`, from metadata version 14 on, a fenced replica always joins the ELR, and only a leader that runs
+//! can empty it. Every candidate then has every acknowledged record:
 //! 1. A leader that has not seen the fence still waits for the replica's acknowledgements, as for any member.
 //! 2. A leader that has seen it, or was elected later, sees the ELR under the same partition epoch, and holds its high
 //!    watermark.

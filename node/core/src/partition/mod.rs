@@ -31,17 +31,17 @@
 //! * A reset counts as flushed only once it is on disk. A follower below the leader's log start S begins again there.
 //!   If S counted at once, it could join the ISR of an emptied log, and a power loss would bring back its old log,
 //!   which ends below S. Elected from the ELR, it would give out offsets again, and consumers at S would miss these
-//!   records. The same happens where the leader's log start passes a follower's flushed end (`check delete-crash 30
-//!   reset_counts_once_flushed`). The old log may also have other records below S, so none of it counts (`walk
-//!   wide-delete 20 reset_counts_once_flushed`).
+//!   records. The same happens where the leader's log start passes a follower's flushed end
+//!   (`check delete-crash 30 reset_counts_once_flushed`). The old log may also have other records below S, so none of
+//!   it counts (`walk wide-delete 20 reset_counts_once_flushed`).
 //! * After an unclean election, a log of which nothing would be left begins again at 0. A follower may have deleted up
 //!   to an offset that the new leader never reached. A divergence at or below its own log start then truncates nothing,
 //!   and the follower would retry forever. Truncating to its log start does not help: an empty log there matches,
 //!   although what it deleted may belong to another history (`check unclean-delete 30 begins_again_after_unclean`).
 //! * A member of ISR or ELR keeps its log. After a restart, a replica may not know in which epoch it learnt its high
 //!   watermark. After any earlier unclean election it would mistake its own deletions for those of another history, and
-//!   begin again at 0. Elected in that state, it would give out offsets again (`check unclean-tail 30
-//!   members_keep_their_log`).
+//!   begin again at 0. Elected in that state, it would give out offsets again
+//!   (`check unclean-tail 30 members_keep_their_log`).
 //! * A log that deletion has emptied keeps its last epoch. Retention runs on followers too. An emptied log without an
 //!   epoch, above the leader's log start and in the same epoch, would be told to begin again below its own high
 //!   watermark (`check delete 30 emptied_log_keeps_epoch`).
@@ -49,8 +49,8 @@
 //!   retention may have deleted every epoch up to the one that the leader names. A truncation to the old log start
 //!   would then be below the follower's high watermark.
 //! * A high watermark from before an unclean election does not count. The old leader may rejoin the ISR and be elected
-//!   before it has a response, and would show records that the others lack (`check unclean-back 30
-//!   hw_of_this_history`).
+//!   before it has a response, and would show records that the others lack
+//!   (`check unclean-back 30 hw_of_this_history`).
 
 mod flush;
 mod follower;

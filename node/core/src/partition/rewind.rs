@@ -10,7 +10,8 @@
 //! 3. A log with a record of the rewind's epoch or a later one is not cut.
 //! 4. An empty log without an epoch is cut only in the rewind's own epoch. A later one may have begun at the leader's
 //!    log start, after the cut.
-//! 5. The leader proposes `EndRewind` when a record after the cut is acknowledged, and all below the rewind's offset.
+//! 5. The leader proposes `EndRewind` when a record after the cut is acknowledged, and so are all records below the
+//!    rewind's offset.
 //! 6. Before the cut, the records from its offset on are copied to `orphaned/` and synced, without markers and aborted
 //!    records. The partition has no leader meanwhile, and stays without one if the disk has no space for them.
 //! 7. A compacted partition begins again at 0, because a record that is cut may have superseded an earlier one.

@@ -23,7 +23,8 @@
 //!   KAFKA-19476).
 //! * Keys are not tied to members, so a change of members stalls no key. Their hashes are not saved, so a new leader
 //!   first reads its open records.
-//! * Progress does not expire, because the metadata does not know the records that wait above the cursor.
+//! * From metadata version 13 on, progress does not expire, because the metadata does not know the records that wait
+//!   above the cursor.
 //! * A receipt has the leader epoch of its record. So a late accept is safe after a failover, and is refused if an
 //!   unclean election has replaced the record.
 //! * A new leader cuts all progress where its epoch ends in the log. Otherwise new records at lost offsets would count

@@ -20,8 +20,6 @@
 //!
 //! A node checks each batch, so unlike Kafka it holds a response in memory until its client has read it. Consumers that
 //! start together would take `fetch.max.bytes` each. So a read takes its bytes before it goes to the disk.
-//! * The size limit of a response falls with the square of the free memory, so that the first readers leave room for
-//!   many.
 //! * A read that waits for memory does not give up at the request's maximum wait: some clients take an empty response
 //!   for the end of the log.
 //! * The size of a batch is unknown before it is read. If it is larger than the bytes taken and no memory is free, it

@@ -3,9 +3,9 @@
 //! The gateway names the user's principal, which it has learned from `CheckAccess`. It sends no credentials: the call may
 //! do only what both the user and the gateway may do, so a false name gains nothing. The audit log has both names.
 //!
-//! Without credentials, no token is verified again for each call, and an HTTP consumer outlasts the token with which it
-//! joined. A handler cannot reach further than its caller, whatever the data or a group's assignment leads it to. In a
-//! task without a caller, the gateway's client refuses every call.
+//! Because the calls carry no credentials of the user, no token is verified again for each of them, and an HTTP
+//! consumer outlasts the token with which it joined. A handler cannot reach further than its caller, whatever the data
+//! or a group's assignment leads it to. In a task without a caller, the gateway's client refuses every call.
 //!
 //! The gateway still asks `CheckAccess` where no call can carry the caller:
 //!

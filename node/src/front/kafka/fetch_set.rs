@@ -11,12 +11,12 @@
 //! Invariant: a settled entry's waiter was registered before its last read. So a read that is left out would return
 //! no record, no error and the same offsets.
 //!
-//! A waiting consumer sends two fetches a second to each of its leaders, nearly all in vain. A partition with an error
-//! or an open transaction is read at each request all the same. So are all partitions of a client that names a rack,
-//! because its response depends on the other brokers too.
+//! A waiting consumer sends two fetches a second to each of its leaders, and nearly all of them read no partition. A
+//! partition with an error or an open transaction is read at each request. So are all partitions of a client that names
+//! a rack, because its response depends on the other brokers too.
 //!
-//! Long polls end at shared times (`Clock::shared_deadline`), never early and at most 32 ms or a tenth of their wait
-//! late. One wake-up then serves many of them, and their next requests arrive together.
+//! Long polls end at shared times (`Clock::shared_deadline`). One wake-up then serves many of them, and their next
+//! requests arrive together.
 
 use crate::access::Rights;
 use crate::partition::FetchWaiter;

@@ -1,7 +1,7 @@
 //! ApiVersions: the supported requests and the features of the cluster.
 //!
-//! `finalized_features_epoch` follows from the metadata version of the newest feature. Java ignores features whose
-//! epoch does not grow, and a Raft index could differ between nodes or fall in a recovery.
+//! `finalized_features_epoch` follows from the metadata version of the newest feature. A Raft index could differ
+//! between nodes or fall in a recovery.
 
 use super::call::Call;
 use super::requests::SERVED;

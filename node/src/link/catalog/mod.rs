@@ -10,9 +10,9 @@
 //! A round reads the image before it asks the other cluster, and its commands name that image. So a node that has lost
 //! its leadership, or a slow round, cannot undo a newer change of a topic's state.
 //!
-//! The topics there are listed every 2 s, and settings, ACLs, quotas and users are read every 10 s. A paused link does
-//! neither. After its first round with a new topic filter, the link is marked as listed. Until then topics may be
-//! missing, so the status gives no time behind, and `status --wait` and a cutover of all topics wait.
+//! A paused link reads nothing there. After its first round with a new topic filter, the link is marked as listed.
+//! Until then topics may be missing, so the status gives no time behind, and `status --wait` and a cutover of all
+//! topics wait.
 
 mod access;
 mod deleted;

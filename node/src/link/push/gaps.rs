@@ -10,7 +10,8 @@
 //!   taking it over ends whatever an earlier leader has begun. Kafka's coordinator may write a marker twice when a broker
 //!   fails, which the copy can only detect.
 //!
-//! WriteTxnMarkers takes up to 500 markers at once. It is used with Apache Kafka if the link's user has ClusterAction.
+//! The direct way is tried first, and needs ClusterAction there. Redpanda offers neither way, so the partition stops
+//! there.
 
 use super::copier::Assignment;
 use super::outbox::{Ask, UNANSWERED};

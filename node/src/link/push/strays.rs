@@ -1,8 +1,7 @@
 //! Strays: committed records that others wrote there after the cutover. The partition's leader reads them, and appends
 //! them here on an operator's order.
 //!
-//! An idle partition polls the log end there every 5 s to notice them. Appended strays get a producer id that follows
-//! from their offset there, so a repeated order stores none twice.
+//! An idle partition polls the log end there every 5 s to notice them.
 
 use super::{fetch, log_start, opened_at};
 use crate::env::metadata::PROPOSE_DEADLINE;

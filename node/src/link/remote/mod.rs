@@ -3,9 +3,9 @@
 //! * `dial`: opens connections through the environment, within `link.hosts`, and checks the cluster's id
 //! * `token`: fetches OAuth tokens
 //!
-//! A file of credentials is read for each connection, so a new password needs no restart. A response has at most 128
-//! MiB and four million fields, which is the metadata of about 250 000 partitions. A hostile broker can still make each
-//! response take some hundred megabytes.
+//! A file of credentials is read for each connection, so a new password needs no restart. A response has at most
+//! 128 MiB and four million fields, which is the metadata of about 250 000 partitions. A hostile broker can still make
+//! each response take some hundred megabytes.
 
 mod dial;
 mod token;

@@ -1,8 +1,8 @@
 //! The open side of a link between two Strandline clusters. It sends nothing: it adds its topics to the link, and
 //! watches the copy, so that its status says what a loss of this cluster would cost.
 //!
-//! It asks for the mirror's high watermarks twice a second. New topics of the primary join the link at once, so that
-//! its status counts them. A mirror adds its own only when it becomes the primary.
+//! New topics of the primary join the link at once, so that its status counts them. A mirror adds its own only when it
+//! becomes the primary.
 
 use super::{orders, partitions_of};
 use crate::env::clock::every;

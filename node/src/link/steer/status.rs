@@ -1,7 +1,5 @@
 //! The status of links: the agreed state, with the progress that each node reports of the partitions that it leads and
 //! the groups that it coordinates.
-//!
-//! A report counts only for the leader epoch, and so the state, that the image has.
 
 use super::nodes::{self, Kind};
 use super::{partitions_of, settings};

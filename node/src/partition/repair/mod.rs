@@ -9,8 +9,8 @@
 //! Invariant: offsets count as lost only if every other replica and the bucket have said that they lack them. Only
 //! an operator gives them up ([`accept_loss`]).
 //!
-//! Other replicas are asked whether or not they are in sync, in pieces of 1 MiB. The pause grows from 100 ms to 8 s.
-//! After a second of repair, the broker's heartbeats say that the replica is not whole.
+//! Other replicas are asked whether or not they are in sync, in pieces of 1 MiB. After a second of repair, the broker's
+//! heartbeats say that the replica is not whole.
 
 mod heartbeat;
 mod loss;

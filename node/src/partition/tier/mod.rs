@@ -12,7 +12,6 @@
 //! below an *agreed* log start. Both stay safe however stale the leader is. Local retention passes only offsets
 //! whose objects it has just seen in the bucket.
 //!
-//!
 //! The *remote end* is the end of the last run, or the log start. Commands and paths name the leader epoch, so an old
 //! leader can neither agree on anything nor overwrite an object. A new leader finds the whole state in the image that
 //! elects it, and keeps these rules:

@@ -1,8 +1,8 @@
 //! Real processes for tests: clusters, nodes, gateways and commands.
 //!
-//! These tests mostly wait, so each core gets up to four of them, with about six nodes among them. `-- --test-threads
-//! N` chooses another number of tests. Their data is in `/dev/shm` if that has 4 GiB free, except in the tests of disks
-//! and recovery.
+//! These tests mostly wait, so each core gets up to four of them, with about six nodes among them.
+//! `-- --test-threads N` chooses another number of tests. Their data is in `/dev/shm` if that has 4 GiB free, except in
+//! the tests of disks and recovery.
 
 mod dev;
 pub mod http;

@@ -7,12 +7,10 @@
 //!
 //! CreateTopic records the number. SetReplication sets it for a topic or a partition; when all partitions have the
 //! same, it becomes the topic's. OrderReassignment takes it from its target. Without a target it restores the previous
-//! replicas and number, unless the controller has planned the reassignment. From metadata version 4 on, a number above
-//! that of the brokers means one replica on each. The upgrade to version 3 records the largest number among a topic's
-//! partitions.
+//! replicas and number, unless the controller has planned the reassignment.
 //!
-//! From version 14 on, Rebalance stores a target of balancing with its rule, if the partition epoch is current.
-//! OrderReassignment pins the partition, and SetPlacementRule pins or releases it.
+//! From metadata version 14 on, Rebalance stores a target of balancing with its rule, if the partition epoch is
+//! current. OrderReassignment pins the partition, and SetPlacementRule pins or releases it.
 
 use super::partitions;
 use super::store::{Applied, existing_partition, find_partition, put_partition, stale};

@@ -4,8 +4,7 @@
 //! replicas that are in sync. Raft is its membership, and commits at once while a majority of the voters runs. Producers
 //! write to every partition all the time, so a replica that cannot write leaves the ISR.
 //!
-//! The first three nodes are the first voters, whatever their racks are. A replica that returns is in sync at once. The
-//! operator's commands use the planning code of the nodes.
+//! A replica that returns is in sync at once. The operator's commands use the planning code of the nodes.
 
 mod disks;
 mod operator;

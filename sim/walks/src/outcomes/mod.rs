@@ -11,6 +11,8 @@
 //! | `drained` | the placement is the best one without the drained nodes | nothing else |
 //! | `pinned` | a person has placed the partition | a worse spread over racks |
 //! | `racks-unknown` | most running nodes have no rack, or half of the nodes have failed | a worse spread over racks |
+//!
+//! `drained` may be missing if the replica would fail on a free node or not fit there, which the status cannot know.
 
 mod search;
 

@@ -1,7 +1,9 @@
 //! Copies of access rules, quotas and users. The link notes each item that it adds, and changes or removes no other.
 //!
 //! A rule that denies, and that Strandline cannot represent, is shown as a problem, and the rules that may allow the
-//! same are not copied. A wider denial would leave an operator no way to grant the right here.
+//! same are not copied. A wider denial would leave an operator no way to grant the right here. With
+//! `allow.everyone.if.no.acl.found` they are copied all the same, because a resource without rules would be open to
+//! everybody.
 
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::links::{Link, LinkNote, LinkedTopic, TopicMark};

@@ -10,8 +10,8 @@
 //! marked as recreated if it has another id. Without ids (before Kafka 2.8), it is marked if it has fewer partitions or
 //! returns after a gap; otherwise only the comparison of records notices that.
 //!
-//! A default there is copied if it keeps more, or is another cleanup policy, timestamp type or batch size. With
-//! `dedup.key`, a copy drops no record, and learns the keys as it appends.
+//! A default of the other cluster is copied if it keeps more records than ours, or is another cleanup policy, timestamp
+//! type or batch size. With `dedup.key`, a copy drops no record, and learns the keys as it appends.
 
 pub mod access;
 pub mod schemas;

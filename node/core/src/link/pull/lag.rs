@@ -5,10 +5,10 @@
 //! is that of the question, on this node's monotonic clock, so it errs only towards a larger lag and needs no agreement
 //! between the clocks of two clusters.
 //!
-//! An idle partition shows up to 0.6 s too much. The lag can be too low in two cases. Until a leader has caught up
-//! once, the timestamp of its newest record stands in, which is only as good as the producer's clock. And a replaced
-//! leader there that still responds is noticed only when another broker is asked for the metadata; they take turns, one
-//! every 5 s.
+//! The lag of an idle partition is up to 0.6 s too high. There are two exceptions, in which the lag can be too low.
+//! Until a leader has caught up once, the timestamp of its newest record stands in, which is only as good as the
+//! producer's clock. And a replaced leader there that still responds is noticed only when another broker is asked for
+//! the metadata; they take turns, one every 5 s.
 
 use std::collections::VecDeque;
 use strandline_record::Offset;

@@ -10,13 +10,14 @@
 //! Invariant: a batch is sent only after the batch before it is known to be at its offset. So at most one batch is under
 //! way, and only the last batch of the producer can be at a wrong offset.
 //!
-//! A new producer epoch would switch that protection off. It is raised only when the broker has forgotten or fenced the
-//! producer, or keeps refusing a batch at an unchanged end.
+//! A new producer epoch would switch the protection against late requests off. It is raised only when the broker has
+//! forgotten or fenced the producer, or keeps refusing a batch at an unchanged end.
 //!
-//! Retention and compaction wait for the copy, but not forever: a source that was switched off must not fill the disks.
-//! They also stop waiting when the logs differ. A day without a producer id counts, and a restart of the leader begins
-//! the day again. Up to a million missed offsets become markers. Followers keep the records that the other side lacks
-//! too, because they may lead next: the leader sends them that offset as part of `held_by_all`.
+//! Retention and compaction wait for the copy, but for at most a day without progress: a source that was switched off
+//! must not fill the disks. They also stop waiting when the logs differ. Time without a producer id counts towards that
+//! day, and a restart of the leader begins the day again. Up to a million missed offsets become markers. Followers keep
+//! the records that the other side lacks too, because they may lead next: the leader sends them that offset as part of
+//! `held_by_all`.
 //!
 //! If the other cluster loses its newest records together with the producer's state, and no error shows that, the next
 //! batch gets lower offsets. The partition then stops.

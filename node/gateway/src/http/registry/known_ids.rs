@@ -4,8 +4,7 @@
 //! Schemas, users and access rules are all in the node's metadata, so an answer holds while that stays at one index.
 //! Only answers that the node gives without asking a majority may be kept.
 //!
-//! An answer is kept for at most a second. For an alias with its own versions, a lagging node can repeat an outdated
-//! one.
+//! For an alias with its own versions, a lagging node can repeat an outdated answer.
 
 use super::documents::Audience;
 use crate::http::access::Fingerprint;

@@ -2,8 +2,6 @@
 //! EndTxn. The version of a request says whether it follows `transaction.version` 2 (KIP-890).
 //!
 //! The less obvious choices follow from the clients' behaviour:
-//! * A node that is marked as slow returns NOT_COORDINATOR, because a client keeps its coordinator until it gets an
-//!   error.
 //! * A node without a majority returns COORDINATOR_NOT_AVAILABLE. After COORDINATOR_LOAD_IN_PROGRESS a client stays at
 //!   that node, and librdkafka gives a transaction up after REQUEST_TIMED_OUT for AddPartitionsToTxn.
 //! * InitProducerId waits for old markers before it proposes, too. A repetition after CONCURRENT_TRANSACTIONS then uses

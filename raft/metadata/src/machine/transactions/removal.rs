@@ -2,9 +2,8 @@
 //!
 //! Idle ids have nothing open or closing. They are dropped beyond `transaction.max.bytes`, because Kafka Streams and
 //! Flink keep making new ones. If that is not enough, new ids, partitions and offsets are refused; an end needs no
-//! room. Ids are ranked by user and series, since a connection would identify only one producer. Ranking walks all idle
-//! ids, so a 64th of them goes at a time. An id counts 640 bytes and its length, so by default the list of all ids fits
-//! into one message of the SDK.
+//! room. Ids are ranked by user and series, since a connection would identify only one producer. An id counts 640 bytes
+//! and its length, so by default the list of all ids fits into one message of the SDK.
 //!
 //! The running time by which ids expire is counted only while there are ids. The transactions of a deleted topic go on
 //! without it.
