@@ -143,6 +143,12 @@ impl Verdict {
         if !self.status.confirmed {
             reasons.push("no metadata leader with a majority of the voters".to_owned());
         }
+        // A new cluster has a majority before its last nodes have registered, and the rules know only registered ones.
+        for id in &self.status.voters {
+            if !self.status.brokers.iter().any(|broker| broker.id == *id) {
+                reasons.push(format!("node {id} is not registered"));
+            }
+        }
         let has_kafka_clients =
             self.nodes.iter().flat_map(|node| &node.report).any(|report| report.has_served_kafka);
         for unserved in &self.unserved {

@@ -107,6 +107,17 @@ fn a_healthy_cluster_serves_everybody_and_needs_no_single_node() {
 }
 
 #[test]
+fn a_new_cluster_is_healthy_only_when_all_its_voters_have_registered() {
+    let verdict = judged(|survey| {
+        survey.status.brokers.truncate(2);
+        survey.nodes.truncate(2);
+        survey.status.partitions = 0;
+        survey.topics.clear();
+    });
+    assert_eq!(verdict.reasons(), ["node 3 is not registered"]);
+}
+
+#[test]
 fn a_partition_is_served_only_if_its_leader_says_so() {
     let cause = |change: fn(&mut Survey)| {
         let verdict = judged(change);

@@ -48,6 +48,19 @@ fn a_killed_node_is_found_with_its_consequences_and_the_command_that_helps() {
 }
 
 #[test]
+fn the_status_waits_for_all_nodes_of_a_cluster_that_has_not_formed_yet() {
+    let dir = crate::common::tempdir().unwrap();
+    let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
+    let cli = Cli::of(&flags);
+    let waiting = std::thread::spawn(move || cli.json(&["cluster", "status", "--wait=2m"]));
+    let _nodes = flags.each_ref().map(Node::start);
+    let status = waiting.join().expect("the command succeeds");
+    for node in 0..3 {
+        assert_eq!(status["brokers"][node]["fenced"], false, "{status}");
+    }
+}
+
+#[test]
 fn status_can_stop_and_the_doctor_agree_on_a_rack_that_is_needed() {
     let dir = crate::common::tempdir().unwrap();
     let flags = NodeFlags::cluster::<3>(dir.path(), &[]);
