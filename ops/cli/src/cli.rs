@@ -1,6 +1,6 @@
 //! The command line as a whole: global options and the list of commands.
 
-use crate::client_settings::LoginArgs;
+use crate::client_settings::{LoginArgs, default_address};
 use crate::commands::apply::{ApplyArgs, export::ExportArgs};
 use crate::commands::{
     acl, bench, cert, cluster, completions, config, consume, demo, dev, dlq, fault, gateway, group, ingest,
@@ -52,13 +52,14 @@ pub struct Cli {
 /// Options that every command takes.
 #[derive(Clone, Debug, Args)]
 pub struct Global {
-    /// gRPC addresses of nodes, separated by commas; one that responds is enough
+    /// gRPC addresses of nodes, separated by commas; one that responds is enough. While the default is down, nodes 2
+    /// and 3 of `strandline dev` are used
     #[arg(
         long,
         global = true,
         value_name = "HOST:PORT,…",
         env = "STRANDLINE_BOOTSTRAP",
-        default_value = "127.0.0.1:7070",
+        default_value = default_address::FIRST_NODE,
         help_heading = "Global options"
     )]
     pub bootstrap: String,
@@ -81,6 +82,9 @@ pub struct Global {
     pub verbose: u8,
     #[command(flatten)]
     pub login: LoginArgs,
+    /// Whether the user has given neither an address nor credentials, so that [`default_address::choose`] applies.
+    #[arg(skip)]
+    pub may_choose_node: bool,
 }
 
 #[derive(Debug, Subcommand)]

@@ -5,6 +5,7 @@
 //! ```
 //! A password never comes from an argument, which other users of the machine could see.
 
+pub mod default_address;
 pub mod prompt;
 
 use crate::cli::Global;
@@ -108,11 +109,16 @@ impl Global {
         let is_flag = |argument: std::ffi::OsString| {
             argument.to_str().is_some_and(|text| text == "--bootstrap" || text.starts_with("--bootstrap="))
         };
-        if !std::env::args_os().any(is_flag)
-            && let Some(addresses) = self.login.settings()?.get("STRANDLINE_BOOTSTRAP")
-        {
+        if std::env::args_os().any(is_flag) {
+            return Ok(self);
+        }
+        let settings = self.login.settings()?;
+        if let Some(addresses) = settings.get("STRANDLINE_BOOTSTRAP") {
             self.bootstrap = addresses.to_owned();
         }
+        // Credentials are meant for one address, and are not tried at others.
+        self.may_choose_node =
+            settings == Settings::default() && self.bootstrap == default_address::FIRST_NODE;
         Ok(self)
     }
 

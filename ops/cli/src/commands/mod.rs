@@ -36,6 +36,7 @@ mod watch;
 pub(crate) use crate::{pipeline as dlq, pipeline as ingest};
 
 use crate::cli::{Cli, Command, Global};
+use crate::client_settings::default_address;
 use crate::exit::{Exit, Failure};
 use crate::logging;
 use crate::output::Output;
@@ -142,9 +143,12 @@ fn no_partition(topic: &str, wrong: i32, count: usize) -> Failure {
 }
 
 /// Options of the client for the cluster that `--bootstrap` names.
-fn client(global: &Global) -> Result<ClientBuilder, Failure> {
+async fn client(global: &Global) -> Result<ClientBuilder, Failure> {
     let out = Output { json: global.json };
-    let client = global.client()?.client_id("strandline-cli");
+    let mut client = global.client()?.client_id("strandline-cli");
+    if global.may_choose_node {
+        client = client.bootstrap(default_address::choose(global.timeout).await);
+    }
     let client = client.on_unconfirmed_topics(move |warning| warn_of_unconfirmed_topics(warning, out));
     Ok(client.request_timeout(global.timeout).operation_timeout(global.timeout))
 }
@@ -172,7 +176,7 @@ fn name_bootstrap(error: impl Into<Failure>) -> Failure {
 
 /// Connects to the cluster that `--bootstrap` names.
 async fn connect(global: &Global) -> Result<Client, Failure> {
-    let client = client(global)?.build().map_err(name_bootstrap)?;
+    let client = client(global).await?.build().map_err(name_bootstrap)?;
     let out = Output { json: global.json };
     tokio::spawn(explain_waits(client.clone(), out));
     tokio::spawn(warn_of_advertised_address(client.clone(), out));

@@ -7,10 +7,12 @@
 mod dev;
 pub mod http;
 mod machine;
+mod network;
 mod time;
 
 pub use dev::Dev;
 pub use machine::tempdir;
+pub use network::PrivateNetwork;
 pub use time::{GUARD, wait_for, wait_within};
 
 use serde_json::Value;

@@ -1,5 +1,6 @@
 //! `strandline dev` in containers and test suites: addresses, free ports, and what is left when it ends.
 
+mod default_address;
 mod faults;
 
 use crate::common::{BIN, Cli, Process, free_ports, http, process_state, signal, wait_for};

@@ -116,7 +116,7 @@ async fn execute(
     let client = match &command {
         // Without a node that serves, it waits for one.
         ClusterCommand::Status(args) if args.waits() => {
-            client(global)?.build().map_err(super::name_bootstrap)?
+            client(global).await?.build().map_err(super::name_bootstrap)?
         }
         _ => connect(global).await?,
     };

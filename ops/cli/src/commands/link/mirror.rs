@@ -266,6 +266,7 @@ pub async fn run(command: MirrorCommand, global: &Global, out: Output) -> Result
 impl PrimaryArgs {
     async fn connect(&self, global: &Global) -> Result<Admin, Failure> {
         let mut there = Global { bootstrap: self.from.clone().unwrap_or_default(), ..global.clone() };
+        there.may_choose_node = false;
         if let Some(file) = &self.from_client_config {
             there.login = LoginArgs::of_file(file);
         }
