@@ -13,7 +13,8 @@ use toml::de::{DeTable, DeValue};
 const PREFIX: &str = "STRANDLINE_";
 
 /// Variables with this prefix that are not keys of a node but belong to the command line.
-const NOT_KEYS: &[&str] = &["STRANDLINE_BOOTSTRAP", "STRANDLINE_CONFIG", "STRANDLINE_TIMEOUT"];
+const NOT_KEYS: &[&str] =
+    &["STRANDLINE_BOOTSTRAP", "STRANDLINE_CONFIG", "STRANDLINE_DEV_DEMO_URL", "STRANDLINE_TIMEOUT"];
 
 const SEE_LIST: &str = "`strandline config list` shows every key";
 

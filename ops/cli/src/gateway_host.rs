@@ -1,5 +1,6 @@
 //! Sets up a gateway in this process: its configuration, listener, client and extensions.
 
+use crate::commands::dev::DevForwarder;
 use crate::exit::{Exit, Failure};
 use crate::pipeline::{self, IngestConfig};
 use std::sync::{Arc, OnceLock};
@@ -100,7 +101,10 @@ pub fn extensions(
     client: &Client,
     lacks_topic: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
-    let demonstration = Demonstration::new(&config.name, ingest.development);
+    let mut demonstration = Demonstration::new(&config.name, ingest.development);
+    if let Some(forwarder) = DevForwarder::of_this_process() {
+        demonstration.forward_to(Arc::new(forwarder));
+    }
     let mut extensions = pipeline::extensions(ingest, client, lacks_topic)?;
     extensions.push(Arc::new(demonstration));
     Ok(extensions)

@@ -44,9 +44,47 @@ fn written(address: &str) -> u64 {
 }
 
 #[test]
+fn in_dev_the_demonstration_outlives_the_node_that_started_it() {
+    // With restarts, `kill` would suspend `dev`, and with it the demonstration.
+    let dev = Dev::start_with(3, &["--no-restart"]);
+    let first = dev.http(1);
+    let second = dev.http(2);
+    let started = put(&first, r#"{"ratePerMinute":10000}"#).expect(200);
+    until(&second, "the first payments", |status| number(status, "/here/written/acknowledged") > 0);
+
+    dev.kill(1);
+    dev.wait_fenced(1);
+    let before = number(&http::get(&second, PATH).expect(200), "/here/written/acknowledged");
+    let later = until(&second, "payments to be acknowledged without the node", |status| {
+        number(status, "/here/written/acknowledged") > before + 300
+    });
+    assert_eq!(later["state"], "running", "{later}");
+    assert_eq!(number(&later, "/here/startedAt"), number(&started, "/here/startedAt"));
+    assert_eq!(stop(&second)["here"]["ended"], "stopped");
+}
+
+#[test]
+fn the_demonstration_of_dev_ends_with_it() {
+    let dev = Dev::start(1);
+    let refusal = put(&dev.http(1), r#"{"minutes":121}"#);
+    assert_eq!(refusal.expect(400)["type"], "/docs#invalid-request");
+    assert_eq!(refusal.header("content-type"), Some("application/problem+json"));
+    let running = put(&dev.http(1), r#"{"ratePerMinute":10000}"#).expect(200);
+    assert!(running["here"]["by"].as_str().is_some_and(|by| by.starts_with("strandline dev")), "{running}");
+
+    let dev = dev.restart_with(1);
+    wait_for_free_lease(&dev.http(1));
+    let status = http::get(&dev.http(1), PATH).expect(200);
+    assert!(status["here"].is_null(), "{status}");
+}
+
+#[test]
 fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node() {
     let dev = Dev::start(3);
-    let [first, second] = [dev.http(1), dev.http(2)];
+    let first_gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
+    let second_gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
+    let first = first_gateway.address.clone();
+    let second = second_gateway.address.clone();
     let idle = http::get(&first, PATH).expect(200);
     assert_eq!((&idle["state"], &idle["allowed"]), (&"stopped".into(), &true.into()), "{idle}");
     for (body, says) in [
@@ -105,8 +143,7 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
 
     // After a gateway was killed, another one can start the demonstration.
     put(&first, "{}").expect(200);
-    dev.wait_in_sync();
-    dev.kill(1);
+    drop(first_gateway);
     wait_for("another gateway to be let in", || put(&second, r#"{"minutes":1}"#).status == 200);
     assert_eq!(http::get(&second, PATH).expect(200)["state"], "running");
     assert_eq!(stop(&second)["here"]["ended"], "stopped");

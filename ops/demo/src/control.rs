@@ -17,7 +17,7 @@ const MOST_MINUTES: u32 = 120;
 const LOOK: Duration = Duration::from_secs(2);
 
 /// A request to start or change the demonstration. Absent members remain unchanged, or have their default.
-#[derive(Clone, Debug, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Deserialize, Serialize, ToSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[schema(as = DemoAsk)]
 pub(crate) struct DemoRequest {
@@ -54,7 +54,7 @@ pub(crate) struct Status {
     /// describes only this gateway.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     elsewhere_unknown: bool,
-    /// The demonstration of this gateway, or the last one.
+    /// The demonstration that this gateway controls, or the last one. All nodes of `strandline dev` control the same.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     here: Option<Report>,

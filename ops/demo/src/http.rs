@@ -1,10 +1,12 @@
 //! `/v1/demo`: the demonstration over HTTP, for the dashboard's button.
 
 use crate::control::{Control, ControlError, DemoRequest, Status};
-use crate::{Holder, StartError, lease};
+use crate::{Forwarder, Holder, StartError, lease};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,14 +21,25 @@ use strandline_gateway::route;
 const SOON: Duration = Duration::from_secs(1);
 
 /// The routes of `/v1/demo`, to be mounted in a gateway ([`strandline_gateway::Host::extensions`]).
-#[derive(Debug)]
-pub struct Demonstration(Arc<Control>);
+#[derive(Clone, Debug)]
+pub struct Demonstration {
+    control: Arc<Control>,
+    /// The way to the process that runs the demonstration in place of this gateway.
+    forwarder: Option<Arc<dyn Forwarder>>,
+}
 
 impl Demonstration {
     /// `by` is the name of this gateway for others. Unless `allowed` is true, requests to start or stop a
     /// demonstration get a 403.
     pub fn new(by: &str, allowed: bool) -> Demonstration {
-        Demonstration(Arc::new(Control::new(by, allowed)))
+        Demonstration { control: Arc::new(Control::new(by, allowed)), forwarder: None }
+    }
+
+    /// Lets a [`DemoHost`](crate::DemoHost) run the demonstration, if this gateway may start one.
+    pub fn forward_to(&mut self, forwarder: Arc<dyn Forwarder>) {
+        if self.control.is_allowed() {
+            self.forwarder = Some(forwarder);
+        }
     }
 }
 
@@ -37,7 +50,7 @@ impl GatewayExtension for Demonstration {
             route!(put, Rule::Cluster(Alter), Usage::Administration),
             route!(stop, Rule::Cluster(Alter), Usage::Administration),
         ];
-        all.map(|route| route.wrapped(|handler| handler.route_layer(Extension(self.0.clone())))).into()
+        all.map(|route| route.wrapped(|handler| handler.route_layer(Extension(self.clone())))).into()
     }
 
     fn problems(&self) -> &'static [(&'static str, &'static str)] {
@@ -48,7 +61,7 @@ impl GatewayExtension for Demonstration {
     }
 
     fn close(&self) -> BoxFuture<'_, ()> {
-        Box::pin(self.0.close())
+        Box::pin(self.control.close())
     }
 }
 
@@ -65,15 +78,20 @@ impl GatewayExtension for Demonstration {
 )]
 async fn show(
     State(app): State<AppState>,
-    Extension(control): Extension<Arc<Control>>,
+    Extension(demonstration): Extension<Demonstration>,
     _: ReadRequest,
-) -> Result<Json<Status>, Problem> {
-    Ok(Json(control.status(&app.own_client).await?))
+) -> Result<Response, Problem> {
+    if let Some(forwarder) = &demonstration.forwarder {
+        return forwarder.forward(Method::GET, Bytes::new()).await;
+    }
+    let status = demonstration.control.status(&app.own_client).await?;
+    Ok(Json(status).into_response())
 }
 
 /// Start the demonstration, or change its rate
 ///
-/// Only in development mode. It stops automatically after `minutes`, 15 by default.
+/// Only in development mode. It stops automatically after `minutes`, 15 by default. It runs in the process of
+/// `strandline dev` if that has started this node, and otherwise in this gateway.
 #[utoipa::path(
     put,
     path = "/v1/demo",
@@ -87,16 +105,17 @@ async fn show(
 )]
 async fn put(
     State(app): State<AppState>,
-    Extension(control): Extension<Arc<Control>>,
+    Extension(demonstration): Extension<Demonstration>,
     request: WriteRequest,
-) -> Result<Json<Status>, Problem> {
-    check_allowed(&control)?;
+) -> Result<Response, Problem> {
+    check_allowed(&demonstration.control)?;
     let body: DemoRequest = request.json()?;
-    if !body.running {
-        return stop_here(&control, &app.own_client).await;
+    if let Some(forwarder) = &demonstration.forwarder {
+        let json = serde_json::to_vec(&body).expect("a flag and numbers are JSON");
+        return forwarder.forward(Method::PUT, json.into()).await;
     }
-    control.run(&app.own_client, &body).await?;
-    Ok(Json(control.status(&app.own_client).await?))
+    let status = apply(&demonstration.control, &app.own_client, &body).await?;
+    Ok(status.into_response())
 }
 
 /// Stop the demonstration
@@ -115,14 +134,31 @@ async fn put(
 )]
 async fn stop(
     State(app): State<AppState>,
-    Extension(control): Extension<Arc<Control>>,
+    Extension(demonstration): Extension<Demonstration>,
     _: WriteRequest,
-) -> Result<Json<Status>, Problem> {
-    check_allowed(&control)?;
-    stop_here(&control, &app.own_client).await
+) -> Result<Response, Problem> {
+    check_allowed(&demonstration.control)?;
+    if let Some(forwarder) = &demonstration.forwarder {
+        return forwarder.forward(Method::DELETE, Bytes::new()).await;
+    }
+    let status = stop_here(&demonstration.control, &app.own_client).await?;
+    Ok(status.into_response())
 }
 
-async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
+/// Starts, changes or stops the demonstration of this process.
+pub(crate) async fn apply(
+    control: &Control,
+    client: &Client,
+    request: &DemoRequest,
+) -> Result<Json<Status>, Problem> {
+    if !request.running {
+        return stop_here(control, client).await;
+    }
+    control.run(client, request).await?;
+    Ok(Json(control.status(client).await?))
+}
+
+pub(crate) async fn stop_here(control: &Control, client: &Client) -> Result<Json<Status>, Problem> {
     let was_here = control.stop().await;
     if !was_here {
         check_none_runs_elsewhere(client).await?;

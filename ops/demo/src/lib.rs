@@ -10,9 +10,9 @@
 //! ```
 //!
 //! It uses the cluster only through the SDK. [`Demonstration`] adds it to a gateway, for the dashboard's
-//! button; `strandline demo` runs it standalone. The schedule (`script`, `pace`), the payments
-//! (`payment`) and their processing (`work`, `ledger`) are pure; `produce`, `members`, `observe`
-//! and `lease` do the I/O.
+//! button; `strandline dev` runs it for its nodes in a [`DemoHost`], and `strandline demo` runs it
+//! standalone. The schedule (`script`, `pace`), the payments (`payment`) and their processing (`work`,
+//! `ledger`) are pure; `produce`, `members`, `observe` and `lease` do the I/O.
 //!
 //! Invariants: a cluster runs one demonstration at a time (`lease`). Every payment that came due is counted
 //! as acknowledged, failed, unknown, behind or shed. Every task ends within `FINISH` after a stop. A group
@@ -20,6 +20,7 @@
 #![warn(missing_docs)]
 
 mod control;
+mod host;
 mod http;
 mod lease;
 mod ledger;
@@ -34,6 +35,7 @@ mod script;
 mod topics;
 mod work;
 
+pub use host::{DemoHost, Forwarder};
 pub use http::Demonstration;
 pub use lease::Holder;
 pub use report::{Ended, Group, Merchant, Paid, Report, State, Work, Written};

@@ -185,8 +185,8 @@ test("the demonstration can be started, adjusted and stopped, and survives a kil
 
   const other = await context.newPage();
   await other.goto(`${cluster.http(2)}/#/`);
-  await other.getByText("Running elsewhere").waitFor({ timeout: PATIENCE });
-  await other.getByRole("link", { name: new URL(cluster.http(1)).host }).waitFor();
+  // The nodes of `dev` control the same demonstration.
+  await other.getByRole("button", { name: "Stop the demonstration" }).waitFor({ timeout: PATIENCE });
   await other.close();
 
   await go("cluster");

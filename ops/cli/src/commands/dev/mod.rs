@@ -6,11 +6,12 @@
 //!                            └──────────────── 3 s ◀──── a node dies ◀──────────┘
 //! ```
 //!
-//! Each node is this program, started again as `strandline serve`. Nodes know nothing about `dev` or its
-//! [`faults`].
+//! Each node is this program, started again as `strandline serve`. Nodes know nothing about the [`faults`] of
+//! `dev`. They only pass it the requests for the [`demonstration`].
 
 mod addresses;
 mod data_dir;
+mod demonstration;
 pub mod faults;
 mod given;
 mod lifetime;
@@ -20,6 +21,8 @@ mod ready;
 mod report;
 mod security;
 mod supervisor;
+
+pub use demonstration::DevForwarder;
 
 use super::apply::Declaration;
 use crate::exit::Failure;
@@ -44,6 +47,8 @@ use supervisor::Supervisor;
 ///
 /// A node that dies is started again after 3 seconds (try it with kill -9). One that was removed from the
 /// cluster is not. The nodes end with this command, even if it is killed.
+///
+/// The demonstration that a dashboard starts runs in this process, and continues when any node is killed.
 ///
 /// These nodes create a topic when a producer first writes to it, as Apache Kafka does
 /// (auto.create.topics.enable). Nodes of `strandline serve` do so only if configured.

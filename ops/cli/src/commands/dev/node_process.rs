@@ -1,5 +1,6 @@
 //! The process of one node: starts it, waits for its end and sends it signals.
 
+use super::demonstration::{DemoServer, URL_VARIABLE};
 use super::plan::{NodePlan, Plan};
 use crate::exit::{Exit, Failure};
 use std::fs::OpenOptions;
@@ -34,6 +35,7 @@ impl NodeProcess {
     pub fn spawn(
         node: &NodePlan,
         plan: &Plan,
+        demo: Option<&DemoServer>,
         died: impl FnOnce(u32, ExitStatus) + Send + 'static,
     ) -> Result<NodeProcess, Failure> {
         let fail = |what: &str, error: std::io::Error| {
@@ -51,6 +53,9 @@ impl NodeProcess {
         let mut command = Command::new(this_program().map_err(|e| fail("finding this program", e))?);
         command.arg0("strandline").args(plan.arguments(node)).stdin(Stdio::null()).stdout(log).stderr(second);
         command.envs(plan.memory_of_node().map(|bytes| ("STRANDLINE_MEMORY_LIMIT_BYTES", bytes.to_string())));
+        if let Some(demo) = demo {
+            command.env(URL_VARIABLE, demo.url());
+        }
         // Ctrl-C on the terminal must reach only the supervisor, which then stops the nodes.
         command.process_group(0);
         die_with_supervisor(&mut command);

@@ -150,6 +150,12 @@ impl Plan {
         }
     }
 
+    /// Whether the user has configured encryption, logins or access rules, apart from `--secure`.
+    pub fn has_security_of_user(&self) -> bool {
+        let keys = ["tls.listeners", "client.authentication", "authorizer.enable", "authorizer.class.name"];
+        keys.into_iter().any(|key| self.given.get(key).is_some())
+    }
+
     /// Returns a warning if other machines can use the cluster without authentication.
     pub fn warning(&self) -> Option<String> {
         let mut endpoints = self.nodes.iter().flat_map(|node| &node.endpoints).chain(&self.faults);

@@ -115,8 +115,7 @@ fn admin_of(node: &NodePlan, security: Option<&Security>) -> Admin {
 /// A client that reaches only these nodes, and directly: an advertised address may lead to a proxy, or work only
 /// outside of a container.
 pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder {
-    let direct = |node: &NodePlan| (node.address(Port::Grpc), node.endpoint(Port::Grpc).direct().to_string());
-    let direct: BTreeMap<_, _> = nodes.iter().map(direct).collect();
+    let direct = direct_addresses(nodes);
     let connect = tcp_connector();
     security
         .and_then(|security| security.client().ok())
@@ -131,6 +130,15 @@ pub fn client(nodes: &[NodePlan], security: Option<&Security>) -> ClientBuilder 
         .request_timeout(ANSWER_TIMEOUT)
         .operation_timeout(ANSWER_TIMEOUT)
         .retry_backoff(POLL_INTERVAL, POLL_INTERVAL)
+}
+
+/// Maps the advertised gRPC address of each node to that of its process.
+pub fn direct_addresses(nodes: &[NodePlan]) -> BTreeMap<String, String> {
+    let mut addresses = BTreeMap::new();
+    for node in nodes {
+        addresses.insert(node.address(Port::Grpc), node.endpoint(Port::Grpc).direct().to_string());
+    }
+    addresses
 }
 
 fn problem(status: &ClusterStatus, nodes: &[NodePlan]) -> Option<String> {

@@ -2,6 +2,7 @@
 
 use super::DevArgs;
 use super::data_dir::DataDir;
+use super::demonstration::DemoServer;
 use super::faults::{Condition, Network, Order, Route, proxy};
 use super::lifetime::reap_orphans;
 use super::node_process::{NodeProcess, NodeSignal};
@@ -68,6 +69,7 @@ pub struct Supervisor {
     network: Network,
     /// The route for faults, until the cluster is ready for them.
     route: Option<Route>,
+    demo: Option<DemoServer>,
     events: mpsc::UnboundedReceiver<Event>,
     sender: mpsc::UnboundedSender<Event>,
     ready: bool,
@@ -88,6 +90,7 @@ impl Supervisor {
         let network = Network::new(plan.nodes.iter().map(|node| node.id), printed.clone());
         let mut supervisor = Supervisor {
             route: Route::bind(&plan, &network, &sender)?,
+            demo: DemoServer::start(&plan)?,
             nodes: plan.nodes.iter().map(|_| Node::default()).collect(),
             restarting: 0,
             restart_after: (!args.no_restart).then_some(args.restart_after),
@@ -125,7 +128,7 @@ impl Supervisor {
         let plan = &self.plan.nodes[node];
         let sender = self.sender.clone();
         let proxies = proxy::listen(plan, &self.network)?;
-        let process = NodeProcess::spawn(plan, &self.plan, move |pid, status| {
+        let process = NodeProcess::spawn(plan, &self.plan, self.demo.as_ref(), move |pid, status| {
             // Fails only if the supervisor is gone.
             let _ = sender.send(Event::Died { node, pid, status });
         })?;
@@ -284,12 +287,15 @@ impl Supervisor {
         Ok(())
     }
 
-    /// Stops all nodes, and kills those that still run after [`STOP_WITHIN`] or at a second signal.
+    /// Stops the demonstration and all nodes, and kills the nodes that still run after [`STOP_WITHIN`] or at a second signal.
     async fn stop(mut self, mut signals: Signals) {
         let running = self.processes().count();
         self.out.remark(&format!("stopping {running} node{}", if running == 1 { "" } else { "s" }));
         // A clean stop needs the network and a running process.
         self.plan.nodes.iter().for_each(|node| self.network.change(node.id, Condition::heal));
+        if let Some(demo) = &self.demo {
+            demo.stop().await;
+        }
         self.signal_all(if self.temporary { NodeSignal::Kill } else { NodeSignal::Terminate });
         self.signal_all(NodeSignal::Continue);
         let mut killed = false;
