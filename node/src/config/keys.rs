@@ -516,6 +516,9 @@ node_config! {
         /// Maximum topics, partitions and groups with their own series at `/metrics`. The limit applies to
         /// each kind. Totals include all of them; `strandline_metrics_omitted` counts those without.
         http_metrics_max_partitions: usize = 1000, "http.metrics.max.partitions", "1000" [0, 1_000_000];
+        /// Allows the dashboard's button and `/v1/demo` to start and stop the demonstration. `ingest.development`
+        /// allows that too.
+        http_demo_enable: bool = false, "http.demo.enable", "true";
     }
     "Ingestion" {
         /// Database for ingested events. `sqlite` is a file in the data directory (`strandline gateway`
@@ -525,7 +528,8 @@ node_config! {
         ingest_store: String = "sqlite".to_owned(), "ingest.store", "postgres://strandline@db.example/events";
         /// TOML file whose `[ingest]` table configures the pipeline, or `none`. See the manual's page develop/ingest.
         ingest_config: String = "none".to_owned(), "ingest.config", "/etc/strandline/ingest.toml";
-        /// Enables development mode. `?simulateFailure=true` then makes the store fail for an event.
+        /// Enables development mode. `?simulateFailure=true` then makes the store fail for an event. It also
+        /// has the effect of `http.demo.enable`.
         ingest_development: bool = false, "ingest.development", "true";
     }
     "Links" {

@@ -96,12 +96,14 @@ pub fn client_with(config: &GatewayConfig, client: ClientBuilder) -> Result<Clie
 /// The extensions of every gateway of this program: the ingest pipeline, and the demonstration that the dashboard starts.
 /// `lacks_topic` tells whether a node runs in this process and knows no topic of that name.
 pub fn extensions(
+    node_config: &NodeConfig,
     config: &GatewayConfig,
     ingest: IngestConfig,
     client: &Client,
     lacks_topic: impl Fn(&str) -> bool + Send + Sync + 'static,
 ) -> Result<Vec<Arc<dyn GatewayExtension>>, Failure> {
-    let mut demonstration = Demonstration::new(&config.name, ingest.development);
+    let allows_demonstration = node_config.http_demo_enable || ingest.development;
+    let mut demonstration = Demonstration::new(&config.name, allows_demonstration);
     if let Some(forwarder) = DevForwarder::of_this_process() {
         demonstration.forward_to(Arc::new(forwarder));
     }

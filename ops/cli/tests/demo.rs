@@ -81,8 +81,8 @@ fn the_demonstration_of_dev_ends_with_it() {
 #[test]
 fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node() {
     let dev = Dev::start(3);
-    let first_gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
-    let second_gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
+    let first_gateway = Gateway::start_with(&dev.bootstrap(), &["--http-demo-enable", "true"]);
+    let second_gateway = Gateway::start_with(&dev.bootstrap(), &["--http-demo-enable", "true"]);
     let first = first_gateway.address.clone();
     let second = second_gateway.address.clone();
     let idle = http::get(&first, PATH).expect(200);
@@ -150,6 +150,16 @@ fn the_demonstration_is_controlled_over_http_and_continues_without_a_killed_node
 }
 
 #[test]
+fn the_key_of_the_demonstration_lets_no_caller_fail_the_store() {
+    let dev = Dev::start_with(1, &["--", "--ingest-development", "false", "--http-demo-enable", "true"]);
+    let node = dev.http(1);
+    assert_eq!(put(&node, r#"{"ratePerMinute":10000}"#).expect(200)["state"], "running");
+    assert_eq!(stop(&node)["here"]["ended"], "stopped");
+    let refusal = http::post(&node, "/api/events?simulateFailure=true", r#"{"amount":1}"#).expect(403);
+    assert_eq!(refusal["type"], "/docs#development-only");
+}
+
+#[test]
 fn without_an_answer_from_the_cluster_a_gateway_does_not_claim_that_no_demonstration_runs() {
     let dev = Dev::start(1);
     let gateway = Gateway::start_with(&dev.bootstrap(), &["--ingest-development", "true"]);
@@ -174,7 +184,10 @@ fn the_command_ends_by_itself_and_prints_its_figures() {
     assert_eq!(http::get(&plain.address, PATH).expect(200)["allowed"], false);
     let problem = put(&plain.address, "{}").expect(403);
     assert_eq!(problem["type"], "/docs#development-only");
-    assert!(problem["hint"].as_str().is_some_and(|hint| hint.contains("strandline demo")), "{problem}");
+    common::assert_says(
+        problem["hint"].as_str().expect("a hint"),
+        &["--http-demo-enable", "strandline demo"],
+    );
 
     let lines = dev.ok(&["--json", "demo", "--seconds", "4", "--rate", "30000"]);
     let last: Value = serde_json::from_str(lines.lines().last().expect("a summary")).expect("JSON");

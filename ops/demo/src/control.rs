@@ -42,7 +42,7 @@ fn yes() -> bool {
 #[schema(as = DemoStatus)]
 pub(crate) struct Status {
     state: State,
-    /// Whether it can be started here: the gateway must be in development mode.
+    /// Whether it can be started here: the gateway needs `http.demo.enable`, or development mode.
     allowed: bool,
     min_rate_per_minute: u32,
     max_rate_per_minute: u32,

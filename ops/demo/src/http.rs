@@ -90,8 +90,8 @@ async fn show(
 
 /// Start the demonstration, or change its rate
 ///
-/// Only in development mode. It stops automatically after `minutes`, 15 by default. It runs in the process of
-/// `strandline dev` if that has started this node, and otherwise in this gateway.
+/// Needs the key `http.demo.enable`. It stops automatically after `minutes`, 15 by default. It runs in the process
+/// of `strandline dev` if that has started this node, and otherwise in this gateway.
 #[utoipa::path(
     put,
     path = "/v1/demo",
@@ -99,7 +99,7 @@ async fn show(
     request_body(content = DemoRequest),
     responses(
         (status = 200, description = "The state of the demonstration", body = Status),
-        (status = 403, description = "This gateway is not in development mode", body = Problem, content_type = "application/problem+json"),
+        (status = 403, description = "This gateway lacks `http.demo.enable`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "Another gateway runs one", body = Problem, content_type = "application/problem+json")
     )
 )]
@@ -127,7 +127,7 @@ async fn put(
     tag = "demonstration",
     responses(
         (status = 200, description = "The state of the demonstration", body = Status),
-        (status = 403, description = "This gateway is not in development mode", body = Problem, content_type = "application/problem+json"),
+        (status = 403, description = "This gateway lacks `http.demo.enable`", body = Problem, content_type = "application/problem+json"),
         (status = 409, description = "Another gateway runs it", body = Problem, content_type = "application/problem+json"),
         (status = 503, description = "None runs here, and the cluster does not say whether one runs elsewhere", body = Problem, content_type = "application/problem+json")
     )
@@ -180,9 +180,9 @@ fn check_allowed(control: &Control) -> Result<(), Problem> {
     if control.is_allowed() {
         return Ok(());
     }
-    let detail = "this gateway is not in development mode, so it starts and stops no demonstration";
+    let detail = "http.demo.enable is false on this gateway, so it starts and stops no demonstration";
     Err(Problem::new(StatusCode::FORBIDDEN, "development-only", detail)
-        .hint("start the gateway with --ingest-development true, or run `strandline demo`"))
+        .hint("start the gateway with --http-demo-enable true, or run `strandline demo`"))
 }
 
 fn elsewhere(holder: &Holder) -> Problem {

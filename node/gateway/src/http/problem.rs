@@ -318,7 +318,8 @@ pub(crate) const KINDS: &[(&str, &str)] = &[
     ("cross-site", "403: a browser sent the write for a page of another site; nothing was done"),
     (
         "development-only",
-        "403: only allowed in development mode; start the gateway with --ingest-development true",
+        "403: the gateway has not enabled this; the demonstration needs --http-demo-enable true, and \
+         simulateFailure needs --ingest-development true",
     ),
     ("method-not-allowed", "405: the path supports other methods"),
     ("topic-exists", "409: a topic of this name exists already"),

@@ -65,7 +65,7 @@ pub fn run(args: &GatewayArgs, global: &Global, out: Output) -> Result<(), Failu
         let host = Host {
             sources: vec![Arc::new(ProcessMetrics)],
             adopt: Some(otlp::adopt),
-            extensions: extensions(&gateway, ingest, &client, |_| false)?,
+            extensions: extensions(&config, &gateway, ingest, &client, |_| false)?,
             node: None,
             keeps_history: true,
         };

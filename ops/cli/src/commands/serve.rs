@@ -138,7 +138,7 @@ async fn with_gateway(
     let host = Host {
         sources: vec![Arc::new(ProcessMetrics), Arc::new(node_metrics)],
         adopt: Some(otlp::adopt),
-        extensions: extensions(&gateway, ingest, &client, lacks_topic)?,
+        extensions: extensions(&config, &gateway, ingest, &client, lacks_topic)?,
         node: Some(Arc::new(own_node)),
         keeps_history: true,
     };

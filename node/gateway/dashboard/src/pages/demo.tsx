@@ -159,7 +159,7 @@ export function Demo({ listed }: { listed: GroupSummary[] }) {
     <Panel title="Demonstration" aside={<><Badge tone={tone}>{name}</Badge><span className="muted">{left}</span></>}>
       {!data.allowed && (
         <p className="note">
-          Writes a stream of payments and reads it in three groups. To start it here, the gateway must be in development mode: start the gateway with <code>--ingest-development true</code>, or run <code>strandline demo</code>.
+          Writes a stream of payments and reads it in three groups. Start the gateway with <code>--http-demo-enable true</code> to get a button for it here, or run <code>strandline demo</code>.
         </p>
       )}
       {state === "elsewhere" && data.elsewhere !== undefined && <Elsewhere by={data.elsewhere.by} />}

@@ -54,7 +54,7 @@ async fn rehearse_start(config: NodeConfig) -> Result<Vec<String>, Failure> {
     if config.advertised_http().is_some() {
         let gateway = gateway_config(&config);
         let client = client_with(&gateway, https::client_of_own_node(&config, &Arc::default()))?;
-        extensions(&gateway, ingest, &client, |_| false)?;
+        extensions(&config, &gateway, ingest, &client, |_| false)?;
     }
     Ok(warnings)
 }
