@@ -37,7 +37,8 @@ impl FromStr for Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResetTarget {
     At(OffsetSpec),
-    /// A number with a sign: so many records after or before the committed offset.
+    /// So many records after or before the committed offset, as with `--by`. A number with a sign in `--to` has
+    /// this meaning too, because scripts use it.
     Shift(i64),
 }
 

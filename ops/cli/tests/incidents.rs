@@ -68,16 +68,20 @@ fn a_group_is_behind_passes_a_record_and_misses_others(dev: &Dev) {
         json!({ "value": hours, "partition": partition, "timestamp": wall_ms - hours * HOUR_MS })
     });
     http::post(&dev.http(1), "/v1/topics/shop/records", &json!(records).to_string()).expect(200);
-    cli.refuses(&words("group reset billing --topic shop --to +1 --create"), "", 6, &["no committed offset"]);
+    cli.refuses(&words("group reset billing --topic shop --by 1 --create"), "", 6, &["no committed offset"]);
     cli.ok(&words("group reset billing --topic shop --to earliest --create"));
     wait_for_backlog(dev, 6, 9, 0);
 
-    cli.refuses(&words("group reset billing --topic shop --to +1"), "", 2, &["several partitions"]);
+    cli.refuses(&words("group reset billing --topic shop --by 1"), "", 2, &["several partitions"]);
     let shift = r#"{"topic":"shop","partitions":[0],"to":{"shift":2}}"#;
     assert_eq!(http::post(&dev.http(1), "/v1/groups/billing/reset", shift).expect(200)["skipped"], 2);
-    let passed = cli.json(&words("group reset billing --topic shop --partition 0 --to +1"));
+    let passed = cli.json(&words("group reset billing --topic shop --partition 0 --by 1"));
     assert_eq!(passed["partitions"][0]["offset"], 3);
-    assert_eq!(cli.json(&words("group reset billing --topic shop --to -2"))["read_again"], 2);
+    for (signed, offset) in [("+1", 4), ("-2", 1)] {
+        let line = format!("group reset billing --topic shop --partition 0 --to {signed} --dry-run");
+        assert_eq!(cli.json(&words(&line))["partitions"][0]["offset"], offset, "a sign in --to still moves");
+    }
+    assert_eq!(cli.json(&words("group reset billing --topic shop --by -2"))["read_again"], 2);
     wait_for_backlog(dev, 5, 8, 0);
 
     cli.ok(&words("topic purge shop --partition 0 --before 4"));

@@ -47,12 +47,15 @@ because a deleted offset may have held the marker of a transaction.")]
         group: String,
     },
     /// Set the committed offsets of a group without members
-    #[command(after_help = "\
+    #[command(
+        group = clap::ArgGroup::new("target").args(["to", "by"]).required(true),
+        after_help = "\
 Examples:
     strandline group reset billing --topic orders --to earliest
     strandline group reset billing --topic orders --to latest --dry-run
     strandline group reset billing --topic orders --partition 3 --to 1042
-    strandline group reset billing --topic orders --partition 3 --to +1
+    strandline group reset billing --topic orders --partition 3 --by 1
+    strandline group reset billing --topic orders --by -10
     strandline group reset billing --topic orders --to 2026-01-31T12:00:00Z
     strandline group reset billing --topic orders --to latest --create
 
@@ -61,7 +64,8 @@ offset for read_committed. Without --partition, +N is refused if it would skip r
 partitions. Above 10 000, +N and -N count offsets, which include markers of transactions and gaps.
 
 An offset outside a partition is replaced by the nearest end of the partition, with a note. Exits with 6 while \
-the group has members: stop them first. Exits with 3 if the group does not exist, unless --create is given.")]
+the group has members: stop them first. Exits with 3 if the group does not exist, unless --create is given."
+    )]
     Reset {
         /// Name of the group
         group: String,
@@ -71,10 +75,11 @@ the group has members: stop them first. Exits with 3 if the group does not exist
         /// Only this partition; may be repeated. All partitions if not given
         #[arg(long = "partition", value_name = "N", value_parser = clap::value_parser!(i32).range(0..))]
         partitions: Vec<i32>,
-        #[arg(long, value_name = "WHERE", allow_hyphen_values = true, help = format!(
-            "New position: +N to skip N records, -N to read N again in each partition, {}", position::HELP
-        ))]
-        to: ResetTarget,
+        #[arg(long, value_name = "WHERE", allow_hyphen_values = true, help = format!("New position: {}", position::HELP))]
+        to: Option<ResetTarget>,
+        /// Move from the committed offset: N skips N records, and -N reads N again in each partition
+        #[arg(long, value_name = "N", allow_negative_numbers = true)]
+        by: Option<i64>,
         /// Create the group if it does not exist
         #[arg(long)]
         create: bool,
@@ -120,7 +125,11 @@ pub async fn run(command: GroupCommand, global: &Global, out: Output) -> Result<
             let sections = [page(&description, &progress), pending_table(&pending), bottlenecks.section()];
             out.show(&document, || sections.concat())
         }
-        GroupCommand::Reset { group, topic, partitions, to, create, dry_run } => {
+        GroupCommand::Reset { group, topic, partitions, to, by, create, dry_run } => {
+            let to = match by {
+                Some(records) => ResetTarget::Shift(records),
+                None => to.expect("clap demands --to or --by"),
+            };
             if !create {
                 existing(&admin, &group, &format!("{LIST_HINT}; --create creates this one")).await?;
             }
