@@ -247,6 +247,7 @@ async fn http_returns_committed_records_unless_all_are_asked_for() {
             (&values(&page), &page["nextOffset"], &page["highWatermark"]),
             (expected, &json!(end), &json!(end))
         );
+        assert_eq!(page["endOffset"], end);
 
         let join = json!({ "topics": ["t"], "isolation": isolation }).to_string();
         let joined = post(http, &format!("/v1/groups/{isolation}/consumers"), &join).expect(201);

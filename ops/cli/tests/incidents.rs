@@ -101,7 +101,8 @@ fn wait_for_dead_jobs(dev: &Dev, group: &str, count: u32) {
     wait_for("all views to count the dead jobs", || {
         let described = http::get(&dev.http(2), &format!("/v1/queues/mail/{group}")).expect(200);
         let listed = dev.ok(&words("queue list"));
-        described["status"]["dead"] == 0
+        described["status"]["dying"] == 0
+            && described["status"]["dead"] == 0
             && described["deadJobs"]["count"] == count
             && listed.lines().any(|row| row.starts_with(group) && row.ends_with(&format!(" {count}")))
             && sum(dev, &format!(r#"strandline_queue_dead_jobs{{group="{group}"}}"#)) == f64::from(count)

@@ -43,7 +43,8 @@ fn a_queue_is_created_worked_on_reset_and_deleted() {
     let first = cli.json(&words("queue receive mail g --wait 60s"));
     assert_eq!((&first["value"], &first["delivery_count"]), (&json!("a"), &json!(1)));
     assert_eq!(receive(cli, "g", 1, "release"), ":b\n");
-    let expected = json!({ "available": 1, "locked": 0, "backoff": 1, "delayed": 1, "dead": 0, "lag": 3 });
+    let expected =
+        json!({ "available": 1, "locked": 0, "backoff": 1, "delayed": 1, "dying": 0, "dead": 0, "lag": 3 });
     assert_eq!(total(cli, "g"), expected);
     let dead = json!({ "count": 0, "topic": "dlq.g", "upper_bound": false });
     let listed =

@@ -95,8 +95,10 @@ struct TopicEvents<'a> {
     #[schema(value_type = Vec<RecordDocument>)]
     events: Records<'a>,
     next_offset: i64,
-    /// Offset up to which this request could read. With `isolation=committed` it is the stable end, where the oldest
-    /// open transaction begins.
+    /// Offset up to which this request could read. With `isolation=committed` it is the last stable offset, where the
+    /// oldest open transaction begins. Otherwise it is the high watermark.
+    end_offset: i64,
+    /// The former name of `endOffset`, with the same value. `/v1/topics/{topic}/offsets` has the high watermark.
     high_watermark: i64,
     log_start_offset: i64,
 }
@@ -173,6 +175,7 @@ pub(crate) async fn consume_from(
             partition: params.partition,
             events,
             next_offset: page.next_offset,
+            end_offset: page.high_watermark,
             high_watermark: page.high_watermark,
             log_start_offset: page.log_start_offset,
         })

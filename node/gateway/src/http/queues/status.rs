@@ -73,6 +73,8 @@ pub(crate) struct QueueFigures {
     backoff: u64,
     delayed: u64,
     /// Dead records whose letters are not written yet. `deadJobs` counts all failed jobs.
+    dying: u64,
+    /// The former name of `dying`, with the same value.
     dead: u64,
     /// All of them.
     pub(crate) lag: u64,
@@ -323,6 +325,7 @@ fn figures(partitions: &[&QueuePartition]) -> Option<QueueFigures> {
         locked: sum(|status| status.locked),
         backoff: sum(|status| status.backoff),
         delayed: sum(|status| status.delayed),
+        dying: sum(|status| status.dead),
         dead: sum(|status| status.dead),
         lag: sum(|status| status.lag),
         oldest_age_ms: all.iter().filter_map(|status| status.oldest_age_ms).max(),

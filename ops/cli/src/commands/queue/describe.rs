@@ -12,7 +12,7 @@ use strandline_client::queue::{DeadJobs, GroupConfig, QueueHold, QueueJob, Queue
 use strandline_client::{Admin, shell};
 use strandline_gateway::queues::{DEAD_LETTER_TOPIC, without_redrives};
 
-const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dead"];
+const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dying"];
 const NO_TOPIC: &str = "the group reads no topic that this user may see. If its topic was deleted and created \
                         again, jobs count from the next worker or `strandline queue create TOPIC GROUP` on";
 const DEAD_UNKNOWN: &str = "the number of dead jobs is unknown: a leader does not report it, or this user may not \
@@ -98,12 +98,12 @@ pub async fn show(admin: &Admin, name: &QueueName, out: Output) -> Result<(), Fa
         let tp = &it.partition;
         let status = it.status.clone().unwrap_or_default();
         let records = total(std::slice::from_ref(it));
-        let [available, locked, backoff, delayed, dead] = cells(std::slice::from_ref(it));
+        let [available, locked, backoff, delayed, dying] = cells(std::slice::from_ref(it));
         let topic = tp.topic.to_string();
         let number = tp.partition.to_string();
         let start = it.start_offset.to_string();
         let oldest = or_dash(status.oldest_age_ms.map(human_age));
-        rows.push([topic, number, start, available, locked, backoff, delayed, dead, oldest]);
+        rows.push([topic, number, start, available, locked, backoff, delayed, dying, oldest]);
         partitions.push(json!({
             "topic": &*tp.topic, "partition": tp.partition, "leader": it.leader,
             "start_offset": it.start_offset, "records": records, "oldest_age_ms": status.oldest_age_ms,
@@ -217,7 +217,10 @@ fn total(partitions: &[QueuePartition]) -> Value {
         let counts = [it.available, it.locked, it.backoff, it.delayed, it.dead, it.lag];
         sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
     }
-    STATES.into_iter().chain(["lag"]).zip(sums).collect()
+    let mut total: Value = STATES.into_iter().chain(["lag"]).zip(sums).collect();
+    // Scripts read this count under its former name.
+    total["dead"] = total["dying"].clone();
+    total
 }
 
 fn cells(partitions: &[QueuePartition]) -> [String; 5] {
