@@ -293,7 +293,9 @@ impl Supervisor {
         self.out.remark(&format!("stopping {running} node{}", if running == 1 { "" } else { "s" }));
         // A clean stop needs the network and a running process.
         self.plan.nodes.iter().for_each(|node| self.network.change(node.id, Condition::heal));
-        if let Some(demo) = &self.demo {
+        // The demonstration's lease is part of the data, and a frozen node would delay its release.
+        if let Some(demo) = self.demo.as_ref().filter(|_| !self.temporary) {
+            self.signal_all(NodeSignal::Continue);
             demo.stop().await;
         }
         self.signal_all(if self.temporary { NodeSignal::Kill } else { NodeSignal::Terminate });
