@@ -59,9 +59,9 @@ Examples:
     strandline group reset billing --topic orders --to 2026-01-31T12:00:00Z
     strandline group reset billing --topic orders --to latest --create
 
-+N counts aborted records too, because consumers with read_uncommitted get them; a note then names the \
-offset for read_committed. Without --partition, +N is refused if it would skip records in several \
-partitions. Above 10 000, +N and -N count offsets, which include markers of transactions and gaps.
+--by N counts aborted records too, because consumers with read_uncommitted get them; a note then names the \
+offset for read_committed. Without --partition, it is refused if it would skip records in several partitions. \
+Above 10 000 in either direction, --by counts offsets, which include markers of transactions and gaps.
 
 An offset outside a partition is replaced by the nearest end of the partition, with a note. Exits with 6 while \
 the group has members: stop them first. Exits with 3 if the group does not exist, unless --create is given."

@@ -32,8 +32,8 @@ Examples:
 
 The cluster is healthy if every node works, every client is served, no partition is under-replicated, and `cluster
 doctor` has no critical finding. A partition is under-replicated if fewer replicas are in sync and have all records
-than it should have. A node that has been replaced does not count. A new cluster is healthy when all nodes of
-form.cluster serve, and --wait may begin before they start.
+than it should have. A node that has been replaced does not count. Every voter must have registered as a node, so
+--wait also waits for a new cluster, and may begin before its nodes start.
 
 If the cluster deliberately keeps fewer or less safely placed replicas than it could, as for a cordon, the status names
 that shortfall and the command that ends it.
