@@ -21,6 +21,10 @@ from .speed import patience
 
 T = TypeVar("T")
 
+# On a busy machine, a node pauses and counts as slow, and others lead in its place. These flags turn that off, for
+# scripts that count leaders, or send requests to a leader without looking it up again.
+NO_SLOW_NODES = ("--node-slow-ms=0", "--disk-slow-ms=60000")
+
 
 class Cluster:
     """Runs while the context is entered. Nodes are numbered from 1.
