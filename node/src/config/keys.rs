@@ -516,7 +516,7 @@ node_config! {
         /// Maximum topics, partitions and groups with their own series at `/metrics`. The limit applies to
         /// each kind. Totals include all of them; `strandline_metrics_omitted` counts those without.
         http_metrics_max_partitions: usize = 1000, "http.metrics.max.partitions", "1000" [0, 1_000_000];
-        /// Allows the dashboard's button and `/v1/demo` to start and stop the demonstration. `ingest.development`
+        /// Allows the dashboard's button and `/v1/demo` to control the demonstration. `ingest.development`
         /// allows that too.
         http_demo_enable: bool = false, "http.demo.enable", "true";
     }
