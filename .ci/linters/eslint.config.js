@@ -19,7 +19,7 @@ export default ts.config(
     languageOptions: { sourceType: "script", globals: browser },
   },
   {
-    files: ["node/gateway/dashboard/**/*.{ts,tsx}"],
+    files: ["client/gateway/dashboard/**/*.{ts,tsx}"],
     extends: [ts.configs.recommended],
     plugins: { "react-hooks": hooks },
     // The plugin's other rules are for projects that use the React compiler.

@@ -2,7 +2,7 @@
 //! the ledger which of them only the archive has.
 //!
 //! Invariant: from before a restore creates such a topic until all are complete, the topic `ingest.restoring` exists.
-//! Gateways neither read nor write the topics meanwhile (`node/ingest/src/copies/restore.rs`).
+//! Gateways neither read nor write the topics meanwhile (`client/ingest/src/copies/restore.rs`).
 
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};

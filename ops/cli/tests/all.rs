@@ -54,7 +54,7 @@ mod membership;
 mod metrics;
 mod mistakes;
 mod operations;
-#[path = "../../../node/ingest/tests/postgres/mod.rs"]
+#[path = "../../../client/ingest/tests/postgres/mod.rs"]
 mod postgres;
 mod queue;
 mod queue_recovery;
@@ -70,7 +70,7 @@ mod secure;
 mod serializers;
 mod settings;
 mod single_reads;
-#[path = "../../../node/ingest/tests/skip.rs"]
+#[path = "../../../client/ingest/tests/skip.rs"]
 mod skip;
 mod streams;
 mod supervisors;

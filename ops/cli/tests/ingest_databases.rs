@@ -66,7 +66,7 @@ fn latin1_is_refused_at_the_start_and_an_existing_store_lists_what_it_cannot_cou
     node.cli.produce_ok(&["ingest.events"], EVENTS);
     wait_for("the refusal", || status().json()["store"]["state"] == "opening");
 
-    let tables = include_str!("../../../node/ingest/tests/old/postgresql.sql");
+    let tables = include_str!("../../../client/ingest/tests/old/postgresql.sql");
     runtime.block_on(server.run_in("latin", tables));
     wait_for_sum(&gateway, 2);
     wait_for("the other event to fail", || status().json()["counts"]["failed"] == 1);

@@ -148,7 +148,7 @@ fn the_figures_of_every_node_arrive_over_http_with_the_help_of_the_table() {
 
 #[test]
 fn the_dashboard_shows_only_figures_that_nodes_can_report() {
-    let page = include_str!("../../../node/gateway/dashboard/src/pages/figures.tsx");
+    let page = include_str!("../../../client/gateway/dashboard/src/pages/figures.tsx");
     let names: Vec<&str> = page.split('"').filter(|text| text.starts_with("strandline_")).collect();
     assert!(!names.is_empty());
     for name in names {

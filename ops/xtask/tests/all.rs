@@ -2,8 +2,8 @@
 
 mod dependency_directions;
 mod manual;
+mod modules;
 mod mutants;
-mod rooms;
 mod scripts;
 mod sdk_dependencies;
 mod shared_build;

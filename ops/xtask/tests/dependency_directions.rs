@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use strandline_xtask::root;
 
+/// The top-level folders, lowest first. Outside its tests, a crate depends only on its own folder and on earlier ones.
+const FOLDERS: &[&str] = &["storage", "raft", "client", "node", "ops", "sim"];
+
 /// Crate → crates of this workspace that it may depend on (`strandline-` left out), in tests too. The tests
 /// of `bucket`, `node` and `raft` may also use `testbed`, and those of `node` the SDK. All tests may use `effort`
 /// and `features`.
@@ -100,12 +103,12 @@ const PRODUCT: &[&str] = &[
     "raft/metadata/src",
     "raft/src",
     "node/core/src",
-    "node/http/src",
-    "node/limits/src",
+    "client/http/src",
+    "client/limits/src",
     "node/src",
-    "node/input/src",
-    "node/gateway/src",
-    "node/ingest/src",
+    "client/input/src",
+    "client/gateway/src",
+    "client/ingest/src",
     "client/src",
     "client/kafka/src",
     "storage/metrics/src",
@@ -123,7 +126,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "storage/src/disk/real.rs",
             "storage/src/disk/syncfs.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/ingest/src/store/sqlite/mod.rs",
+            "client/ingest/src/store/sqlite/mod.rs",
             // Certificates, tokens and settings of the client.
             "client/src/files.rs",
         ],
@@ -138,7 +141,7 @@ const SEAMS: &[(&str, &[&str])] = &[
             "node/src/env/resets.rs",
             "node/src/env/slow_reader.rs",
             "client/src/connection.rs",
-            "node/ingest/src/webhooks/sender/mod.rs",
+            "client/ingest/src/webhooks/sender/mod.rs",
         ],
     ),
     ("SystemTime::now", &["node/src/env/mod.rs", "client/src/client/mod.rs"]),
@@ -151,8 +154,8 @@ const SEAMS: &[(&str, &[&str])] = &[
             // Pauses before a failed read is repeated.
             "storage/src/disk/real.rs",
             "raft/src/state_store/sled_store.rs",
-            "node/ingest/src/store/worker.rs",
-            "node/ingest/src/archive/aside.rs",
+            "client/ingest/src/store/worker.rs",
+            "client/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
@@ -161,14 +164,14 @@ const SEAMS: &[(&str, &[&str])] = &[
         "thread::Builder",
         &[
             "storage/src/worker.rs",
-            "node/ingest/src/store/worker.rs",
-            "node/ingest/src/archive/aside.rs",
+            "client/ingest/src/store/worker.rs",
+            "client/ingest/src/archive/aside.rs",
             "client/src/producer/sender/last_delivery.rs",
         ],
     ),
     ("spawn_blocking", &[]),
     // Only on a runtime with workers, which the simulation does not have.
-    ("block_in_place", &["node/limits/src/aside.rs"]),
+    ("block_in_place", &["client/limits/src/aside.rs"]),
     ("rand::random", &["node/src/env/mod.rs"]),
     ("rand::rng()", &["node/src/env/mod.rs"]),
     ("Uuid::new_v4", &[]),
@@ -191,14 +194,19 @@ struct Package {
     dependencies: Vec<(String, bool)>,
 }
 
-fn packages() -> Vec<Package> {
+/// The output of `cargo metadata` for the crates of the workspace.
+fn workspace_metadata() -> Value {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
         .current_dir(root())
         .output()
         .expect("cargo metadata runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo writes JSON");
+    serde_json::from_slice(&output.stdout).expect("cargo writes JSON")
+}
+
+fn packages() -> Vec<Package> {
+    let metadata = workspace_metadata();
     let text = |value: &Value| value.as_str().expect("a string").to_owned();
     let packages = metadata["packages"].as_array().expect("a list of packages");
     let of = |package: &Value| {
@@ -264,6 +272,31 @@ fn every_crate_depends_only_on_those_that_the_design_allows() {
     assert!(packages.len() >= 11, "cargo metadata lists {} packages", packages.len());
     let found = violations(&packages);
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));
+}
+
+/// The position in [`FOLDERS`] of the top-level folder that contains `path`.
+fn folder_rank(workspace: &str, path: &str) -> usize {
+    let relative = Path::new(path).strip_prefix(workspace).expect("a path in the workspace");
+    let rank = FOLDERS.iter().position(|folder| relative.starts_with(folder));
+    rank.unwrap_or_else(|| panic!("{path} is in none of the folders {FOLDERS:?}"))
+}
+
+#[test]
+fn no_two_top_level_folders_depend_on_each_other() {
+    let metadata = workspace_metadata();
+    let workspace = metadata["workspace_root"].as_str().expect("a path");
+    for package in metadata["packages"].as_array().expect("a list of packages") {
+        let own_rank = folder_rank(workspace, package["manifest_path"].as_str().expect("a path"));
+        for dependency in package["dependencies"].as_array().expect("a list of dependencies") {
+            // Only the crates of the workspace have a path.
+            let Some(path) = dependency["path"].as_str() else { continue };
+            if dependency["kind"] == "dev" {
+                continue;
+            }
+            let name = &package["name"];
+            assert!(folder_rank(workspace, path) <= own_rank, "{name} must not depend on {path}");
+        }
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
-//! Checks the modules of `node/src`, its rooms: each has a row below and uses only earlier ones. Also checks that all
+//! Checks the modules of `node/src`: each has a row below and uses only earlier ones. Also checks that all
 //! crates lay out their modules in one style.
 //!
-//! If a room needs something from a later one, move the code or the type, or pass a handle such as `Metadata`.
+//! If a module needs something from a later one, move the code or the type, or pass a handle such as `Metadata`.
 
 #![allow(clippy::disallowed_methods, reason = "reads the sources of the workspace")]
 
@@ -10,8 +10,8 @@ use std::collections::BTreeSet;
 use std::process::Command;
 use strandline_xtask::root;
 
-/// The rooms and their jobs, lowest first.
-const ROOMS: &[(&str, &str)] = &[
+/// The modules and their jobs, lowest first.
+const MODULES: &[(&str, &str)] = &[
     ("config", "Defines, loads and validates the configuration keys"),
     ("error", "Defines the errors of requests and of the node, without wire codes"),
     ("env", "Provides files, threads, sockets, clocks, the metadata and the list of problems"),
@@ -84,26 +84,26 @@ fn follow_path(tokens: &[TokenTree], depth: usize, names: &mut BTreeSet<String>)
     }
 }
 
-/// The room of a file, from its path below `node/src`.
-fn room_of(file: &str) -> &str {
+/// The module of a file, from its path below `node/src`.
+fn module_of(file: &str) -> &str {
     file.split(['/', '.']).next().unwrap_or_default()
 }
 
 fn violations(file: &str, source: &str) -> Vec<String> {
-    let rank = |name: &str| ROOMS.iter().position(|(room, _)| *room == name);
-    let Some(own) = rank(room_of(file)) else { return vec![format!("{file} has no row in ROOMS")] };
+    let rank = |name: &str| MODULES.iter().position(|(module, _)| *module == name);
+    let Some(own) = rank(module_of(file)) else { return vec![format!("{file} has no row in MODULES")] };
     let mut names = BTreeSet::new();
     let depth = file.trim_end_matches("/mod.rs").split('/').count();
     root_names(source.parse().expect("Rust source"), depth, &mut names);
     let check = |name: &String| match rank(name) {
-        Some(used) => (used > own).then(|| format!("{file} uses the later room {name}")),
-        None => Some(format!("{file} uses {name} of lib.rs; name it by its room")),
+        Some(used) => (used > own).then(|| format!("{file} uses the later module {name}")),
+        None => Some(format!("{file} uses {name} of lib.rs; name it by its module")),
     };
     names.iter().filter_map(check).collect()
 }
 
 #[test]
-fn every_room_has_a_row_and_uses_only_earlier_rooms() {
+fn every_module_has_a_row_and_uses_only_earlier_modules() {
     if crate::lacks_git() {
         return;
     }
@@ -113,13 +113,13 @@ fn every_room_has_a_row_and_uses_only_earlier_rooms() {
     let check = |file: &&str| violations(file, &read(&format!("node/src/{file}")));
     let found: Vec<String> = files.iter().flat_map(check).collect();
     assert!(found.is_empty(), "\n{}\n", found.join("\n"));
-    for (room, _) in ROOMS {
-        assert!(files.iter().any(|file| room_of(file) == *room), "the room {room} does not exist");
+    for (module, _) in MODULES {
+        assert!(files.iter().any(|file| module_of(file) == *module), "the module {module} does not exist");
     }
 }
 
 #[test]
-fn the_use_of_a_later_room_is_found_in_every_notation() {
+fn the_use_of_a_later_module_is_found_in_every_notation() {
     for source in [
         "use crate::run::run;",
         "use crate::{env::{self, Env}, run::run};",
@@ -128,21 +128,25 @@ fn the_use_of_a_later_room_is_found_in_every_notation() {
         "use super::{super::run, tls};",
         "mod tests { use super::super::super::run; }",
     ] {
-        assert_eq!(violations("net/peers.rs", source), ["net/peers.rs uses the later room run"], "{source}");
+        assert_eq!(
+            violations("net/peers.rs", source),
+            ["net/peers.rs uses the later module run"],
+            "{source}"
+        );
     }
-    assert_eq!(violations("net/mod.rs", "use super::run;"), ["net/mod.rs uses the later room run"]);
+    assert_eq!(violations("net/mod.rs", "use super::run;"), ["net/mod.rs uses the later module run"]);
     assert_eq!(
         violations("error.rs", "use crate::inspect;"),
-        ["error.rs uses inspect of lib.rs; name it by its room"]
+        ["error.rs uses inspect of lib.rs; name it by its module"]
     );
-    assert_eq!(violations("attic/mod.rs", ""), ["attic/mod.rs has no row in ROOMS"]);
+    assert_eq!(violations("attic/mod.rs", ""), ["attic/mod.rs has no row in MODULES"]);
     let allowed = "/// [`crate::run`]\npub(crate) use crate::env::run; mod tests { use super::super::run; }";
     assert_eq!(violations("net/peers.rs", allowed), [""; 0]);
 }
 
 #[test]
-fn the_manual_lists_the_same_rooms() {
-    let rows: String = ROOMS.iter().map(|(room, job)| format!("| `{room}` | {job} |\n")).collect();
+fn the_manual_lists_the_same_modules() {
+    let rows: String = MODULES.iter().map(|(module, job)| format!("| `{module}` | {job} |\n")).collect();
     let table = format!("| Module | Job |\n|---|---|\n{rows}\n");
     assert!(
         read("ops/docs/internals/architecture.md").contains(&table),
