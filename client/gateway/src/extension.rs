@@ -7,13 +7,13 @@
 //! The simulation has no extension, and so links no database.
 
 pub use crate::app::is_topic_name;
-pub use crate::draft::Draft;
 pub use crate::http::access::{Accepted, HttpListener, Requester, as_seen_by_caller, for_caller};
 pub use crate::http::declaration::{Route, Rule, Usage};
 pub use crate::http::idempotency::once_per_key;
 pub use crate::http::nesting::is_readable;
 pub use crate::metrics::Latency;
 pub use strandline_limits::aside::{self, run as run_schema_work};
+pub use strandline_operations::Draft;
 
 use crate::http::problem::Problem;
 use futures::future::BoxFuture;

@@ -17,17 +17,13 @@
 
 mod app;
 mod config;
-mod draft;
 pub mod extension;
-pub mod filter;
 pub mod http;
 mod keep_alive;
 mod lanes;
 mod live;
 pub mod metrics;
-mod operation_error;
 mod private_producers;
-pub mod queues;
 mod reporter;
 mod server;
 mod shared_producers;
@@ -36,9 +32,6 @@ mod writing;
 
 pub use app::{App, AppState, ConfigKey, Host, OwnNode};
 pub use config::{AccessConfig, GatewayConfig, ServeError};
-pub use http::event::ExportedRecord;
-pub use http::preview;
-pub use operation_error::{OperationCause, OperationError};
 #[doc(hidden)]
 pub use server::serve;
 pub use strandline_input as input;

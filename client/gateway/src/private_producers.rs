@@ -6,7 +6,6 @@
 //! The transactional ids of these producers are random, because gateways may share a name and would then fence each
 //! other. So a restarted gateway cannot abort the transactions of its last run, and their timeout is that of a request.
 
-use crate::draft::Draft;
 use crate::http::problem::Problem;
 use crate::lanes::{Lanes, Topics};
 use crate::reporter::Reporter;
@@ -14,6 +13,7 @@ use axum::http::StatusCode;
 use parking_lot::Mutex;
 use std::time::Duration;
 use strandline_client::{Client, ErrorKind, Producer, ProducerBuilder, Transaction};
+use strandline_operations::Draft;
 
 /// Longest time for which the transaction of a gateway that has died holds up consumers.
 const TRANSACTION_TIMEOUT_MAX: Duration = Duration::from_secs(60);

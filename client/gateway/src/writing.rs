@@ -11,7 +11,6 @@
 //! - A request is admitted for as long as a producer holds its records, also if its client has gone.
 
 use crate::app::{App, AppState};
-use crate::draft::Draft;
 use crate::http::admission::Permit;
 use crate::http::problem::Problem;
 use axum::http::StatusCode;
@@ -23,6 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Producer, Record};
+use strandline_operations::Draft;
 
 /// The reason why a record was not acknowledged.
 #[derive(Debug)]

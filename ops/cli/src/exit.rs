@@ -8,8 +8,8 @@ use std::process::ExitCode;
 use strandline_backup::Cause;
 use strandline_client::schemas::code;
 use strandline_client::{Error, ErrorCode, ErrorKind};
-use strandline_gateway::{OperationCause, OperationError};
 use strandline_node::RunError;
+use strandline_operations::{OperationCause, OperationError};
 
 /// Exit code of a command. Scripts rely on the numbers, so they never change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -5,12 +5,12 @@
 use super::problem::Problem;
 use super::produce::failed;
 use crate::app::App;
-use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::private_producers::topics_of;
 use axum::http::StatusCode;
 use std::time::Duration;
 use strandline_client::{Delivery, Error, ErrorCode, Transaction};
+use strandline_operations::Draft;
 
 /// Retry delay after a transaction that a temporary failure has aborted.
 const SOON: Duration = Duration::from_secs(1);

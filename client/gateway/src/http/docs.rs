@@ -2,7 +2,7 @@
 //! from other servers.
 
 use super::declaration::{Route, Rule, Usage};
-use super::{document, event, live, problem, typed};
+use super::{document, live, problem, typed};
 use crate::extension::GatewayExtension;
 use axum::Extension;
 use axum::http::header::CONTENT_TYPE;
@@ -13,6 +13,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::sync::{Arc, OnceLock};
+use strandline_operations::event;
 use utoipa::OpenApi;
 use utoipa::openapi::{Content, Ref, ResponseBuilder};
 

@@ -7,7 +7,6 @@ use super::declared::{DryRunParams, no_body};
 use super::decompression;
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
 use super::instances::Instance;
-use super::preview::{self, Preview};
 use super::problem::Problem;
 use super::records_body::{json, records_response};
 use super::typed::{DecodedRecord, Decoder};
@@ -24,6 +23,7 @@ use strandline_client::{
     AclResource, AutoOffsetReset, Consumer, ConsumerRecord, OffsetAndMetadata, OffsetSpec, TopicPartition,
 };
 use strandline_limits::Position;
+use strandline_operations::preview::{self, Preview};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 
@@ -284,7 +284,9 @@ pub(crate) async fn delete(
     check_group(&group)?;
     no_body(&request)?;
     if params.dry_run {
-        return Ok(Json(preview::delete_group(&app.client().admin(), &group).await?).into_response());
+        let admin = app.client().admin();
+        let preview = access::PREVIEW_CHECKS.scope(preview::delete_group(&admin, &group)).await?;
+        return Ok(Json(preview).into_response());
     }
     app.client().admin().delete_group(&group).await?;
     Ok(StatusCode::NO_CONTENT.into_response())

@@ -10,6 +10,7 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::time::Duration;
 use strandline_client::{Error, ErrorCode, ErrorKind, Reason};
+use strandline_operations::{OperationCause, OperationError};
 
 /// An error response.
 ///
@@ -172,6 +173,23 @@ impl From<Error> for Problem {
             problem = problem.may_have_happened(true);
         }
         problem
+    }
+}
+
+impl From<OperationError> for Problem {
+    fn from(OperationError { cause, message, hint }: OperationError) -> Problem {
+        let problem = match cause {
+            OperationCause::Cluster(error) => Problem::from(error),
+            OperationCause::Invalid => Problem::invalid(message),
+            OperationCause::Refused => Problem::new(StatusCode::CONFLICT, "conflict", message),
+            OperationCause::Unfinished => {
+                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unfinished", message).may_have_happened(true)
+            }
+        };
+        match hint {
+            Some(hint) => problem.hint(hint),
+            None => problem,
+        }
     }
 }
 

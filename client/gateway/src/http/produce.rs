@@ -12,16 +12,14 @@
 use super::access;
 use super::atomic;
 use super::cloudevents::{self, essence};
-use super::event::{self, Event, EventBody};
 use super::extract::{PathParams, QueryParams, Upload, WriteRequest, text_of};
 use super::idempotency::{CachedResponse, Key, Outcome, digest_of, key_of, once};
 use super::logs::{LogsExported, in_any_encoding};
 use super::problem::Problem;
 use super::sender_id;
-use super::typed::{self, Unencoded};
+use super::typed;
 use super::values::{self, Values};
 use crate::app::{App, AppState, check_topic_name};
-use crate::draft::Draft;
 use crate::extension::Rejections;
 use crate::input::otlp;
 use crate::private_producers::topics_of;
@@ -37,6 +35,8 @@ use std::sync::Arc;
 use strandline_client::schemas::codec::Part;
 use strandline_client::{Delivery, Error, ErrorCode, TopicDescription};
 use strandline_limits::aside;
+use strandline_operations::Draft;
+use strandline_operations::event::{self, Event, EventBody, Unencoded};
 use tokio::time::Instant;
 use utoipa::{IntoParams, ToSchema};
 

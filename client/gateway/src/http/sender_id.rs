@@ -4,13 +4,13 @@
 //! the header within one partition. A value without an identity is always appended.
 
 use super::idempotency::digest_of;
-use crate::draft::Draft;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use std::cell::LazyCell;
 use strandline_client::TopicDescription;
+use strandline_operations::Draft;
 
 const HEADER: &str = "sender-id";
 /// Headers of a request with the id of a webhook's delivery.

@@ -3,7 +3,6 @@
 use super::access;
 use super::declared::{DryRunParams, no_body};
 use super::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
-use super::preview::{self, Preview};
 use super::problem::Problem;
 use crate::app::{AppState, check_topic_name};
 use crate::live::Shortfall;
@@ -17,6 +16,7 @@ use strandline_client::{
     AclResource, Broker, Isolation, NewTopic, NodeFault, NodeState, OffsetSpec, PartitionDescription,
     StopCheck, TopicDescription, TopicPartition,
 };
+use strandline_operations::preview::{self, Preview};
 use utoipa::{IntoParams, ToSchema};
 
 #[derive(Serialize, ToSchema)]
@@ -204,7 +204,9 @@ pub(crate) async fn delete(
     check_topic_name(&name)?;
     no_body(&request)?;
     if params.dry_run {
-        return Ok(Json(preview::delete_topic(&app.client().admin(), &name).await?).into_response());
+        let admin = app.client().admin();
+        let preview = access::PREVIEW_CHECKS.scope(preview::delete_topic(&admin, &name)).await?;
+        return Ok(Json(preview).into_response());
     }
     app.client().admin().delete_topic(&name).await?;
     app.topic_is_gone(&name);

@@ -2,11 +2,11 @@
 //! in the body becomes the value of a record, as it was sent. Pure.
 
 use super::cloudevents::essence;
-use super::event::MAX_EVENTS;
 use crate::input::Rows;
 use axum::http::HeaderMap;
 use bytes::Bytes;
 use serde_json::value::RawValue;
+use strandline_operations::event::MAX_EVENTS;
 
 /// A large body may have one value for so many of its bytes. fluent-bit cannot limit the number of lines in a batch,
 /// and drops one that is refused.

@@ -16,7 +16,7 @@ use strandline_client::{
     Admin, Backlog, CommittedOffset, ErrorCode, GroupDescription, GroupListing, OffsetSpec, TopicPartition,
     shell,
 };
-use strandline_gateway::preview::{Reset, delete_group, reset_group, shift_group};
+use strandline_operations::preview::{Reset, delete_group, reset_group, shift_group};
 
 /// Number of groups whose lag is looked up at the same time.
 const CONCURRENCY: usize = 16;

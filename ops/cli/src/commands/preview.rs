@@ -1,10 +1,10 @@
-//! Prints the previews of [`strandline_gateway::preview`].
+//! Prints the previews of [`strandline_operations::preview`].
 
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::table::{or_dash, table};
 use serde_json::{Value, json};
-use strandline_gateway::preview::Preview;
+use strandline_operations::preview::Preview;
 
 /// Prints a dry run. `action` follows the word "would", and `names` has the members that name its object in JSON.
 pub fn show(preview: &Preview, action: &str, names: Value, out: Output) -> Result<(), Failure> {

@@ -45,6 +45,7 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use demands::Demands;
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,6 +54,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use strandline_client::schemas::Schemas;
 use strandline_client::{AccessAnswer, AccessQuestion, AclOperation, AclResource, Client};
+use strandline_operations::preview::CallerChecks;
 use tokio::time::Instant;
 
 /// Time for which an answer of the cluster holds. A user that was removed is served that much longer.
@@ -564,9 +566,19 @@ pub(super) async fn allowed(questions: Vec<AccessQuestion>) -> Result<Vec<Access
     Ok(questions.into_iter().zip(allowed).filter_map(|(question, is)| is.then_some(question)).collect())
 }
 
-/// Whether the caller has this right on the cluster. Nothing is audited.
-pub(super) async fn sees_cluster(operation: AclOperation) -> Result<bool, Problem> {
-    Ok(!allowed(vec![on_cluster(operation)]).await?.is_empty())
+/// The checks of a preview. Without them, it shows a caller no figures.
+pub(super) const PREVIEW_CHECKS: CallerChecks = CallerChecks { is_allowed, visible: visible_names };
+
+fn is_allowed(question: AccessQuestion) -> BoxFuture<'static, bool> {
+    Box::pin(async move { allowed(vec![question]).await.is_ok_and(|allowed| !allowed.is_empty()) })
+}
+
+fn visible_names(
+    resource: AclResource,
+    names: BTreeSet<String>,
+) -> BoxFuture<'static, Option<BTreeSet<String>>> {
+    let names: Vec<String> = names.into_iter().collect();
+    Box::pin(async move { visible(resource, names, String::clone).await.ok().map(BTreeSet::from_iter) })
 }
 
 /// The cluster's demands when the request began.

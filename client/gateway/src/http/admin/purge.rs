@@ -1,16 +1,17 @@
 //! `DELETE /v1/topics/{topic}/records`: deletes the records of a topic, and keeps its settings and offsets.
 
 use crate::app::{AppState, check_topic_name};
+use crate::http::access;
 use crate::http::declared::no_body;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
-use crate::http::preview::Purge;
-use crate::http::preview::usage::partitions;
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use strandline_client::{OffsetSpec, TopicPartition};
+use strandline_operations::preview::Purge;
+use strandline_operations::preview::usage::partitions;
 use utoipa::{IntoParams, ToSchema};
 
 #[derive(Deserialize, IntoParams)]
@@ -60,7 +61,8 @@ pub(super) async fn purge(
     };
     let purge = Purge::plan(&admin, &chosen, OffsetSpec::Latest).await?;
     if params.dry_run {
-        return Ok(Json(purge.preview(&name).await?).into_response());
+        let preview = access::PREVIEW_CHECKS.scope(purge.preview(&name)).await?;
+        return Ok(Json(preview).into_response());
     }
     match purge.run().await {
         (deleted, None) => Ok(Json(PurgedTopic { deleted }).into_response()),

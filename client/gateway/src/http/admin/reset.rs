@@ -5,14 +5,14 @@ use crate::http::access;
 use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, WriteRequest};
 use crate::http::groups::check_group;
-use crate::http::preview::usage::partitions;
-use crate::http::preview::{Reset, reset_group, shift_group};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
 use serde::Deserialize;
 use strandline_client::OffsetSpec;
+use strandline_operations::preview::usage::partitions;
+use strandline_operations::preview::{Reset, reset_group, shift_group};
 use utoipa::ToSchema;
 
 /// Request body for resetting the offsets of a group in one topic.

@@ -1,9 +1,9 @@
 //! Settings and partitions of a topic.
 
 use crate::app::{AppState, check_topic_name};
+use crate::http::access;
 use crate::http::declared::DryRunParams;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest, WriteRequest};
-use crate::http::preview::{Preview, change_settings};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{Admin, ErrorCode};
+use strandline_operations::preview::{Preview, change_settings};
 use utoipa::ToSchema;
 
 /// Time after which a request for settings checks whether its topic exists.
@@ -125,7 +126,8 @@ pub(super) async fn alter(
     if dry_run || params.dry_run {
         let named: Vec<String> = set.keys().cloned().collect();
         let change = admin.preview_alter_topic(&name, set, unset).await?;
-        return Ok(Json(change_settings(&app.client(), &change, &named).await).into_response());
+        let preview = access::PREVIEW_CHECKS.scope(change_settings(&app.client(), &change, &named)).await;
+        return Ok(Json(preview).into_response());
     }
     admin.alter_topic(&name, set, unset).await?;
     refresh(&app.own_client.admin(), &name).await;

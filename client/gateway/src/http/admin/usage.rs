@@ -3,13 +3,14 @@
 //! A damaged topic must be deletable too, so a figure that is not known in time is null and no error.
 
 use crate::app::{AppState, check_topic_name};
+use crate::http::access;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
-use crate::http::preview::usage::{Log, TopicReader, distance, offsets, readers, sizes};
 use crate::http::problem::Problem;
 use axum::Json;
 use axum::extract::State;
 use serde::{Deserialize, Serialize};
 use strandline_client::{OffsetSpec, TierDescription};
+use strandline_operations::preview::usage::{Log, TopicReader, distance, offsets, readers, sizes};
 use utoipa::{IntoParams, ToSchema};
 
 #[derive(Deserialize, IntoParams)]
@@ -81,8 +82,10 @@ pub(super) async fn show(
     let topic = admin.describe_topic(&name).await?;
     let before = async { offsets(&admin, &topic, OffsetSpec::Timestamp(params.before?)).await };
     let (log, before) = tokio::join!(Log::of(&admin, &topic), before);
-    let (sizes, (groups, groups_complete)) =
-        tokio::join!(sizes(&admin, &topic), readers(&admin, &name, log.as_ref(), None));
+    let (sizes, (groups, groups_complete)) = tokio::join!(
+        access::PREVIEW_CHECKS.scope(sizes(&admin, &topic)),
+        access::PREVIEW_CHECKS.scope(readers(&admin, &name, log.as_ref(), None))
+    );
     let sum = |count: fn(&TierDescription) -> u64| {
         sizes.iter().flat_map(|all| all.values()).map(count).sum::<u64>()
     };

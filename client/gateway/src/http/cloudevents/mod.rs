@@ -9,8 +9,6 @@
 //!
 //! The attribute `partitionkey`, an extension that both bindings define, becomes the key of the record.
 
-use super::event::MAX_EVENTS;
-use crate::draft::Draft;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_TYPE;
 use bytes::Bytes;
@@ -20,6 +18,8 @@ use serde_json::value::RawValue;
 use std::borrow::Cow;
 use std::fmt;
 use std::sync::Arc;
+use strandline_operations::Draft;
+use strandline_operations::event::MAX_EVENTS;
 
 const STRUCTURED: &str = "application/cloudevents+json";
 const BATCH: &str = "application/cloudevents-batch+json";

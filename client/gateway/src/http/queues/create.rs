@@ -5,7 +5,6 @@ use crate::http::access;
 use crate::http::extract::WriteRequest;
 use crate::http::groups::check_group;
 use crate::http::problem::Problem;
-use crate::queues::{self, NewQueue};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -14,6 +13,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::AclOperation::{AlterConfigs, DescribeConfigs, Read};
 use strandline_client::{AclResource, Admin};
+use strandline_operations::queues::{self, NewQueue};
 use utoipa::ToSchema;
 
 /// Time for all partitions to serve the new queue.

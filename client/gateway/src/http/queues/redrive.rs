@@ -5,8 +5,6 @@ use crate::app::AppState;
 use crate::http::access;
 use crate::http::extract::{PathParams, WriteRequest};
 use crate::http::problem::Problem;
-use crate::queues::redrive::{RedrivePlan, run};
-use crate::queues::{DEAD_LETTER_TOPIC, dead_letter_topic, own_settings};
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,6 +13,8 @@ use std::time::Duration;
 use strandline_client::AclOperation::{AlterConfigs, Read};
 use strandline_client::AclResource;
 use strandline_client::letters::redrive_group;
+use strandline_operations::queues::redrive::{RedrivePlan, run};
+use strandline_operations::queues::{DEAD_LETTER_TOPIC, dead_letter_topic, own_settings};
 use tokio::time::Instant;
 use utoipa::ToSchema;
 

@@ -5,7 +5,6 @@ use crate::app::{App, AppState};
 use crate::http::access;
 use crate::http::extract::{PathParams, QueryParams, ReadRequest};
 use crate::http::problem::Problem;
-use crate::queues::without_redrives;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
@@ -15,6 +14,7 @@ use strandline_client::queue::{
     QueueDescription, QueueHold, QueueJob, QueueListing, QueuePartition, QueueStatus,
 };
 use strandline_client::{AccessQuestion, AclOperation, AclResource};
+use strandline_operations::queues::without_redrives;
 use utoipa::{IntoParams, ToSchema};
 
 /// Queues in a list.

@@ -4,7 +4,6 @@
 //! in reverse. The size of the records so far decides the next window.
 
 use super::Order;
-use crate::filter::{Filter, Verdict};
 use crate::http::decompression::{self, LARGE_RECORD_BYTES, RECORD_OVERHEAD, Reader, weight};
 use crate::http::problem::Problem;
 use crate::http::typed;
@@ -14,6 +13,7 @@ use std::ops::Range;
 use std::time::Duration;
 use strandline_client::schemas::codec::{Codec, CodecError};
 use strandline_client::{ConsumerRecord, ErrorKind, OffsetSpec, ReadOptions, TopicPartition};
+use strandline_operations::filter::{Filter, Verdict};
 use tokio::time::Instant;
 
 /// Bytes of record batches in one fetch.

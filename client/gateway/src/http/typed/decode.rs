@@ -1,6 +1,6 @@
 //! Decodes the records of one answer, within limits of size and time.
 
-use super::{Turns, asking, naming_header};
+use super::{Turns, asking};
 use crate::app::App;
 use crate::http::access;
 use crate::http::nesting::is_readable;
@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::schemas::codec::{Codec, CodecError, Part};
 use strandline_client::{ConsumerRecord, Header};
+use strandline_operations::event::naming_header;
 use strandline_schema::payload;
 use tokio::time::Instant;
 use utoipa::ToSchema;

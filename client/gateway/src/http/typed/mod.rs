@@ -8,49 +8,24 @@
 //!
 //! Schemas are looked up with the rights of the caller.
 
-mod choice;
 mod decode;
 mod encode;
 
-pub(super) use choice::SchemaChoice;
 pub(super) use decode::{DecodedPart, DecodedRecord, Decoder, UsedSchema};
-pub(super) use encode::{Unencoded, encode};
+pub(super) use encode::encode;
 
 use super::problem::Problem;
 use axum::http::StatusCode;
 use std::time::Duration;
-use strandline_client::Header;
 use strandline_client::schemas::code;
-use strandline_client::schemas::codec::{CodecError, Part};
+use strandline_client::schemas::codec::CodecError;
 use strandline_limits::aside;
-use strandline_schema::payload;
 use tokio::time::Instant;
 
 /// Time for which a request waits for one schema, and for its turn to use it.
 const LOOKUP_WITHIN: Duration = Duration::from_secs(5);
 /// Longest time between two chances for other requests to use the thread.
 const TURN: Duration = Duration::from_millis(2);
-
-/// Name of the part in an event.
-pub(super) fn member(part: Part) -> &'static str {
-    match part {
-        Part::Key => "key",
-        Part::Value => "value",
-    }
-}
-
-/// Name of the header that can hold the guid of the part's schema.
-pub(super) fn header_name(part: Part) -> &'static str {
-    match part {
-        Part::Key => payload::KEY_HEADER,
-        Part::Value => payload::VALUE_HEADER,
-    }
-}
-
-/// The header that names the schema of a part, in place of an id in the part itself. The last of that name counts.
-pub(super) fn naming_header(headers: &[Header], part: Part) -> Option<&[u8]> {
-    headers.iter().rfind(|header| header.key == header_name(part).as_bytes())?.value.as_deref()
-}
 
 /// Runs a call that may ask the registry, parse a schema and decode. The outer error ends the request: the cluster has
 /// failed or refuses the caller, or the gateway is busy. The inner one is an answer about this schema or record.

@@ -12,8 +12,8 @@ use std::time::Duration;
 use strandline_backup::schemas::scopes;
 use strandline_client::schemas::{SchemaContent, ScopeSettings};
 use strandline_client::{AccessFilter, AccessRule, Admin, Client, ErrorCode, NewTopic, Quota};
-use strandline_gateway::preview;
-use strandline_gateway::queues::{begin, letter_bytes_max};
+use strandline_operations::preview;
+use strandline_operations::queues::{begin, letter_bytes_max};
 
 /// A batch of several changes fits at least this many times into the remaining work.
 const REMAINING_BATCHES_MIN: usize = 8;

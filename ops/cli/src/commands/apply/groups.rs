@@ -12,9 +12,6 @@ use crate::commands::watch::count;
 use crate::exit::{Exit, Failure};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_client::{Admin, NewTopic};
-use strandline_gateway::queues::{
-    DEAD_LETTERS_ENABLE, check_takes_letters, default_settings, for_dead_letters,
-};
 use strandline_metadata::Rejection;
 use strandline_metadata::configs::ConfigKind;
 use strandline_metadata::machine::check_group_id;
@@ -23,6 +20,9 @@ use strandline_metadata::share::{
     validate_group_configs,
 };
 use strandline_node::config::plain_number;
+use strandline_operations::queues::{
+    DEAD_LETTERS_ENABLE, check_takes_letters, default_settings, for_dead_letters,
+};
 
 /// A group of the file.
 pub struct DeclaredGroup {

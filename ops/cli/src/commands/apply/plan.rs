@@ -9,7 +9,7 @@ use crate::exit::Failure;
 use futures::future::LocalBoxFuture;
 use std::fmt::{self, Display};
 use strandline_client::Client;
-use strandline_gateway::preview::Preview;
+use strandline_operations::preview::Preview;
 
 /// Checked changes, in the order in which they must be made.
 #[derive(Default)]

@@ -5,8 +5,8 @@ use super::document::{Fields, Node, Value};
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use strandline_gateway::preview::meaning;
 use strandline_metadata::Rejection;
+use strandline_operations::preview::meaning;
 
 /// Keys with their values in the form that the cluster stores.
 pub type Settings = BTreeMap<String, String>;

@@ -15,11 +15,11 @@ use futures::stream::{self, StreamExt};
 use std::collections::BTreeMap;
 use strandline_backup::is_ingest_topic;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic};
-use strandline_gateway::preview;
 use strandline_metadata::Rejection;
 use strandline_metadata::configs::{self, MIN_INSYNC_REPLICAS};
 use strandline_metadata::machine::{MAX_REPLICAS, MAX_TOPIC_PARTITIONS, check_topic_name};
 use strandline_node::config::topic_value;
+use strandline_operations::preview;
 
 /// Most partitions that a node adds in one request, which has no dry run.
 const ADDED_PARTITIONS_MAX: u32 = 10_000;

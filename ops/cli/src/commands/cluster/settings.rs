@@ -9,7 +9,7 @@ use crate::table::table;
 use futures::StreamExt;
 use serde_json::{Value, json};
 use strandline_client::{Admin, Client, NodeSetting, TopicChange};
-use strandline_gateway::preview::change_settings;
+use strandline_operations::preview::change_settings;
 
 /// Topics that a dry run counts at the same time.
 const CONCURRENCY: usize = 8;

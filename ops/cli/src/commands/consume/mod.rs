@@ -30,7 +30,7 @@ use strandline_client::shell;
 use strandline_client::{
     Assignor, AutoOffsetReset, Client, Consumer, ErrorCode, ErrorKind, Isolation, OffsetSpec, TopicPartition,
 };
-use strandline_gateway::filter::Filter;
+use strandline_operations::filter::Filter;
 use tail::Start;
 use tokio::time::Instant;
 use writer::Writer;

@@ -4,7 +4,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use strandline_client::schemas::codec::{Codec, CodecError};
 use strandline_client::{Client, ConsumerRecord};
-use strandline_gateway::filter::{Filter, Verdict};
+use strandline_operations::filter::{Filter, Verdict};
 
 pub struct Selector {
     filter: Filter,

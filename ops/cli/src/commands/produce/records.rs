@@ -10,8 +10,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use strandline_client::Header;
 use strandline_client::schemas::codec::Codec;
-use strandline_gateway::ExportedRecord;
-use strandline_gateway::extension::Draft;
+use strandline_operations::Draft;
+use strandline_operations::event::ExportedRecord;
 
 /// The first bytes of files that have no lines, what they are, and how to read them.
 const PACKED: [(&[u8], &str, &str); 5] = [

@@ -8,7 +8,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::time::Duration;
 use strandline_client::Client;
-use strandline_gateway::queues::{self, NewQueue, fate};
+use strandline_operations::queues::{self, NewQueue, fate};
 
 /// Create a share group on a topic, with a dead-letter topic
 ///

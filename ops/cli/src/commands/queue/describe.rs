@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use strandline_client::queue::{DeadJobs, GroupConfig, QueueHold, QueueJob, QueueMember, QueuePartition};
 use strandline_client::{Admin, shell};
-use strandline_gateway::queues::{DEAD_LETTER_TOPIC, without_redrives};
+use strandline_operations::queues::{DEAD_LETTER_TOPIC, without_redrives};
 
 const STATES: [&str; 5] = ["available", "locked", "backoff", "delayed", "dying"];
 const NO_TOPIC: &str = "the group reads no topic that this user may see. If its topic was deleted and created \

@@ -19,11 +19,11 @@ use serde_json::json;
 use std::collections::BTreeMap;
 use strandline_client::queue::{JobAction, QueueDescription};
 use strandline_client::{Admin, Error, ErrorCode, OffsetSpec, shell};
-use strandline_gateway::queues::own_settings;
+use strandline_operations::queues::own_settings;
 
 #[cfg(feature = "ingest")]
 pub(super) use describe::dead_job_notes;
-pub(super) use strandline_gateway::queues::DELIVERY_DELAY_MAX_MS;
+pub(super) use strandline_operations::queues::DELIVERY_DELAY_MAX_MS;
 
 /// Work queues: create and show share groups, take their records, and send dead letters again
 #[derive(Debug, clap::Subcommand)]

@@ -10,7 +10,7 @@ use crate::record_format::{self, RecordFormat};
 use std::time::Duration;
 use strandline_client::Client;
 use strandline_client::queue::{Outcome, ReceiveOptions};
-use strandline_gateway::queues::{RECORDS_AT_ONCE, acknowledge};
+use strandline_operations::queues::{RECORDS_AT_ONCE, acknowledge};
 
 /// Take records from a queue as a worker does, and write them to standard output
 #[derive(Debug, clap::Args)]

@@ -15,8 +15,8 @@ use strandline_client::letters::redrive_group;
 use strandline_client::{
     Admin, Client, ErrorCode, OffsetSpec, ReadOptions, TopicDescription, TopicPartition, shell,
 };
-use strandline_gateway::queues::redrive::{self, RedrivePlan, RedriveReport, header, source};
-use strandline_gateway::queues::{DEAD_LETTER_TOPIC, dead_letter_topic, own_settings};
+use strandline_operations::queues::redrive::{self, RedrivePlan, RedriveReport, header, source};
+use strandline_operations::queues::{DEAD_LETTER_TOPIC, dead_letter_topic, own_settings};
 
 /// Time after which the number of unsent letters is unknown.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use crate::output::Output;
 use serde_json::json;
 use strandline_client::queue::JobAction;
 use strandline_client::{Admin, TopicPartition};
-use strandline_gateway::queues::{dead_letter_topic, own_settings};
+use strandline_operations::queues::{dead_letter_topic, own_settings};
 
 #[derive(Debug, clap::Args)]
 pub struct JobArgs {

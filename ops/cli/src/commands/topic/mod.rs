@@ -16,7 +16,7 @@ use crate::output::Output;
 use serde_json::json;
 use std::collections::BTreeSet;
 use strandline_client::{Admin, Client, ErrorCode, NewTopic, PartitionDescription, TopicPartition};
-use strandline_gateway::preview::{change_settings, delete_topic, meaning, notes};
+use strandline_operations::preview::{change_settings, delete_topic, meaning, notes};
 
 /// Create, show, change and delete topics
 #[derive(Debug, clap::Subcommand)]

@@ -8,7 +8,7 @@ use crate::output::{Output, time_of_ms};
 use crate::position::{self, Position};
 use serde_json::json;
 use strandline_client::{Client, OffsetSpec};
-use strandline_gateway::preview::Purge;
+use strandline_operations::preview::Purge;
 
 /// Delete the records of a topic, or its oldest ones; settings and offsets stay
 #[derive(Debug, clap::Args)]

@@ -10,20 +10,23 @@
 //! encodes.
 //!
 //! Keys are strings (numbers and booleans are stored as their text), or base64 with `"keyEncoding":"base64"`.
-//! With `keySchema` or `valueSchema`, the part is any JSON, which [`super::typed`] encodes.
-//! The output of `strandline consume --json` is read too ([`exported`]).
+//! With `keySchema` or `valueSchema`, the part is any JSON, which is encoded later ([`Unencoded`]).
+//! The output of `strandline consume --json` is read too ([`ExportedRecord`]).
 
+mod choice;
 mod exported;
 mod headers;
+mod typed;
 
+pub use choice::Lookup;
 pub use exported::ExportedRecord;
+pub use typed::{Unencoded, header_name, naming_header, part_name, with_part};
 
-use super::typed::{self, SchemaChoice, Unencoded};
-use crate::draft::Draft;
-use crate::input::Rows;
+use crate::Draft;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
+use choice::SchemaChoice;
 use exported::Hex;
 use headers::Headers;
 use serde::de::{self, DeserializeSeed, IgnoredAny, SeqAccess, Visitor};
@@ -36,15 +39,16 @@ use std::fmt;
 use std::sync::Arc;
 use strandline_client::Header;
 use strandline_client::schemas::codec::Part;
+use strandline_input::Rows;
 use utoipa::ToSchema;
 
 /// Maximum number of events in one request.
-pub(crate) const MAX_EVENTS: usize = 10_000;
+pub const MAX_EVENTS: usize = 10_000;
 
 /// Representation of a key or value in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Deserialize, Serialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Encoding {
+pub enum Encoding {
     /// The JSON text itself.
     #[default]
     Json,
@@ -57,15 +61,16 @@ pub(crate) enum Encoding {
 /// An event as clients send it. Borrows from the body where possible.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct Event<'a> {
+pub struct Event<'a> {
     #[serde(borrow, default)]
     #[schema(value_type = Option<String>)]
-    pub(crate) topic: Option<Cow<'a, str>>,
+    #[allow(missing_docs, reason = "a comment would change the OpenAPI document")]
+    pub topic: Option<Cow<'a, str>>,
     /// By default the key decides. Events without a key go to the partitions in turn, and those that arrive together
     /// may go to the same one.
     #[serde(default)]
     #[schema(minimum = 0)]
-    pub(crate) partition: Option<i32>,
+    pub partition: Option<i32>,
     /// A string; with `keySchema`, any JSON.
     #[serde(borrow, default, deserialize_with = "present")]
     #[schema(value_type = Option<serde_json::Value>)]
@@ -141,7 +146,7 @@ fn member(column: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// The error in the table, with its line number.
-pub(crate) fn of_table(text: &[u8], is_table: bool) -> Result<Bytes, String> {
+pub fn of_table(text: &[u8], is_table: bool) -> Result<Bytes, String> {
     let is_value = |name: &str| member(name) == Some("value");
     let mut rows = Rows::open(text, |name| is_table || is_value(name))?.bounded(text.len());
     let names = rows.names();
@@ -206,8 +211,10 @@ fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<&'de Raw
 
 /// The events of a request body.
 #[derive(Debug)]
-pub(crate) enum EventBody<'a> {
+pub enum EventBody<'a> {
+    /// A single event.
     One(Event<'a>),
+    /// An array of events, or one event in each line.
     Batch(Vec<Event<'a>>),
 }
 
@@ -216,7 +223,7 @@ pub(crate) enum EventBody<'a> {
 ///
 /// # Errors
 /// The error in the body, and its place.
-pub(crate) fn parse(body: &[u8], lines: bool) -> Result<EventBody<'_>, String> {
+pub fn parse(body: &[u8], lines: bool) -> Result<EventBody<'_>, String> {
     let array = body.trim_ascii_start().first() == Some(&b'[');
     if array && !lines {
         let mut deserializer = serde_json::Deserializer::from_slice(body);
@@ -278,7 +285,7 @@ impl<'de> Visitor<'de> for Bounded {
 }
 
 /// Memory that the headers of all events in a body of this size may take.
-pub(crate) fn header_room(body_bytes: usize) -> usize {
+pub fn header_room(body_bytes: usize) -> usize {
     8 * body_bytes + (4 << 20)
 }
 
@@ -287,7 +294,7 @@ impl Event<'_> {
     ///
     /// # Errors
     /// If there is not enough.
-    pub(crate) fn count_headers(&self, room: &mut usize) -> Result<(), String> {
+    pub fn count_headers(&self, room: &mut usize) -> Result<(), String> {
         let bytes: usize = self.headers.0.iter().map(|header| size_of::<Header>() + header.key.len()).sum();
         *room = room.checked_sub(bytes).ok_or(
             "the headers are too large in records, which repeat the name for each value; send fewer at once",
@@ -296,7 +303,7 @@ impl Event<'_> {
     }
 
     /// Whether the event has the member `key`, even a null one.
-    pub(crate) fn has_key(&self) -> bool {
+    pub fn has_key(&self) -> bool {
         self.key.is_some()
     }
 
@@ -304,12 +311,7 @@ impl Event<'_> {
     ///
     /// # Errors
     /// The error in the event.
-    pub(crate) fn take_typed(
-        &mut self,
-        part: Part,
-        topic: &str,
-        body: &Bytes,
-    ) -> Result<Option<Unencoded>, String> {
+    pub fn take_typed(&mut self, part: Part, topic: &str, body: &Bytes) -> Result<Option<Unencoded>, String> {
         let is_exported = self.is_exported();
         let (choice, json, encoding) = match part {
             Part::Key => (self.key_schema.take(), &mut self.key, self.key_encoding),
@@ -318,16 +320,16 @@ impl Event<'_> {
             }
         };
         let Some(choice) = choice else { return Ok(None) };
-        let name = typed::member(part);
+        let name = part_name(part);
         if encoding != Encoding::Json {
             return Err(format!("with \"{name}Schema\" the {name} is JSON; leave out \"{name}Encoding\""));
         }
         let json = json.replace(RawValue::NULL).ok_or_else(|| format!("\"{name}\" is missing"))?;
         let unencoded = Unencoded::new(part, body.slice_ref(json.get().as_bytes()), *choice, topic)?;
-        let Some(header) = typed::naming_header(&self.headers.0, part) else { return Ok(Some(unencoded)) };
+        let Some(header) = naming_header(&self.headers.0, part) else { return Ok(Some(unencoded)) };
         // Readers follow the header. Only the command line exports it together with the id of its schema.
         unencoded.named_by(header).filter(|_| is_exported).map(Some).ok_or_else(|| {
-            let header = typed::header_name(part);
+            let header = header_name(part);
             format!("both \"{name}Schema\" and the header {header} name a schema; leave out one")
         })
     }
@@ -337,7 +339,7 @@ impl Event<'_> {
     ///
     /// # Errors
     /// The error in the event.
-    pub(crate) fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<Draft, String> {
+    pub fn record(self, topic: &Arc<str>, body: &Bytes) -> Result<Draft, String> {
         let mut record = Draft::to(topic.clone());
         if let Some(partition) = self.partition {
             if partition < 0 {

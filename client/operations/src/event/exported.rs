@@ -1,11 +1,10 @@
 //! Records that were exported, by `strandline consume --json` or as a download of the dashboard.
 //!
-//! A download has events of this API. The form of the command line differs, and is known by its `timestamp_ms`: a
+//! A download has events of the HTTP API. The form of the command line differs, and is known by its `timestamp_ms`: a
 //! string is the text of the value, other bytes are in `key_hex` and `value_hex`, and `topic` is the record's origin.
 
-use super::Event;
-use crate::draft::Draft;
-use crate::http::typed::Unencoded;
+use super::{Event, Unencoded};
+use crate::Draft;
 use bytes::Bytes;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -58,7 +57,7 @@ impl ExportedRecord {
 
 impl Event<'_> {
     /// Whether the event has the form of the command line.
-    pub(crate) fn is_exported(&self) -> bool {
+    pub fn is_exported(&self) -> bool {
         self.timestamp_ms.is_some()
     }
 }

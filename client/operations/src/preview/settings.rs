@@ -1,7 +1,7 @@
 //! The records that a change of a topic's settings deletes. A node has parsed the values and filled in the defaults.
 
 use super::usage::{self, Log, Offsets, distance};
-use super::{Preview, compaction, duration, notes, part, records, size};
+use super::{Preview, caller, compaction, duration, notes, part, records, size};
 use futures::future::BoxFuture;
 use serde::Serialize;
 use strandline_client::{
@@ -136,7 +136,7 @@ pub fn change_settings<'a>(
         let admin = client.admin();
         let before = Values(&change.before);
         let after = Values(&change.after);
-        let topic = match usage::may(&admin, AclOperation::Describe, &change.topic).await {
+        let topic = match caller::may(&admin, AclOperation::Describe, &change.topic).await {
             true => admin.describe_topic(&change.topic).await.ok(),
             false => None,
         };
@@ -208,7 +208,7 @@ async fn add_losses(
     // Compaction leaves gaps, so no offset tells how many unread records it takes from a group.
     preview.count(&admin, topic, Some(&log), Some(&cuts).filter(|_| is_known && !compacts)).await;
     if compacts {
-        let (count, is_complete) = match usage::may(&admin, AclOperation::Read, &topic.name).await {
+        let (count, is_complete) = match caller::may(&admin, AclOperation::Read, &topic.name).await {
             true => compaction::superseded(client, &cuts, &log.ends).await,
             false => (0, false),
         };

@@ -1,7 +1,5 @@
 //! The error of an operation that a command and a route share. Each turns it into its own kind of response.
 
-use crate::http::problem::Problem;
-use axum::http::StatusCode;
 use strandline_client::Error;
 
 /// The failure of an operation, with the remedy if there is one.
@@ -43,22 +41,5 @@ impl From<Error> for OperationError {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         OperationError::new(OperationCause::Cluster(error), message)
-    }
-}
-
-impl From<OperationError> for Problem {
-    fn from(OperationError { cause, message, hint }: OperationError) -> Problem {
-        let problem = match cause {
-            OperationCause::Cluster(error) => Problem::from(error),
-            OperationCause::Invalid => Problem::invalid(message),
-            OperationCause::Refused => Problem::new(StatusCode::CONFLICT, "conflict", message),
-            OperationCause::Unfinished => {
-                Problem::new(StatusCode::SERVICE_UNAVAILABLE, "unfinished", message).may_have_happened(true)
-            }
-        };
-        match hint {
-            Some(hint) => problem.hint(hint),
-            None => problem,
-        }
     }
 }

@@ -3,12 +3,11 @@
 //! A value that is JSON which every reader accepts is returned as JSON, other UTF-8 with
 //! `"valueEncoding":"text"`, and anything else with `"valueEncoding":"base64"`. A decoded key or value is JSON with
 //! `keySchema` or `valueSchema`. An event that was read can therefore be sent again unchanged
-//! ([`super::event`]) and produces the same record.
+//! ([`strandline_operations::event`]) and produces the same record.
 
-use super::event::Encoding;
 use super::nesting::is_readable;
 use super::records_body::{Base64, Field, Form, has_controls};
-use super::typed::{self, DecodedPart, DecodedRecord};
+use super::typed::{DecodedPart, DecodedRecord};
 use bytes::Bytes;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
@@ -17,6 +16,7 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use strandline_client::schemas::codec::Part;
 use strandline_client::{ConsumerRecord, Header};
+use strandline_operations::event::{Encoding, header_name};
 use utoipa::ToSchema;
 use utoipa::openapi::schema::{KnownFormat, ObjectBuilder, SchemaFormat, SchemaType, Type};
 use utoipa::openapi::{Ref, RefOr, Schema};
@@ -107,7 +107,7 @@ impl Serialize for RecordDocument<'_> {
             stored_value(map, record.value.as_ref())
         })?;
         let hidden = [(Part::Key, key), (Part::Value, value)]
-            .map(|(part, decoded)| decoded.replaces_header().then(|| typed::header_name(part)));
+            .map(|(part, decoded)| decoded.replaces_header().then(|| header_name(part)));
         map.serialize_entry("headers", &HeadersDocument { headers: &record.headers, hidden })?;
         map.end()
     }
@@ -207,3 +207,6 @@ impl Serialize for HeaderDocument<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,15 +1,17 @@
 //! Previews of operations that delete or skip records, for the command line, HTTP and the dashboard.
 //!
-//! A preview only reads. Within an HTTP request, it shows only what the caller may see. A damaged topic must be
-//! deletable too, so a figure that is not known in time is null and no error.
+//! A preview only reads. Within an HTTP request, it shows only what the caller may see ([`CallerChecks`]). A damaged
+//! topic must be deletable too, so a figure that is not known in time is null and no error.
 
+mod caller;
 mod compaction;
 mod groups;
 mod notes;
 mod settings;
 mod shift;
-pub(crate) mod usage;
+pub mod usage;
 
+pub use caller::CallerChecks;
 pub use groups::{PartitionReset, Reset, delete_group, move_group, reset_group};
 pub use notes::notes;
 pub use settings::{SettingChange, change_settings, meaning};

@@ -1,6 +1,7 @@
 //! The records that a group skips or reads again when its offsets are moved or deleted.
 
-use super::usage::{Log, Offsets, WITHIN, visible};
+use super::caller::visible;
+use super::usage::{Log, Offsets, WITHIN};
 use super::{Preview, plural, records};
 use futures::future::BoxFuture;
 use serde::Serialize;

@@ -1,4 +1,5 @@
-//! A record that a request asks to write. Unlike the SDK's [`Record`] it can be read, so that extensions can check it.
+//! A record that a request or a command asks to write. Unlike the SDK's [`Record`] it can be read, so that
+//! the gateway's extensions can check it.
 
 use bytes::Bytes;
 use std::sync::Arc;
@@ -24,7 +25,8 @@ pub struct Draft {
 }
 
 impl Draft {
-    pub(crate) fn to(topic: impl Into<Arc<str>>) -> Self {
+    /// Creates an empty record for a topic.
+    pub fn to(topic: impl Into<Arc<str>>) -> Self {
         let topic = topic.into();
         Draft {
             topic,
@@ -38,35 +40,41 @@ impl Draft {
     }
 
     /// Bytes of the key, the value and the headers.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let length = |part: &Option<Bytes>| part.as_ref().map_or(0, Bytes::len);
         let headers =
             self.headers.iter().map(|header| size_of::<Header>() + header.key.len() + length(&header.value));
         length(&self.key) + length(&self.value) + headers.sum::<usize>()
     }
 
-    pub(crate) fn key(self, key: impl Into<Bytes>) -> Self {
+    /// Sets the key.
+    pub fn key(self, key: impl Into<Bytes>) -> Self {
         Draft { key: Some(key.into()), ..self }
     }
 
-    pub(crate) fn value(self, value: impl Into<Bytes>) -> Self {
+    /// Sets the value.
+    pub fn value(self, value: impl Into<Bytes>) -> Self {
         Draft { value: Some(value.into()), ..self }
     }
 
-    pub(crate) fn header(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
+    /// Adds a header with a value.
+    pub fn header(self, key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         self.with_header(Header::new(key, Some(value.into())))
     }
 
-    pub(crate) fn with_header(mut self, header: Header) -> Self {
+    /// Adds a header.
+    pub fn with_header(mut self, header: Header) -> Self {
         self.headers.push(header);
         self
     }
 
-    pub(crate) fn partition(self, partition: i32) -> Self {
+    /// Sets the partition.
+    pub fn partition(self, partition: i32) -> Self {
         Draft { partition: Some(partition), ..self }
     }
 
-    pub(crate) fn timestamp_ms(self, timestamp_ms: i64) -> Self {
+    /// Sets the timestamp.
+    pub fn timestamp_ms(self, timestamp_ms: i64) -> Self {
         Draft { timestamp_ms: Some(timestamp_ms), ..self }
     }
 }

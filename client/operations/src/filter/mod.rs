@@ -41,7 +41,6 @@ pub struct InvalidFilter(String);
 
 /// The result of [`Filter::check`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// All terms match.
     Match,

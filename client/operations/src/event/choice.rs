@@ -8,7 +8,7 @@ use uuid::Uuid;
 /// The schema with which to encode: by `id`, by `guid`, or by `subject` and `version`.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields, expecting = "a schema such as {\"id\":7} or {\"version\":\"latest\"}")]
-pub(crate) struct SchemaChoice {
+pub struct SchemaChoice {
     #[schema(minimum = 1)]
     id: Option<u32>,
     /// Names the schema in a header of the record, and not by an id in front of the data.
@@ -28,11 +28,12 @@ pub(crate) struct SchemaChoice {
 
 /// A way to look up a schema.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Lookup {
+pub enum Lookup {
+    /// By its id in the default context.
     Id(u32),
-    /// With the id that the schema must have, if one is given.
+    /// By its guid, with the id that the schema must have, if one is given.
     Guid(Uuid, Option<u32>),
-    /// `None` is the latest version.
+    /// By subject and version. `None` is the latest version.
     Subject(String, Option<u32>),
 }
 

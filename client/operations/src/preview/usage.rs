@@ -1,14 +1,14 @@
 //! Measures a topic: its offsets, its size and its readers.
 
-use crate::http::access;
+use super::caller::{may_describe_cluster, visible};
 use futures::future::BoxFuture;
 use futures::stream::{self, StreamExt};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use strandline_client::{
-    AccessQuestion, AclOperation, AclResource, Admin, Broker, Error, GroupListing, Isolation, OffsetSpec,
-    TierDescription, TopicDescription, TopicPartition,
+    AclResource, Admin, Broker, Error, GroupListing, Isolation, OffsetSpec, TierDescription,
+    TopicDescription, TopicPartition,
 };
 use tokio::time::{Instant, timeout, timeout_at};
 use utoipa::ToSchema;
@@ -39,14 +39,17 @@ pub struct TopicReader {
     pub lost: Option<i64>,
 }
 
-/// The log start offsets and high watermarks of the same partitions.
+/// The first and the end offsets of the same partitions.
 #[derive(Debug)]
-pub(crate) struct Log {
+pub struct Log {
+    /// The log start offsets.
     pub starts: Offsets,
+    /// The high watermarks.
     pub ends: Offsets,
 }
 
 impl Log {
+    /// Looks up all partitions of a topic. Returns `None` if that fails or takes too long.
     pub async fn of(admin: &Admin, topic: &TopicDescription) -> Option<Log> {
         let (starts, ends) = tokio::join!(
             offsets(admin, topic, OffsetSpec::Earliest),
@@ -56,7 +59,7 @@ impl Log {
     }
 
     /// Looks up `to` between the starts and the ends, so that it lies between them in a log that grows.
-    pub fn around<'a>(
+    pub(super) fn around<'a>(
         admin: &'a Admin,
         partitions: &'a [TopicPartition],
         to: OffsetSpec,
@@ -72,6 +75,7 @@ impl Log {
         })
     }
 
+    /// Counts the offsets between the starts and the ends.
     pub fn records(&self) -> i64 {
         distance(&self.starts, &self.ends)
     }
@@ -85,47 +89,33 @@ impl Log {
     }
 }
 
-pub(crate) async fn offsets(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Option<Offsets> {
+/// Looks up an offset in each partition of a topic. Returns `None` if that fails or takes too long.
+pub async fn offsets(admin: &Admin, topic: &TopicDescription, spec: OffsetSpec) -> Option<Offsets> {
     let admin = admin.with_isolation(Isolation::Uncommitted);
     timeout(WITHIN, admin.reset_targets(&partitions(topic), spec)).await.ok()?.ok()
 }
 
 /// All partitions of a topic.
-pub(crate) fn partitions(topic: &TopicDescription) -> Vec<TopicPartition> {
+pub fn partitions(topic: &TopicDescription) -> Vec<TopicPartition> {
     topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.partition)).collect()
 }
 
-pub(crate) fn distance(from: &Offsets, to: &Offsets) -> i64 {
+/// Counts the offsets between two positions, over all partitions.
+pub fn distance(from: &Offsets, to: &Offsets) -> i64 {
     from.iter().filter_map(|(tp, from)| Some(to.get(tp)?.saturating_sub(*from).max(0))).sum()
-}
-
-/// Whether the caller of the HTTP request, if there is one, has this right on a topic.
-pub(super) async fn may(admin: &Admin, operation: AclOperation, topic: &str) -> bool {
-    let question = AccessQuestion { operation, resource: AclResource::Topic, name: topic.to_owned() };
-    admin.acts_for_itself() || access::allowed(vec![question]).await.is_ok_and(|allowed| !allowed.is_empty())
-}
-
-/// Keeps what the caller may see. A command makes its calls as itself, so the nodes have left the rest out.
-pub(super) async fn visible<T>(
-    admin: &Admin,
-    resource: AclResource,
-    things: Vec<T>,
-    name: impl Fn(&T) -> String,
-) -> Option<Vec<T>> {
-    if admin.acts_for_itself() { Some(things) } else { access::visible(resource, things, name).await.ok() }
 }
 
 /// The nodes of the cluster, if a node lets the caller describe it. That permission also shows all groups.
 async fn brokers(admin: &Admin) -> Option<Vec<Broker>> {
     // Older nodes ignore the caller of a gateway, and each refused call would add a line to the audit log.
-    if !admin.acts_for_itself() && !access::sees_cluster(AclOperation::Describe).await.ok()? {
+    if !may_describe_cluster(admin).await {
         return None;
     }
     Some(timeout(WITHIN, admin.cluster_status()).await.ok()?.ok()?.brokers)
 }
 
 /// The size of each partition. Without tiering, only `local_bytes` is set.
-pub(crate) async fn sizes(
+pub async fn sizes(
     admin: &Admin,
     topic: &TopicDescription,
 ) -> Option<BTreeMap<TopicPartition, TierDescription>> {
@@ -143,7 +133,7 @@ pub(crate) async fn sizes(
 }
 
 /// The groups that read a topic, and whether these are all. The records below `cuts` are to be deleted.
-pub(crate) fn readers<'a>(
+pub fn readers<'a>(
     admin: &'a Admin,
     topic: &'a str,
     log: Option<&'a Log>,

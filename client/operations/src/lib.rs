@@ -1,0 +1,13 @@
+//! Operations that the command line and the HTTP gateway share. They use a cluster only through the SDK, and leave
+//! exit codes and HTTP statuses to their callers.
+#![warn(missing_docs)]
+
+mod draft;
+mod error;
+pub mod event;
+pub mod filter;
+pub mod preview;
+pub mod queues;
+
+pub use draft::Draft;
+pub use error::{OperationCause, OperationError};
