@@ -2,7 +2,7 @@
 
 use super::cpu::CpuTime;
 use super::report::{Report, Times};
-use super::{ConsumeArgs, Target};
+use super::{ConsumeArgs, DRAW_EVERY, Target};
 use crate::cli::Global;
 use crate::commands::connect;
 use crate::exit::{Exit, Failure};
@@ -17,8 +17,6 @@ use tokio::time::Instant;
 const RECORDS_AT_ONCE: usize = 4096;
 /// Time to wait for records before the positions are compared with the end offsets.
 const POLL_TIMEOUT: Duration = Duration::from_millis(50);
-/// Interval between updates of the live figures.
-const DRAW_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: &ConsumeArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let mut signals = Signals::listen()?;

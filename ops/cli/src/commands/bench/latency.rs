@@ -2,10 +2,10 @@
 //! a consumer.
 
 use super::cpu::CpuTime;
-use super::produce::{Shared, name_of, time};
+use super::pace::{Rate, Schedule};
 use super::report::{Report, Times};
-use super::source::{Payload, Schedule};
-use super::{LatencyArgs, Target};
+use super::sender::{Counters, Payload, SendPlan, Sender};
+use super::{DRAW_EVERY, LatencyArgs, Target, acks_name};
 use crate::cli::Global;
 use crate::commands::connect;
 use crate::exit::{Exit, Failure};
@@ -16,15 +16,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use strandline_client::{AutoOffsetReset, Consumer, OffsetSpec, Producer, Record};
-use tokio::sync::mpsc;
+use strandline_client::{AutoOffsetReset, Consumer, OffsetSpec, Record};
 use tokio::time::Instant;
 
 /// Bytes at the start of a value that hold the record's number.
 const NUMBER_BYTES: usize = 8;
 /// Time for acknowledged records to arrive after the last one was sent.
 const ARRIVE_WITHIN: Duration = Duration::from_secs(10);
-const DRAW_EVERY: Duration = Duration::from_millis(500);
 
 pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(), Failure> {
     let size = usize::try_from(args.size).ok().filter(|size| *size >= NUMBER_BYTES);
@@ -35,42 +33,51 @@ pub async fn run(args: &LatencyArgs, global: &Global, out: Output) -> Result<(),
     let producer = client.producer().acks(args.acks).linger(Duration::ZERO).build()?;
     let consumer = at_the_end(&client, &target).await?;
 
-    let shared = Arc::new(Shared::default());
+    let counters = Arc::new(Counters::default());
     let cpu = CpuTime::now(&args.cpu)?;
     let begun = Instant::now();
-    let interval = Duration::from_secs_f64(1.0 / args.rate as f64);
-    let (samples, timed) = mpsc::unbounded_channel();
-    let timing = tokio::spawn(time(timed, shared.clone()));
-    let arrivals = Arrivals { begun, interval, shared: shared.clone(), times: Times::new() };
+    let rate = Rate::PerSecond(args.rate as f64);
+    let mut sender = Sender::start(producer, counters.clone());
+    let arrivals = Arrivals { begun, rate, counters: counters.clone(), times: Times::new() };
     let receiving = tokio::spawn(arrivals.run(consumer, out));
-    let sending = send(args, &producer, target.partitions, size, begun, &samples, &shared);
+    let schedule = Schedule { rate, end: args.duration };
+    let plan = SendPlan { begun, schedule, records_max: u64::MAX, sample_every: None };
+    let topic: Arc<str> = args.topic.topic.as_str().into();
+    let partitions = target.partitions as u64;
+    let mut payload = Payload::new(size - NUMBER_BYTES);
+    let sending = sender.send(plan, move |number| {
+        // All partitions in turn, so that the figures include every leader and its followers.
+        let partition = (number % partitions) as i32;
+        Record::to(topic.clone()).partition(partition).value(numbered(number, &payload.next()))
+    });
     let sent = tokio::select! {
         biased;
         // The figures up to the interruption are still reported.
         _ = signals.next() => Ok(()),
         sent = sending => sent,
     };
-    drop(samples);
-    producer.close().await?;
-    let (acknowledged, first_error) = timing.await.map_err(|error| Failure::new(Exit::Failure, error))?;
+    let outcome = sender.close().await;
+    if let Some(error) = outcome.close_error {
+        return Err(error.into());
+    }
     let seconds = begun.elapsed().as_secs_f64();
-    shared.stop.store(true, Relaxed);
+    counters.stop.store(true, Relaxed);
     let arrived = receiving.await.map_err(|error| Failure::new(Exit::Failure, error))??;
     sent?;
-    let records = shared.acknowledged.load(Relaxed);
+    let records = counters.acknowledged.load(Relaxed);
     let bytes = records * args.size;
     let report = Report {
-        acks: Some(name_of(args.acks)),
+        acks: Some(acks_name(args.acks)),
         record_bytes: args.size,
-        failed: shared.failed.load(Relaxed),
+        failed: counters.failed.load(Relaxed),
         latency: BTreeMap::from([
-            ("acknowledged", acknowledged.quantiles()),
+            ("acknowledged", outcome.times.quantiles()),
             ("arrived", arrived.quantiles()),
         ]),
         ..Report::new("latency", target, records, bytes, seconds, cpu.used_since(&args.cpu, bytes)?)
     };
     report.show(out)?;
-    first_error.map_or(Ok(()), |error| Err(error.into()))
+    outcome.delivery_error.map_or(Ok(()), |error| Err(error.into()))
 }
 
 /// Creates a consumer that reads every record produced from now on.
@@ -84,32 +91,6 @@ async fn at_the_end(client: &strandline_client::Client, target: &Target) -> Resu
     Ok(consumer)
 }
 
-async fn send(
-    args: &LatencyArgs,
-    producer: &Producer,
-    partitions: usize,
-    size: usize,
-    begun: Instant,
-    samples: &mpsc::UnboundedSender<(Instant, strandline_client::DeliveryHandle)>,
-    shared: &Shared,
-) -> Result<(), Failure> {
-    let topic: Arc<str> = args.topic.topic.as_str().into();
-    let mut payload = Payload::new(size - NUMBER_BYTES);
-    let mut schedule = Schedule::new(begun, Some(args.rate as f64));
-    for number in 0_u64.. {
-        let due = schedule.next().await;
-        if due >= begun + args.duration || shared.stop.load(Relaxed) {
-            break;
-        }
-        // All partitions in turn, so that the figures include every leader and its followers.
-        let partition = (number % partitions as u64) as i32;
-        let record = Record::to(topic.clone()).partition(partition).value(numbered(number, &payload.next()));
-        let handle = producer.send(record).await?;
-        let _ = samples.send((due, handle));
-    }
-    Ok(())
-}
-
 fn numbered(number: u64, rest: &[u8]) -> Bytes {
     let mut value = BytesMut::with_capacity(NUMBER_BYTES + rest.len());
     value.put_u64(number);
@@ -120,8 +101,8 @@ fn numbered(number: u64, rest: &[u8]) -> Bytes {
 /// Times arriving records. A record holds its number, which says when it was due.
 struct Arrivals {
     begun: Instant,
-    interval: Duration,
-    shared: Arc<Shared>,
+    rate: Rate,
+    counters: Arc<Counters>,
     times: Times,
 }
 
@@ -135,11 +116,10 @@ impl Arrivals {
         let mut give_up = None;
         loop {
             for record in consumer.poll(1024, Duration::from_millis(50)).await? {
-                let now = Instant::now();
+                let now = self.begun.elapsed();
                 let number = record.value.as_deref().and_then(|value| value.first_chunk::<NUMBER_BYTES>());
                 let Some(number) = number.map(|bytes| u64::from_be_bytes(*bytes)) else { continue };
-                let due = self.begun + Duration::from_secs_f64(self.interval.as_secs_f64() * number as f64);
-                self.times.record(now.saturating_duration_since(due));
+                self.times.record(now.saturating_sub(self.rate.due(number, now)));
                 arrived += 1;
             }
             if drawn.elapsed() >= DRAW_EVERY {
@@ -152,9 +132,9 @@ impl Arrivals {
                     ));
                 }
             }
-            if self.shared.stop.load(Relaxed) {
+            if self.counters.stop.load(Relaxed) {
                 let give_up = *give_up.get_or_insert_with(|| Instant::now() + ARRIVE_WITHIN);
-                if arrived >= self.shared.acknowledged.load(Relaxed) || Instant::now() >= give_up {
+                if arrived >= self.counters.acknowledged.load(Relaxed) || Instant::now() >= give_up {
                     break;
                 }
             }

@@ -2,14 +2,18 @@
 //!
 //! Every result says what was measured: topic, partitions, replicas, acks and flush mode. CPU time is that of
 //! the client and, with `--data-dir` (of `strandline dev`) or `--pids`, also that of the nodes.
+//!
+//! The commands share [`pace`] (due times), [`cpu`] and the histograms of [`report`]. `load` limits the number of its
+//! requests in flight. `produce` and `latency` use a [`sender`], which only the producer's buffer limits.
 
 mod consume;
 mod cpu;
 mod latency;
 mod load;
+mod pace;
 mod produce;
 mod report;
-mod source;
+mod sender;
 
 use crate::cli::{Global, parse_pair, parse_size, parse_time};
 use crate::exit::Failure;
@@ -18,7 +22,10 @@ use crate::producer_args::ProducerArgs;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
-use strandline_client::{Admin, ErrorCode, NewTopic, OffsetSpec, TopicPartition};
+use strandline_client::{Acks, Admin, ErrorCode, NewTopic, OffsetSpec, TopicPartition};
+
+/// Interval between updates of the live figures.
+const DRAW_EVERY: Duration = Duration::from_millis(500);
 
 /// Measure throughput and latency of a cluster, or put load on it
 #[derive(Debug, clap::Subcommand)]
@@ -147,7 +154,7 @@ pub struct LatencyArgs {
     pub duration: Duration,
     /// Acknowledgement to wait for
     #[arg(long, default_value = "all", value_parser = crate::producer_args::acks(), value_name = "WHEN")]
-    pub acks: strandline_client::Acks,
+    pub acks: Acks,
     #[command(flatten)]
     pub cpu: CpuArgs,
 }
@@ -159,6 +166,14 @@ pub async fn run(command: BenchCommand, global: &Global, out: Output) -> Result<
         BenchCommand::Consume(args) => consume::run(&args, global, out).await,
         BenchCommand::Latency(args) => latency::run(&args, global, out).await,
         BenchCommand::Load(args) => load::run(&args, global, out).await,
+    }
+}
+
+fn acks_name(acks: Acks) -> &'static str {
+    match acks {
+        Acks::All => "all",
+        Acks::Leader => "leader",
+        Acks::None => "none",
     }
 }
 

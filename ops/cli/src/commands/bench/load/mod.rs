@@ -6,8 +6,8 @@
 //!             └──────────── --find-limit: a search names the next rate ◀──────────────────────────────┘
 //! ```
 //!
-//! These modules use no clock and no network: [`pace`] (due times), [`search`] (the next rate to try),
-//! [`stats`] (outcomes), [`events`] (contents of requests) and [`report`].
+//! These modules use no clock and no network: [`search`] (the next rate to try), [`stats`] (outcomes),
+//! [`events`] (contents of requests) and [`report`].
 
 mod engine;
 mod events;
@@ -16,14 +16,14 @@ mod html;
 mod http;
 mod kafka;
 mod machine;
-mod pace;
 mod plot;
 mod report;
 mod search;
 mod stats;
 mod timer;
 
-use super::{CpuArgs, TopicArgs};
+use super::pace::{Rate, Schedule};
+use super::{CpuArgs, TopicArgs, acks_name};
 use crate::cli::{Global, parse_pair, parse_size, parse_time};
 use crate::commands::connect;
 use crate::exit::{Exit, Failure};
@@ -31,7 +31,6 @@ use crate::output::{Output, grouped, human_bytes, human_ms, time_of_ms};
 use crate::signals::Signals;
 use engine::{Plan, Slot};
 use events::{Events, Shape};
-use pace::{Rate, Schedule};
 use report::{Limit, Parameters, Report};
 use search::Search;
 use stats::Point;
@@ -238,7 +237,7 @@ fn parameters(args: &LoadArgs, global: &Global) -> Parameters {
         record_bytes: args.size,
         records_per_request: args.batch,
         keys: args.keys,
-        acks: super::produce::name_of(if args.via == Via::Http { Acks::All } else { args.acks }),
+        acks: acks_name(if args.via == Via::Http { Acks::All } else { args.acks }),
         threads: args.threads as usize,
         heeds_retry_after: args.heed_retry_after,
     }

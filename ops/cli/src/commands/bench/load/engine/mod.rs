@@ -12,7 +12,7 @@
 
 use super::super::CpuArgs;
 use super::super::cpu::CpuTime;
-use super::pace::Schedule;
+use super::super::pace::Schedule;
 use super::stats::{Answer, Point, Window};
 use super::timer::ExactTimer;
 use crate::exit::{Exit, Failure};

@@ -1,8 +1,8 @@
 //! These tests use Tokio's paused clock. Time passes only while all tasks wait, so that every figure is
 //! exact.
 
-use super::super::pace::Rate;
 use super::*;
+use crate::commands::bench::pace::Rate;
 
 /// Answers after `takes`. A request that begins during the stall also waits until the stall is over.
 #[derive(Clone)]

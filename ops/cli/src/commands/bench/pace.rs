@@ -1,4 +1,4 @@
-//! Due times of requests. Pure: times count from the start of the run.
+//! Due times of requests and records. Pure: times count from the start of the run.
 //!
 //! In an open loop the n-th request is due at `n / rate`, whatever happened to earlier ones. If a system
 //! stalls, its requests pile up, and the latency of each counts from when it was due. So the stall shows in
@@ -24,6 +24,14 @@ const RATE_MAX: f64 = 10_000_000.0;
 const LOW_RATE_MAX: f64 = 5000.0;
 
 impl Rate {
+    /// Returns when request `n`, counted from 0, is due. In a closed loop it is due `now`.
+    pub fn due(self, n: u64, now: Duration) -> Duration {
+        match self {
+            Rate::PerSecond(rate) => Duration::from_secs_f64(n as f64 / rate),
+            Rate::Max => now,
+        }
+    }
+
     /// Whether the slots have time to take turns at one timer.
     pub fn is_low(self) -> bool {
         matches!(self, Rate::PerSecond(rate) if rate <= LOW_RATE_MAX)
@@ -57,13 +65,9 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Returns when request `n`, counted from 0, is due, or `None` if the run ends before. In a closed loop
-    /// it is due `now`.
+    /// Returns when request `n` is due, or `None` if the run ends before.
     pub fn due(&self, n: u64, now: Duration) -> Option<Duration> {
-        let due = match self.rate {
-            Rate::PerSecond(rate) => Duration::from_secs_f64(n as f64 / rate),
-            Rate::Max => now,
-        };
+        let due = self.rate.due(n, now);
         (due < self.end).then_some(due)
     }
 
@@ -73,7 +77,7 @@ impl Schedule {
         let Rate::PerSecond(rate) = self.rate else { return 0 };
         let time = time.min(self.end);
         let guess = (time.as_secs_f64() * rate) as u64;
-        let due = |n: &u64| Duration::from_secs_f64(*n as f64 / rate) >= time;
+        let due = |n: &u64| self.rate.due(*n, time) >= time;
         (guess.saturating_sub(1)..).find(due).unwrap_or(guess)
     }
 
