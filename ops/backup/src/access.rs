@@ -6,7 +6,7 @@ use crate::directory::Directory;
 use crate::failure::{Cause, Failure};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
-use strandline_client::{AclFilter, AclRule, Admin, Error, StoredUser, SubjectRule, SubjectRuleFilter};
+use strandline_client::{AccessFilter, AccessRule, AclResource, Admin, Error, ResourceType, StoredUser};
 use strandline_metadata::inventory::StateKind;
 
 /// Most rules in one request.
@@ -29,19 +29,25 @@ pub struct AccessBackup {
 
 impl AccessBackup {
     /// Returns the rules, those that deny first: a restore that ends halfway must not allow more than the whole.
-    pub fn checked_rules(&self) -> Result<Vec<AclRule>, Failure> {
-        let rules: Result<Vec<AclRule>, Error> = self.rules.iter().map(RuleBackup::rule).collect();
-        let mut rules = rules.map_err(invalid_rule)?;
+    pub fn checked_rules(&self) -> Result<Vec<AccessRule>, Failure> {
+        let mut rules = Vec::new();
+        for saved in &self.rules {
+            let resource: AclResource = saved.resource.parse().map_err(invalid_rule)?;
+            rules.push(saved.rule(resource.into())?);
+        }
+        for saved in &self.subject_rules {
+            rules.push(saved.rule(ResourceType::Subject)?);
+        }
         rules.sort_by_key(|rule| rule.allow);
         Ok(rules)
     }
 
-    /// Like [`AccessBackup::checked_rules`], for subjects.
-    pub fn checked_subject_rules(&self) -> Result<Vec<SubjectRule>, Failure> {
-        let rules: Result<Vec<_>, Error> = self.subject_rules.iter().map(RuleBackup::subject_rule).collect();
-        let mut rules = rules.map_err(invalid_rule)?;
-        rules.sort_by_key(|rule| rule.allow);
-        Ok(rules)
+    fn add_rule(&mut self, rule: AccessRule) {
+        if rule.resource == ResourceType::Subject {
+            self.subject_rules.push(rule.into());
+        } else {
+            self.rules.push(rule.into());
+        }
     }
 }
 
@@ -60,8 +66,8 @@ pub struct RuleBackup {
     allow: bool,
 }
 
-impl From<AclRule> for RuleBackup {
-    fn from(rule: AclRule) -> Self {
+impl From<AccessRule> for RuleBackup {
+    fn from(rule: AccessRule) -> Self {
         RuleBackup {
             resource: rule.resource.to_string(),
             name: rule.name,
@@ -74,45 +80,23 @@ impl From<AclRule> for RuleBackup {
     }
 }
 
-impl From<SubjectRule> for RuleBackup {
-    fn from(rule: SubjectRule) -> Self {
-        let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
-        let resource = "subject".to_owned();
-        let operation = operation.to_string();
-        RuleBackup { resource, name, prefixed, principal, host, operation, allow }
-    }
-}
-
 impl RuleBackup {
-    fn subject_rule(&self) -> Result<SubjectRule, Error> {
-        let mut rule = SubjectRule::allow("", self.operation.parse()?, "");
-        (rule.name, rule.prefixed, rule.allow) = (self.name.clone(), self.prefixed, self.allow);
-        (rule.principal, rule.host) = (self.principal.clone(), self.host.clone());
+    fn rule(&self, resource: ResourceType) -> Result<AccessRule, Failure> {
+        let operation = self.operation.parse().map_err(invalid_rule)?;
+        let mut rule = AccessRule::allow("", operation, resource, "");
+        rule.name.clone_from(&self.name);
+        rule.prefixed = self.prefixed;
+        rule.principal.clone_from(&self.principal);
+        rule.host.clone_from(&self.host);
+        rule.allow = self.allow;
         Ok(rule)
-    }
-
-    fn rule(&self) -> Result<AclRule, Error> {
-        Ok(AclRule {
-            resource: self.resource.parse()?,
-            name: self.name.clone(),
-            prefixed: self.prefixed,
-            principal: self.principal.clone(),
-            host: self.host.clone(),
-            operation: self.operation.parse()?,
-            allow: self.allow,
-        })
     }
 }
 
 /// Saves the rules, or notes that this is not allowed.
 pub async fn save_rules(admin: &Admin, report: &mut Report) -> Result<(), Failure> {
-    let filter = AclFilter::default();
-    let subjects = SubjectRuleFilter::default();
-    match futures::try_join!(admin.list_acls(&filter), admin.list_subject_acls(&subjects)) {
-        Ok((rules, subject_rules)) => {
-            report.manifest.access.rules = rules.into_iter().map(RuleBackup::from).collect();
-            report.manifest.access.subject_rules = subject_rules.into_iter().map(RuleBackup::from).collect();
-        }
+    match admin.list_access_rules(&AccessFilter::default()).await {
+        Ok(rules) => rules.into_iter().for_each(|rule| report.manifest.access.add_rule(rule)),
         Err(error) if is_refused(&error) => report.note_refusal(StateKind::AccessRules, "ACLs", &error),
         Err(error) => return Err(error.into()),
     }
@@ -189,11 +173,21 @@ pub async fn restore_users(
     )])
 }
 
-/// Adds the rules, and returns a warning about those that the cluster refuses.
-pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<String>, Failure> {
+/// Adds the rules, and returns warnings about those that the cluster refuses.
+pub async fn restore_rules(admin: &Admin, rules: &[AccessRule]) -> Result<Vec<String>, Failure> {
+    let (subjects, others): (Vec<_>, Vec<_>) =
+        rules.iter().cloned().partition(|rule| rule.resource == ResourceType::Subject);
+    let mut warnings = add_until_refused(admin, &subjects).await?;
+    // Last, because they may deny this user the right to add rules.
+    warnings.extend(add_all_accepted(admin, &others).await?);
+    Ok(warnings)
+}
+
+/// Adds every rule that the cluster accepts, and returns a warning about the others.
+async fn add_all_accepted(admin: &Admin, rules: &[AccessRule]) -> Result<Vec<String>, Failure> {
     let mut refused = Vec::new();
     for some in rules.chunks(RULES_AT_ONCE) {
-        match admin.add_acls(some).await {
+        match admin.add_access_rules(some).await {
             Ok(()) => {}
             Err(error) if error.is_access_denied() => {
                 refused.extend(some.iter().map(|rule| (rule, error.clone())))
@@ -201,7 +195,7 @@ pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<Strin
             // One rule that this release refuses must not cost the others.
             Err(error) if is_refused(&error) => {
                 for rule in some {
-                    match admin.add_acls(std::slice::from_ref(rule)).await {
+                    match admin.add_access_rules(std::slice::from_ref(rule)).await {
                         Ok(()) => {}
                         Err(error) if is_refused(&error) => refused.push((rule, error)),
                         Err(error) => return Err(error.into()),
@@ -223,10 +217,11 @@ pub async fn restore_rules(admin: &Admin, rules: &[AclRule]) -> Result<Vec<Strin
     Ok(warning.into_iter().collect())
 }
 
-/// Adds the rules for subjects, and returns a warning if the cluster refuses some.
-pub async fn restore_subject_rules(admin: &Admin, rules: &[SubjectRule]) -> Result<Vec<String>, Failure> {
+/// Adds rules for subjects up to the first refusal, and returns a warning about the rest. A cluster without a schema
+/// registry refuses them all.
+async fn add_until_refused(admin: &Admin, rules: &[AccessRule]) -> Result<Vec<String>, Failure> {
     for (done, some) in (0..).step_by(RULES_AT_ONCE).zip(rules.chunks(RULES_AT_ONCE)) {
-        match admin.add_subject_acls(some).await {
+        match admin.add_access_rules(some).await {
             Ok(()) => {}
             Err(error) if is_refused(&error) => {
                 let left = count(rules.len() - done, "ACL");
@@ -241,16 +236,20 @@ pub async fn restore_subject_rules(admin: &Admin, rules: &[SubjectRule]) -> Resu
 #[cfg(test)]
 mod tests {
     use super::*;
-    use strandline_client::{AclOperation, AclResource};
+    use strandline_client::AclOperation;
 
     #[test]
     fn a_rule_is_read_as_it_was_written() {
-        for operation in AclOperation::ALL {
-            let mut rule = AclRule::allow("alice", *operation, AclResource::Topic, "orders.*");
-            rule.allow = false;
-            let saved = serde_json::to_string(&RuleBackup::from(rule.clone())).unwrap();
-            let read: RuleBackup = serde_json::from_str(&saved).unwrap();
-            assert_eq!(read.rule().unwrap(), rule);
+        for &resource in ResourceType::ALL {
+            for &operation in AclOperation::ALL {
+                let mut rule = AccessRule::allow("alice", operation, resource, "orders.*");
+                rule.allow = false;
+                let mut saved = AccessBackup::default();
+                saved.add_rule(rule.clone());
+                let text = serde_json::to_string(&saved).unwrap();
+                let read: AccessBackup = serde_json::from_str(&text).unwrap();
+                assert_eq!(read.checked_rules().unwrap(), [rule]);
+            }
         }
     }
 }

@@ -7,7 +7,7 @@ use crate::directory::Directory;
 use crate::failure::Failure;
 use crate::ingest::IngestHold;
 use crate::plan::Plan;
-use strandline_client::{AclRule, Client, Error, ErrorKind, StoredUser, SubjectRule};
+use strandline_client::{AccessRule, Client, Error, ErrorKind, StoredUser};
 use strandline_metadata::inventory::StateKind;
 
 impl Report {
@@ -61,8 +61,7 @@ pub(crate) async fn save(
 
 /// The parts of a backup that must be read and checked before a restore changes anything.
 pub(crate) struct CheckedState {
-    rules: Vec<AclRule>,
-    subject_rules: Vec<SubjectRule>,
+    rules: Vec<AccessRule>,
     users: Vec<StoredUser>,
     schemas: Option<CheckedSchemas>,
 }
@@ -75,7 +74,6 @@ impl CheckedState {
     ) -> Result<Self, Failure> {
         Ok(CheckedState {
             rules: manifest.access.checked_rules()?,
-            subject_rules: manifest.access.checked_subject_rules()?,
             users: match &manifest.access.passwords_sha256 {
                 Some(sha256) => passwords::read(directory, sha256)?,
                 None => Vec::new(),
@@ -141,10 +139,7 @@ impl CheckedState {
                     let missing = access::restore_users(admin, &manifest.access.users, &self.users).await?;
                     if self.users.is_empty() { remarks = missing } else { lacks = missing }
                 }
-                StateKind::AccessRules => {
-                    lacks = access::restore_subject_rules(admin, &self.subject_rules).await?;
-                    lacks.extend(access::restore_rules(admin, &self.rules).await?);
-                }
+                StateKind::AccessRules => lacks = access::restore_rules(admin, &self.rules).await?,
             }
             if manifest.lacking.iter().any(|name| name == kind.name()) {
                 lacks

@@ -9,9 +9,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use strandline_client::{
-    AclFilter, AclOperation, AclResource, AclRule, Error, SubjectRule, SubjectRuleFilter,
-};
+use strandline_client::{self as sdk, AccessFilter, AclOperation, AclResource, Error, ResourceType};
 use utoipa::ToSchema;
 
 /// Rules in one request.
@@ -45,25 +43,17 @@ fn every_host() -> String {
     "*".to_owned()
 }
 
-fn permission(allow: bool) -> String {
-    if allow { "allow" } else { "deny" }.to_owned()
-}
-
-impl From<AclRule> for AccessRule {
-    fn from(rule: AclRule) -> Self {
-        let AclRule { resource, name, prefixed, principal, host, operation, allow } = rule;
-        let operation = operation.to_string();
-        let resource = resource.to_string();
-        AccessRule { principal, host, permission: permission(allow), operation, resource, name, prefixed }
-    }
-}
-
-impl From<SubjectRule> for AccessRule {
-    fn from(rule: SubjectRule) -> Self {
-        let SubjectRule { name, prefixed, principal, host, operation, allow, .. } = rule;
-        let operation = operation.to_string();
-        let resource = SUBJECT.to_owned();
-        AccessRule { principal, host, permission: permission(allow), operation, resource, name, prefixed }
+impl From<sdk::AccessRule> for AccessRule {
+    fn from(rule: sdk::AccessRule) -> Self {
+        AccessRule {
+            principal: rule.principal,
+            host: rule.host,
+            permission: if rule.allow { "allow" } else { "deny" }.to_owned(),
+            operation: rule.operation.to_string(),
+            resource: rule.resource.to_string(),
+            name: rule.name,
+            prefixed: rule.prefixed,
+        }
     }
 }
 
@@ -74,6 +64,31 @@ impl AccessRule {
             true => "-".to_owned(),
             false => format!("{}{}", self.name, if self.prefixed { "*" } else { "" }),
         }
+    }
+
+    /// Converts the rule for the SDK. The nodes check names, users and hosts.
+    fn parse(&self) -> Result<sdk::AccessRule, Problem> {
+        let invalid = |why: &str| Problem::invalid(format!("rule '{self}': {why}"));
+        let operation: AclOperation = self.operation.parse().map_err(|e: Error| invalid(e.message()))?;
+        let mut rule = sdk::AccessRule::allow_cluster("", operation);
+        rule.allow = match &*self.permission {
+            "allow" => true,
+            "deny" => false,
+            _ => return Err(invalid("the permission must be allow or deny")),
+        };
+        rule.resource = match self.resource.parse::<AclResource>() {
+            Ok(resource) => resource.into(),
+            Err(_) if self.resource == SUBJECT => ResourceType::Subject,
+            Err(error) => return Err(invalid(&format!("{}, {SUBJECT}", error.message()))),
+        };
+        // The cluster's name may be left out.
+        if rule.resource != ResourceType::Cluster || !self.name.is_empty() {
+            rule.name.clone_from(&self.name);
+        }
+        rule.prefixed = self.prefixed;
+        rule.principal.clone_from(&self.principal);
+        rule.host.clone_from(&self.host);
+        Ok(rule)
     }
 }
 
@@ -91,44 +106,19 @@ pub(super) struct AccessRules {
 }
 
 impl AccessRules {
-    fn of(general: Vec<AclRule>, subjects: Vec<SubjectRule>) -> Json<AccessRules> {
-        let general = general.into_iter().map(AccessRule::from);
-        let mut rules: Vec<_> = general.chain(subjects.into_iter().map(AccessRule::from)).collect();
+    fn of(rules: Vec<sdk::AccessRule>) -> Json<AccessRules> {
+        let mut rules: Vec<_> = rules.into_iter().map(AccessRule::from).collect();
         rules.sort_by(|a, b| a.principal.cmp(&b.principal));
         Json(AccessRules { rules })
     }
 
-    /// Converts the rules to the SDK's two kinds. The nodes check names, users and hosts.
-    fn parse(&self) -> Result<(Vec<AclRule>, Vec<SubjectRule>), Problem> {
+    /// Converts the rules for the SDK, and returns those for subjects second.
+    fn parse(&self) -> Result<(Vec<sdk::AccessRule>, Vec<sdk::AccessRule>), Problem> {
         if !(1..=MAX_RULES).contains(&self.rules.len()) {
             return Err(Problem::invalid(format!("a request must have 1 to {MAX_RULES} rules")));
         }
-        let mut general = Vec::new();
-        let mut subjects = Vec::new();
-        for rule in &self.rules {
-            let invalid = |why: &str| Problem::invalid(format!("rule '{rule}': {why}"));
-            let AccessRule { principal, host, mut name, prefixed, .. } = rule.clone();
-            let operation: AclOperation = rule.operation.parse().map_err(|e: Error| invalid(e.message()))?;
-            let allow = match &*rule.permission {
-                "allow" => true,
-                "deny" => false,
-                _ => return Err(invalid("the permission must be allow or deny")),
-            };
-            if rule.resource == SUBJECT {
-                let mut new = SubjectRule::allow("", operation, "");
-                (new.principal, new.host, new.allow) = (principal, host, allow);
-                (new.name, new.prefixed) = (name, prefixed);
-                subjects.push(new);
-                continue;
-            }
-            let unknown = |error: Error| invalid(&format!("{}, {SUBJECT}", error.message()));
-            let resource: AclResource = rule.resource.parse().map_err(unknown)?;
-            if resource == AclResource::Cluster && name.is_empty() {
-                name = AclRule::allow_cluster("", operation).name;
-            }
-            general.push(AclRule { resource, name, prefixed, principal, host, operation, allow });
-        }
-        Ok((general, subjects))
+        let rules = self.rules.iter().map(AccessRule::parse).collect::<Result<Vec<_>, _>>()?;
+        Ok(rules.into_iter().partition(|rule| rule.resource != ResourceType::Subject))
     }
 
     /// Checks the caller's right for each rule, which the audit log then shows with the caller's name.
@@ -159,8 +149,7 @@ pub(super) async fn list(
     _request: ReadRequest,
 ) -> Result<Json<AccessRules>, Problem> {
     let admin = app.client().admin();
-    let general = admin.list_acls(&AclFilter::default()).await?;
-    Ok(AccessRules::of(general, admin.list_subject_acls(&SubjectRuleFilter::default()).await?))
+    Ok(AccessRules::of(admin.list_access_rules(&AccessFilter::default()).await?))
 }
 
 /// Add ACLs
@@ -181,10 +170,10 @@ pub(super) async fn add(State(app): State<AppState>, request: WriteRequest) -> R
     let admin = app.client().admin();
     // A cluster without a registry refuses these before anything is done.
     if !subjects.is_empty() {
-        admin.add_subject_acls(&subjects).await?;
+        admin.add_access_rules(&subjects).await?;
     }
     if !general.is_empty() {
-        admin.add_acls(&general).await.map_err(|error| second_failed(error, !subjects.is_empty()))?;
+        admin.add_access_rules(&general).await.map_err(|error| second_failed(error, !subjects.is_empty()))?;
     }
     Ok(StatusCode::NO_CONTENT)
 }
@@ -207,16 +196,16 @@ pub(super) async fn remove(
     rules.authorize("remove").await?;
     let admin = app.client().admin();
     if !subjects.is_empty() {
-        let filters: Vec<_> = subjects.iter().map(SubjectRuleFilter::from).collect();
-        subjects = admin.remove_subject_acls(&filters, false).await?;
+        let filters: Vec<_> = subjects.iter().map(AccessFilter::from).collect();
+        subjects = admin.remove_access_rules(&filters, false).await?;
     }
     // Last, because they may include the gateway's own right to remove rules.
     if !general.is_empty() {
-        let filters: Vec<_> = general.iter().map(AclFilter::from).collect();
-        let removed = admin.remove_acls(&filters, false).await;
+        let filters: Vec<_> = general.iter().map(AccessFilter::from).collect();
+        let removed = admin.remove_access_rules(&filters, false).await;
         general = removed.map_err(|error| second_failed(error, !subjects.is_empty()))?;
     }
-    Ok(AccessRules::of(general, subjects))
+    Ok(AccessRules::of([general, subjects].concat()))
 }
 
 #[cfg(test)]
@@ -224,7 +213,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn parse(changes: Value) -> Result<(Vec<AclRule>, Vec<SubjectRule>), String> {
+    fn parse(changes: Value) -> Result<(Vec<sdk::AccessRule>, Vec<sdk::AccessRule>), String> {
         let mut rule =
             json!({"principal": "User:a", "permission": "allow", "operation": "read", "resource": "topic"});
         rule.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
@@ -235,9 +224,10 @@ mod tests {
     #[test]
     fn rules_are_read_as_they_are_written() {
         let read = AclOperation::Read;
-        let prefix = AclRule::allow("a", read, AclResource::Topic, "shop.*");
+        let prefix = sdk::AccessRule::allow("a", read, ResourceType::Topic, "shop.*");
         assert_eq!(parse(json!({"name": "shop.", "prefixed": true})).unwrap().0, [prefix]);
-        assert_eq!(parse(json!({"resource": "cluster"})).unwrap().0, [AclRule::allow_cluster("a", read)]);
+        let cluster = sdk::AccessRule::allow_cluster("a", read);
+        assert_eq!(parse(json!({"resource": "cluster"})).unwrap().0, [cluster]);
         let subjects = parse(json!({"resource": "subject", "name": "a*", "permission": "deny"})).unwrap().1;
         assert_eq!((&*subjects[0].name, subjects[0].prefixed, subjects[0].allow), ("a*", false, false));
         let shown = AccessRule::from(subjects[0].clone());

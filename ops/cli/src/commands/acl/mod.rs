@@ -11,7 +11,8 @@ use crate::table::table;
 use rule_set::{Filters, Rules};
 use std::net::IpAddr;
 use strandline_client::{
-    AclFilter, AclOperation, AclResource, AclRule, Admin, NameMatching, SubjectRule, SubjectRuleFilter,
+    AccessFilter, AccessRule, AclFilter, AclOperation, AclResource, AclRule, Admin, NameMatching,
+    ResourceType,
 };
 
 /// Kafka's name for the cluster as a resource of rules.
@@ -263,7 +264,7 @@ fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
     }
     for name in what.subject_patterns() {
         for (operation, allow) in rights.on(None) {
-            let mut rule = SubjectRule::allow(user, operation, name);
+            let mut rule = AccessRule::allow(user, operation, ResourceType::Subject, name);
             (rule.principal, rule.host, rule.allow) = (principal.clone(), host.to_owned(), allow);
             rules.subjects.push(rule);
         }
@@ -277,13 +278,14 @@ fn rules(who: &Who, what: &Things, rights: &Rights) -> Result<Rules, Failure> {
 /// Returns filters for the rules to list (`applying`: also those whose pattern includes a name) or to remove.
 fn filters(who: &Who, what: &Things, applying: bool) -> Filters {
     let base = AclFilter { principal: who.principal(), host: who.host.clone(), ..AclFilter::default() };
-    let mut for_subjects = SubjectRuleFilter::default();
+    let mut for_subjects = AccessFilter::default();
+    for_subjects.resource = Some(ResourceType::Subject);
     (for_subjects.principal, for_subjects.host) = (who.principal(), who.host.clone());
     if what.is_empty() {
         return Filters { general: vec![base], subjects: vec![for_subjects] };
     }
     let select = |pattern: &str| {
-        let written = SubjectRule::allow("-", AclOperation::All, pattern);
+        let written = AccessRule::allow("-", AclOperation::All, ResourceType::Subject, pattern);
         let matching = match written.prefixed {
             true => NameMatching::Prefixed,
             false if applying => NameMatching::Applying,

@@ -1,19 +1,19 @@
-//! Rules and filters of both kinds: the SDK has separate types and calls for subjects of the schema registry.
+//! Rules and filters. Those for subjects of the schema registry go in requests of their own.
 
 use crate::exit::Failure;
-use strandline_client::{AclFilter, AclRule, Admin, Error, SubjectRule, SubjectRuleFilter};
+use strandline_client::{AccessFilter, AccessRule, AclFilter, AclRule, Admin, Error};
 pub use strandline_gateway::http::AccessRule as Row;
 
 #[derive(Debug, Default)]
 pub struct Rules {
     pub general: Vec<AclRule>,
-    pub subjects: Vec<SubjectRule>,
+    pub subjects: Vec<AccessRule>,
 }
 
 #[derive(Debug, Default)]
 pub struct Filters {
     pub general: Vec<AclFilter>,
-    pub subjects: Vec<SubjectRuleFilter>,
+    pub subjects: Vec<AccessFilter>,
 }
 
 impl Rules {
@@ -23,22 +23,22 @@ impl Rules {
 
     /// Returns the rules in their order, those for subjects last.
     pub fn rows(self) -> Vec<Row> {
-        let general = self.general.into_iter().map(Row::from);
-        general.chain(self.subjects.into_iter().map(Row::from)).collect()
+        let general = self.general.into_iter().map(AccessRule::from);
+        general.chain(self.subjects).map(Row::from).collect()
     }
 
     /// Returns filters that select exactly these rules.
     pub fn filters(&self) -> Filters {
         Filters {
             general: self.general.iter().map(AclFilter::from).collect(),
-            subjects: self.subjects.iter().map(SubjectRuleFilter::from).collect(),
+            subjects: self.subjects.iter().map(AccessFilter::from).collect(),
         }
     }
 
     /// Begins with the subjects, so that a cluster without a registry refuses before anything is done.
     pub async fn add(&self, admin: &Admin) -> Result<(), Failure> {
         if !self.subjects.is_empty() {
-            admin.add_subject_acls(&self.subjects).await?;
+            admin.add_access_rules(&self.subjects).await?;
         }
         if !self.general.is_empty() {
             let added = admin.add_acls(&self.general).await;
@@ -55,7 +55,7 @@ impl Filters {
             found.general.extend(admin.list_acls(filter).await?);
         }
         for filter in &self.subjects {
-            found.subjects.extend(admin.list_subject_acls(filter).await?);
+            found.subjects.extend(admin.list_access_rules(filter).await?);
         }
         Ok(found)
     }
@@ -64,7 +64,7 @@ impl Filters {
     pub async fn remove(&self, admin: &Admin, dry_run: bool) -> Result<Rules, Failure> {
         let mut removed = Rules::default();
         if !self.subjects.is_empty() {
-            removed.subjects = admin.remove_subject_acls(&self.subjects, dry_run).await?;
+            removed.subjects = admin.remove_access_rules(&self.subjects, dry_run).await?;
         }
         if !self.general.is_empty() {
             let has_changed = !dry_run && !removed.subjects.is_empty();
