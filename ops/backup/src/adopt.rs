@@ -7,7 +7,7 @@ use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
 use crate::plan::{Adopted, Plan};
 use crate::restore::SET_BY_CLUSTER;
-use crate::{RETENTION, is_refused, retention, tiered};
+use crate::{RETENTION, SettingsChange, is_refused, retention, tiered};
 use sha2::{Digest, Sha256};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -177,12 +177,11 @@ pub(crate) async fn apply_settings(
     {
         let known = admin.describe_topic(&topic.name).await?.configs;
         // An inherited limit is set too, because the default here may keep less.
-        let mut set = topic.retention.clone();
-        set.extend(topic.configs.clone());
-        let stays =
-            |key: &str| set.contains_key(key) || RETENTION.contains(&key) || SET_BY_CLUSTER.contains(&key);
-        let unset: Vec<String> = known.keys().filter(|key| !stays(key)).cloned().collect();
-        set.retain(|key, value| key != ENABLE && known.get(key) != Some(&*value));
+        let mut wanted = topic.retention.clone();
+        wanted.extend(topic.configs.clone());
+        let SettingsChange { mut set, mut unset } = SettingsChange::between(&known, &wanted);
+        set.remove(ENABLE);
+        unset.retain(|key| !RETENTION.contains(&key.as_str()) && !SET_BY_CLUSTER.contains(&key.as_str()));
         if set.is_empty() && unset.is_empty() {
             continue;
         }

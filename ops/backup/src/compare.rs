@@ -1,10 +1,32 @@
-//! Lists a restored cluster afresh, and compares its log ends and committed offsets with the backup.
+//! Compares a cluster's settings, log ends and committed offsets with those that it should have.
 
 use crate::count;
 use crate::failure::Failure;
 use crate::format::Manifest;
 use std::collections::BTreeMap;
 use strandline_client::{Admin, Isolation, OffsetSpec, TopicPartition};
+
+/// The request that turns the settings of a topic or a group into others, in a restore and in `strandline apply`.
+#[derive(Clone)]
+pub struct SettingsChange {
+    pub set: BTreeMap<String, String>,
+    pub unset: Vec<String>,
+}
+
+impl SettingsChange {
+    /// Compares two sets of settings.
+    pub fn between(current: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>) -> SettingsChange {
+        let mut set = wanted.clone();
+        set.retain(|key, value| current.get(key) != Some(&*value));
+        let unset = current.keys().filter(|key| !wanted.contains_key(*key)).cloned().collect();
+        SettingsChange { set, unset }
+    }
+
+    /// Whether the settings are equal.
+    pub fn is_empty(&self) -> bool {
+        self.set.is_empty() && self.unset.is_empty()
+    }
+}
 
 /// Returns a warning if logs end before those in the backup.
 pub(crate) async fn records(admin: &Admin, manifest: &Manifest) -> Result<Vec<String>, Failure> {

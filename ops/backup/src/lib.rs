@@ -30,6 +30,7 @@ mod state;
 mod targets;
 mod tiered;
 
+pub use compare::SettingsChange;
 pub use create::create;
 pub use directory::{Directory, MemoryDirectory, NewFile};
 pub use failure::{Cause, Failure};

@@ -2,7 +2,7 @@
 
 use crate::failure::{Cause, Failure};
 use crate::format::{Manifest, TopicBackup};
-use crate::{Options, count};
+use crate::{Options, SettingsChange, count};
 use bytes::Bytes;
 use futures::stream::{self, StreamExt};
 use serde::{Deserialize, Serialize};
@@ -169,8 +169,8 @@ async fn check_types(admin: &Admin, manifest: &Manifest) -> Result<(), Failure> 
 pub(crate) async fn restore_settings(admin: &Admin, queues: &[QueueBackup]) -> Result<Vec<String>, Failure> {
     let mut lacks = Vec::new();
     for QueueBackup { group, configs, .. } in queues.iter().filter(|queue| !queue.configs.is_empty()) {
-        let others = own_configs(admin, group).await?.into_keys().filter(|key| !configs.contains_key(key));
-        admin.alter_group_configs(group, configs.clone(), others.collect()).await?;
+        let change = SettingsChange::between(&own_configs(admin, group).await?, configs);
+        admin.alter_group_configs(group, configs.clone(), change.unset).await?;
         if own_configs(admin, group).await? != *configs {
             lacks.push(format!("the settings of group {group:?} differ from the backup's"));
         }

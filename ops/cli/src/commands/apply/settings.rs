@@ -5,6 +5,7 @@ use super::document::{Fields, Node, Value};
 use crate::exit::Failure;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+pub use strandline_backup::SettingsChange;
 use strandline_metadata::Rejection;
 use strandline_operations::preview::meaning;
 
@@ -50,28 +51,6 @@ fn add_members(
 /// Converts settings for the checks of the metadata.
 pub fn shared(settings: &Settings) -> BTreeMap<Arc<str>, Arc<str>> {
     settings.iter().map(|(key, value)| (key.as_str().into(), value.as_str().into())).collect()
-}
-
-/// The request that turns some settings into others.
-#[derive(Clone)]
-pub struct SettingsChange {
-    pub set: Settings,
-    pub unset: Vec<String>,
-}
-
-impl SettingsChange {
-    /// Compares two sets of settings.
-    pub fn between(current: &Settings, wanted: &Settings) -> SettingsChange {
-        let mut set = wanted.clone();
-        set.retain(|key, value| current.get(key) != Some(&*value));
-        let unset = current.keys().filter(|key| !wanted.contains_key(*key)).cloned().collect();
-        SettingsChange { set, unset }
-    }
-
-    /// Whether the settings are equal.
-    pub fn is_empty(&self) -> bool {
-        self.set.is_empty() && self.unset.is_empty()
-    }
 }
 
 /// Returns a line for each key that differs.
