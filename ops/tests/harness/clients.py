@@ -68,7 +68,6 @@ JAVA = Ecosystem("java", [["mvn", "--batch-mode", "--quiet", "package"]])
 GO = Ecosystem("go", [["go", "build", "-o", "bin/", "./..."]])
 RUST = Ecosystem("rust", [["cargo", "build", "--release", "--locked", "--target-dir", "target"]])
 KCAT = Ecosystem("kcat", [["./install"]])
-TOOLS = Ecosystem("java-tools")
 APPLICATIONS = Ecosystem("applications", JAVA.steps)
 DEBEZIUM = Ecosystem("debezium", JAVA.steps)
 KAFKA_PYTHON_TESTS = Ecosystem("kafka-python-tests", [["./install"]])
@@ -112,7 +111,7 @@ CLASSPATH = f"{home('java')}/target/classes:{home('java')}/target/jars/*"
 SDK = Sdk("strandline-client", [], ["strandline-sdk-driver"])
 CLIENTS = [
     SDK,
-    Client("kcat", [KCAT], ["python3", "driver.py"], no_transactions="one transaction a process"),
+    Client("kcat", [KCAT], ["python3", str(SOURCES / "python/kcat.py")], no_transactions="one transaction a process"),
     Client("confluent-kafka-python", [PYTHON], [PYTHON3, "confluent.py"]),
     Client("kafka-python", [PYTHON], [PYTHON3, "kafka_python.py"]),
     Client("aiokafka", [PYTHON], [PYTHON3, "aio.py"]),
@@ -122,8 +121,9 @@ CLIENTS = [
     Client("nestjs", [JAVASCRIPT], [NODE, "nest.mjs"], no_transactions="as kafkajs"),
     Client("platformatic-kafka", [JAVASCRIPT], [NODE, "platformatic.mjs"]),
     Client("kafka-clients", [JAVA], ["java", "-Xmx512m", "-cp", CLASSPATH, "strandline.compat.Main"]),
-    Client("java-tools", [JAVA, TOOLS], ["python3", "driver.py", CLASSPATH], no_transactions="see `transactions`"),
+    Client("java-tools", [JAVA], ["python3", str(SOURCES / "python/java_tools.py"), CLASSPATH], no_transactions="see `transactions`"),
     Client("franz-go", [GO], ["bin/franz"]),
     Client("sarama", [GO], ["bin/sarama"]),
     Client("kafka-go", [GO], ["bin/kafkago"], no_transactions="no transactional producer"),
 ]
+BY_NAME = {client.name: client for client in CLIENTS}

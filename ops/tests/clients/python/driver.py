@@ -60,6 +60,23 @@ class Pace:
         return {"failed": self.failed, "why": self.why, "stall_ms": round(self.longest * 1000)}
 
 
+def feed(process, request, seconds):
+    """Writes the records of a `produce` as lines to a command, which then has `seconds` to end. Returns the lines of its standard error."""
+    errors = []
+    watching = threading.Thread(target=lambda: errors.extend(process.stderr), daemon=True)
+    watching.start()
+    pace = Pace(request.get("rate"))
+    for number in range(request["count"]):
+        if pace.rate and number % 20 == 0:
+            process.stdin.flush()
+            time.sleep(pace.due(number))
+        process.stdin.write(f"k{number % 1000}:{request['tag']}-{number}\n")
+    process.stdin.close()
+    process.wait(seconds)
+    watching.join()
+    return errors
+
+
 class Member:
     """Reads in its own thread until it is told to leave. `limit`: so many records are taken and committed, no more.
 
@@ -139,15 +156,20 @@ class Driver:
         return {"read": self.member.read}
 
     def serve(self):
-        for line in sys.stdin:
-            request = json.loads(line)
-            try:
-                handler = getattr(self, request["do"], None)
-                if handler is None:
-                    raise NotAvailable(MISSING.get(request["do"], "no administration"))
-                answer = {"ok": True, **handler(request)}
-            except NotAvailable as error:
-                answer = {"na": str(error)}
-            except Exception as error:
-                answer = {"error": f"{type(error).__name__}: {error}"}
-            print(json.dumps(answer), flush=True)
+        serve(lambda name: getattr(self, name, None))
+
+
+def serve(find_handler):
+    """Responds to each request until the input ends. `find_handler` returns None for a request that the client lacks."""
+    for line in sys.stdin:
+        request = json.loads(line)
+        try:
+            handler = find_handler(request["do"])
+            if handler is None:
+                raise NotAvailable(MISSING.get(request["do"], "no administration"))
+            answer = {"ok": True, **handler(request)}
+        except NotAvailable as error:
+            answer = {"na": str(error)}
+        except Exception as error:
+            answer = {"error": f"{type(error).__name__}: {error}"}
+        print(json.dumps(answer), flush=True)

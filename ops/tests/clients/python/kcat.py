@@ -1,25 +1,20 @@
 """Driver of kcat: a process of it for each thing asked, and its output read."""
 import json
-import os
 import re
 import subprocess
 import sys
 import threading
-import time
+
+import driver
 
 BOOTSTRAP = sys.argv[-1]
 STRATEGIES = {"classic": "range", "cooperative": "cooperative-sticky"}
-MISSING = {"programs": "none"}
 OWNED = re.compile(r"\[(\d+)\]")
-
-
-class NotAvailable(Exception):
-    """kcat has no such feature."""
 
 
 def login():
     """Options with which kcat logs in, if the cluster wants it."""
-    found = json.loads(os.environ.get("COMPAT_LOGIN", "null"))
+    found = driver.LOGIN
     if not found:
         return []
     if "certificate" in found:
@@ -50,20 +45,9 @@ def produce(request):
     if request["idempotent"] is False:
         settings += ["-X", "max.in.flight.requests.per.connection=1"]
     process = kcat("-P", "-t", request["topic"], "-K:", "-z", request["codec"], *settings, stdin=subprocess.PIPE)
-    errors = []
-    watching = threading.Thread(target=lambda: errors.extend(process.stderr), daemon=True)
-    watching.start()
-    began, rate = time.monotonic(), request.get("rate")
-    for number in range(request["count"]):
-        if rate and number % 20 == 0:
-            process.stdin.flush()
-            time.sleep(max(0.0, began + number / rate - time.monotonic()))
-        process.stdin.write(f"k{number % 1000}:{request['tag']}-{number}\n")
-    process.stdin.close()
-    code = process.wait(90)
-    watching.join()
+    errors = driver.feed(process, request, 90)
     failed = [line for line in errors if "elivery failed" in line]
-    return {"failed": len(failed) or (1 if code else 0), "why": (failed or errors or [""])[-1].strip()}
+    return {"failed": len(failed) or (1 if process.returncode else 0), "why": (failed or errors or [""])[-1].strip()}
 
 
 class Member:
@@ -107,7 +91,7 @@ member = None
 def join(request):
     global member
     if request["protocol"] == "consumer":
-        raise NotAvailable("librdkafka 2.0 has no KIP-848")
+        raise driver.NotAvailable("librdkafka 2.0 has no KIP-848")
     member = Member(request)
     return {}
 
@@ -135,16 +119,6 @@ def lookup(request):
 
 
 HANDLERS = {"version": version, "produce": produce, "join": join, "state": state, "leave": leave, "lookup": lookup}
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        if request["do"] not in HANDLERS:
-            raise NotAvailable(MISSING.get(request["do"], "no administration"))
-        answer = {"ok": True, **HANDLERS[request["do"]](request)}
-    except NotAvailable as error:
-        answer = {"na": str(error)}
-    except Exception as error:
-        answer = {"error": f"{type(error).__name__}: {error}"}
-    print(json.dumps(answer), flush=True)
+driver.serve(HANDLERS.get)
 if member is not None and member.process.poll() is None:
     member.process.kill()

@@ -1,13 +1,13 @@
 """Driver of Kafka's own command-line tools, each started as its shell script would: a JVM with the tool's class."""
 import json
-import os
 import re
 import subprocess
 import sys
 import tempfile
 import threading
-import time
 from pathlib import Path
+
+import driver
 
 CLASSPATH, BOOTSTRAP = sys.argv[1], sys.argv[-1]
 TOOLS = {
@@ -32,7 +32,7 @@ SETTINGS = {
 
 def login():
     """A file with what a secured cluster demands; None for others."""
-    found = json.loads(os.environ.get("COMPAT_LOGIN", "null"))
+    found = driver.LOGIN
     if not found:
         return None
     file = tempfile.NamedTemporaryFile("w", suffix=".properties", delete=False)
@@ -97,21 +97,10 @@ def produce(request):
         "kafka-console-producer", "--bootstrap-server", BOOTSTRAP, "--topic", request["topic"], "--compression-codec",
         request["codec"], "--property", "parse.key=true", "--property", "key.separator=:", *words),
         stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True)
-    errors = []
-    watching = threading.Thread(target=lambda: errors.extend(process.stderr), daemon=True)
-    watching.start()
-    began, rate = time.monotonic(), request.get("rate")
-    for number in range(request["count"]):
-        if rate and number % 20 == 0:
-            process.stdin.flush()
-            time.sleep(max(0.0, began + number / rate - time.monotonic()))
-        process.stdin.write(f"k{number % 1000}:{request['tag']}-{number}\n")
-    process.stdin.close()
-    code = process.wait(100)
-    watching.join()
+    errors = driver.feed(process, request, 100)
     sys.stderr.writelines(errors)
     failed = [line for line in errors if "Error when sending" in line]
-    return {"failed": len(failed) or (1 if code else 0), "why": (failed or errors or [""])[-1].strip()}
+    return {"failed": len(failed) or (1 if process.returncode else 0), "why": (failed or errors or [""])[-1].strip()}
 
 
 class Member:
@@ -216,12 +205,7 @@ def delete(request):
 
 
 HANDLERS = {f.__name__: f for f in (version, create, produce, join, state, leave, lookup, configs, groups, programs, delete)}
-for line in sys.stdin:
-    request = json.loads(line)
-    try:
-        answer = {"ok": True, **HANDLERS[request["do"]](request)}
-    except Exception as error:
-        answer = {"error": f"{type(error).__name__}: {error}"}
-    print(json.dumps(answer), flush=True)
+# A request without a handler is an error here, and not a missing feature.
+driver.serve(lambda name: HANDLERS[name])
 if member is not None and member.process.poll() is None:
     member.process.kill()
