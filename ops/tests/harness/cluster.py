@@ -10,7 +10,7 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Self, TypeVar
 
@@ -119,6 +119,18 @@ class Cluster:
         process.wait(patience(60))
         return self.servers.pop(node).process.returncode
 
+    def crash(self, nodes: Iterable[int]) -> None:
+        """Kills nodes that `start` has started, all at once. Raises an error afterwards if one of them had ended by itself."""
+        servers = [self.servers.pop(node) for node in nodes]
+        ended = [server for server in servers if server.process.poll() is not None]
+        for server in servers:
+            server.process.kill()
+        for server in servers:
+            if server.process.wait(patience(60)) != -signal.SIGKILL:
+                ended.append(server)
+        for server in ended:
+            server.check()
+
     def address(self, listener: str, node: int) -> str:
         return f"127.0.0.1:{self.ports[listener] + node - 1}"
 
@@ -140,8 +152,18 @@ class Cluster:
         body = {"fault": name, **options} | ({"target": str(node)} if node else {})
         urllib.request.urlopen(f"http://127.0.0.1:{self.faults_port}/v1/faults", json.dumps(body).encode(), timeout=120).close()
 
+    def status(self) -> dict[str, Any]:
+        return json.loads(self.cli("cluster", "status", "--json"))
+
+    def try_status(self) -> dict[str, Any]:
+        """Empty while no node responds."""
+        try:
+            return self.status()
+        except RuntimeError:
+            return {}
+
     def metadata_leader(self) -> int:
-        return json.loads(self.cli("cluster", "status", "--json"))["raft"]["leader"]
+        return self.status()["raft"]["leader"]
 
     def has_returned(self, node: int) -> bool:
         """Whether a new process of a killed node serves. It opens its Kafka port when the cluster has accepted it."""
@@ -157,13 +179,10 @@ class Cluster:
     def down(self, *nodes: int, how: signal.Signals = signal.SIGKILL) -> Iterator[None]:
         """Kills nodes, and lets `dev` restart them at the end only."""
         assert self.dev
-        self.dev.process.send_signal(signal.SIGSTOP)
-        try:
+        with paused(self.dev.process):
             for node in nodes:
                 self.kill(node, how)
             yield
-        finally:
-            self.dev.process.send_signal(signal.SIGCONT)
 
     @contextlib.contextmanager
     def without(self, node: int, how: signal.Signals = signal.SIGKILL) -> Iterator[None]:
@@ -174,11 +193,7 @@ class Cluster:
 
     def fenced(self) -> list[int]:
         """The nodes that count as dead."""
-        try:
-            status = json.loads(self.cli("cluster", "status", "--json"))
-        except RuntimeError:
-            return []
-        return [broker["id"] for broker in status["brokers"] if broker["fenced"]]
+        return [broker["id"] for broker in self.try_status().get("brokers", []) if broker["fenced"]]
 
     @property
     def command(self) -> list[str]:
@@ -194,6 +209,14 @@ class Cluster:
             failure.add_note(done.stdout[-10_000:])
             raise failure
         return done.stdout
+
+    def try_cli(self, *words: str) -> bool:
+        """Whether the command succeeds."""
+        try:
+            self.cli(*words)
+        except RuntimeError:
+            return False
+        return True
 
     @property
     def clients(self) -> Path:
@@ -224,9 +247,8 @@ class Cluster:
             # Right after a kill the cluster has not noticed it, and looks whole.
             if not all(self.has_returned(node) for node in self.killed):
                 return False
-            try:
-                status = json.loads(self.cli("cluster", "status", "--json"))
-            except RuntimeError:
+            status = self.try_status()
+            if not status:
                 return False
             up = [broker for broker in status["brokers"] if not broker["fenced"]]
             return len(up) == len(self.servers or self.nodes) and not status["under_replicated"] and not status["leaderless"]
@@ -244,3 +266,20 @@ def wait(what: str, condition: Callable[[], T | None], seconds: float, every: fl
         if time.monotonic() > until:
             raise TimeoutError(f"waited {seconds} s for {what}")
         time.sleep(every)
+
+
+@contextlib.contextmanager
+def paused(process: subprocess.Popen) -> Iterator[bool]:
+    """Pauses a process. Yields true when the kernel shows it as stopped, or false if it has ended."""
+    def is_stopped() -> bool:
+        try:
+            return "\nState:\tT" in Path(f"/proc/{process.pid}/status").read_text()
+        except OSError:
+            return False
+
+    process.send_signal(signal.SIGSTOP)
+    try:
+        wait(f"process {process.pid} to stop", lambda: is_stopped() or process.poll() is not None, 60)
+        yield is_stopped()
+    finally:
+        process.send_signal(signal.SIGCONT)

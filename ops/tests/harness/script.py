@@ -2,11 +2,13 @@
 import argparse
 import os
 import random
+import signal
 import time
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[3]
 BEGAN = time.monotonic()
+ENDINGS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 # Makes the order of faults and the generated data the same in each run.
 if "TEST_SEED" in os.environ:
@@ -30,6 +32,17 @@ def argument_parser(description: str | None, epilog: str | None = None) -> argpa
 def environment() -> dict[str, str]:
     """The caller's variables without Strandline's: they may name another cluster, and a node refuses unknown ones."""
     return {name: value for name, value in os.environ.items() if not name.startswith("STRANDLINE_")}
+
+
+def interrupt_on_signals() -> None:
+    """The first signal that ends a script raises KeyboardInterrupt. Later ones are ignored, so that they cannot cut the teardown short."""
+    def interrupt(*_: object) -> None:
+        for ending in ENDINGS:
+            signal.signal(ending, signal.SIG_IGN)
+        raise KeyboardInterrupt
+
+    for ending in ENDINGS:
+        signal.signal(ending, interrupt)
 
 
 def say(text: str) -> None:

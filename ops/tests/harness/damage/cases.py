@@ -9,7 +9,7 @@ from pathlib import Path
 
 from .. import check
 from ..check import require
-from ..cluster import Cluster, wait
+from ..cluster import Cluster, paused, wait
 from . import files
 
 STOPS = ("kill-all", "kill-one", "clean", "running")
@@ -103,14 +103,10 @@ class Cases:
         return done
 
     def snapshot(self, node: int, to: Path) -> None:
-        process = self.cluster.servers[node].process
-        process.send_signal(signal.SIGSTOP)
-        try:
+        with paused(self.cluster.servers[node].process):
             # System calls that are under way still end.
             time.sleep(0.1)
             subprocess.run(["cp", "--archive", self.cluster.data(node), to], check=True)
-        finally:
-            process.send_signal(signal.SIGCONT)
 
     def judge(self, node: int) -> None:
         for topic in TOPICS:

@@ -14,10 +14,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from .. import check, wire
-from ..clients import CLIENTS, home
-from ..cluster import Cluster
+from ..clients import BY_NAME, home
+from ..cluster import Cluster, paused
 from ..driver import ClientFailed, Driver
 from ..history import History, same
+from ..server import Server
 from ..speed import patience
 from ..transactions import PARTITIONS, Producer, numbers
 
@@ -40,9 +41,7 @@ class Program:
         self.start()
 
     def start(self) -> None:
-        with open(self.log, "a") as out:
-            self.process = subprocess.Popen(["setpriv", "--pdeathsig", "KILL", *self.command()], cwd=self.log.parent,
-                                            stdin=subprocess.DEVNULL, stdout=out, stderr=subprocess.STDOUT)
+        self.process = Server(self.command(), self.log).process
 
     def check(self) -> None:
         check.require(self.process.poll() is None, f"{self.log.stem} ended with {self.process.returncode}; see {self.log}")
@@ -86,8 +85,7 @@ class Bed:
         return self.cluster.kafka_port + 20 + number
 
     def driver(self, name: str) -> Driver:
-        client = next(client for client in CLIENTS if client.name == name)
-        driver = client.start(self.cluster.bootstrap, self.directory / f"{name}.txt")
+        driver = BY_NAME[name].start(self.cluster.bootstrap, self.directory / f"{name}.txt")
         self.stack.callback(driver.close)
         return driver
 
@@ -131,6 +129,11 @@ class Bed:
     def restart_program(self, program: Program) -> None:
         self.fault("clients killed", program.log.stem)
         program.restart()
+
+    def freeze_program(self, program: Program, seconds: float) -> None:
+        self.fault("clients frozen", program.log.stem)
+        with paused(program.process):
+            time.sleep(seconds)
 
     def reach(self, history: History, count: int, watch: Callable[[], None] = lambda: None) -> None:
         """Waits until the topic has `count` committed records, for as long as their number grows. `watch` may raise."""

@@ -1,7 +1,6 @@
 """Applications that consume, transform and produce while nodes and they themselves are killed."""
 import itertools
 import random
-import signal
 import time
 from collections import Counter, defaultdict
 from collections.abc import Callable, Sequence
@@ -26,11 +25,7 @@ def torment(bed: Bed, feed: Feed, programs: Sequence[Program], outputs: Sequence
     """Brings about each round of faults once, and further ones until `bed.minutes` have passed. After each, all outputs must grow again."""
     def freeze() -> None:
         # The program wakes up as a zombie: others have its partitions, and its transaction has expired.
-        program = random.choice(programs)
-        bed.fault("clients frozen", program.log.stem)
-        program.process.send_signal(signal.SIGSTOP)
-        time.sleep(FREEZE)
-        program.process.send_signal(signal.SIGCONT)
+        bed.freeze_program(random.choice(programs), FREEZE)
 
     def client() -> None:
         bed.restart_program(random.choice(programs))

@@ -1,5 +1,4 @@
 """A cluster whose nodes are on hosts of their own, with TLS and client certificates on every connection."""
-import json
 import subprocess
 from collections.abc import Sequence
 from pathlib import Path
@@ -51,6 +50,3 @@ class HostCluster(Cluster):
     def login(self, mechanism: str = "certificate", user: str = "client") -> dict[str, str]:
         files = {"ca": "ca.pem", "certificate": f"{user}.pem", "key": f"{user}.key"}
         return {"mechanism": mechanism} | {field: str(self.certificates / name) for field, name in files.items()}
-
-    def known_metadata_leader(self) -> int | None:
-        return json.loads(self.cli("cluster", "status", "--json"))["raft"]["leader"]

@@ -4,12 +4,10 @@ import itertools
 import random
 import signal
 import socket
-import subprocess
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
-from pathlib import Path
 
-from ..cluster import wait
+from ..cluster import paused, wait
 from ..damage import files
 from .cluster import CLIENTS, HostCluster
 from .workload import EVENTS, Copier, Member, Transactor, Worker
@@ -54,7 +52,7 @@ class Faults:
             "partition-ring": lambda n: self.partition({link for at in range(5) for link in between([n[at]], [n[at - 2]])}, f"neighbours in {n}"),
             "partition-one-way": lambda n: self.partition(set(itertools.product(n[2:], n[:2])), f"{names(n[:2])} do not hear {names(n[2:])}"),
             "partition-leader": lambda _: self.isolate(self.partition_leader()),
-            "partition-metadata-leader": lambda _: self.isolate(find_leader(cluster.known_metadata_leader)),
+            "partition-metadata-leader": lambda _: self.isolate(find_leader(cluster.metadata_leader)),
             "partition-responses": lambda n: self.partition({(node, CLIENTS) for node in n[:2]}, f"the clients do not hear {names(n[:2])}"),
         }
         self.processes: dict[str, Callable[[list[int]], Fault]] = {
@@ -65,7 +63,7 @@ class Faults:
             "damage-after-kill-all": lambda n: self.damage(n, self.random.random()),
             "kill-client": lambda _: self.disturb_client(signal.SIGKILL),
             "pause-leader": lambda _: self.pause([self.partition_leader()]),
-            "pause-metadata-leader": lambda _: self.pause([find_leader(cluster.known_metadata_leader)]),
+            "pause-metadata-leader": lambda _: self.pause([find_leader(cluster.metadata_leader)]),
             "pause-several": lambda n: self.pause(n[:self.random.randint(2, 4)]),
             "pause-client": lambda _: self.disturb_client(signal.SIGSTOP),
         }
@@ -122,13 +120,7 @@ class Faults:
 
     @contextlib.contextmanager
     def kill(self, nodes: list[int]) -> Iterator[str]:
-        # All at once, so that none outlives another.
-        for node in nodes:
-            self.cluster.servers[node].check()
-            self.cluster.servers[node].process.kill()
-        for node in nodes:
-            if (code := self.cluster.stop(node, None)) != -signal.SIGKILL:
-                raise RuntimeError(f"node {node} ended with {code} before it was killed")
+        self.cluster.crash(nodes)
         yield names(nodes)
         for node in nodes:
             self.cluster.start(node)
@@ -154,7 +146,7 @@ class Faults:
         with contextlib.ExitStack() as stack:
             for node in nodes:
                 self.cluster.servers[node].check()
-                if not stack.enter_context(stopped(self.cluster.servers[node].process)):
+                if not stack.enter_context(paused(self.cluster.servers[node].process)):
                     self.cluster.servers[node].check()
             yield names(nodes)
 
@@ -166,7 +158,7 @@ class Faults:
             # A worker may be between two sessions.
             while True:
                 process = wait(f"a process of {worker.name}", worker.running_process, 60)
-                with stopped(process) as is_stopped:
+                with paused(process) as is_stopped:
                     if is_stopped:
                         if how == signal.SIGKILL:
                             process.kill()
@@ -174,20 +166,3 @@ class Faults:
                         yield worker.name
                         return
         return fault()
-
-
-@contextlib.contextmanager
-def stopped(process: subprocess.Popen) -> Iterator[bool]:
-    """Pauses a process. Yields true when the kernel shows it as stopped, or false if it has ended."""
-    def is_stopped() -> bool:
-        try:
-            return "\nState:\tT" in Path(f"/proc/{process.pid}/status").read_text()
-        except OSError:
-            return False
-
-    process.send_signal(signal.SIGSTOP)
-    try:
-        wait(f"process {process.pid} to stop", lambda: is_stopped() or process.poll() is not None, 60)
-        yield is_stopped()
-    finally:
-        process.send_signal(signal.SIGCONT)

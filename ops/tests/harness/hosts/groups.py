@@ -13,6 +13,11 @@ from .log import Log
 RETRY_SECONDS = 2
 
 
+def may_come_late(commit: Operation) -> bool:
+    """Whether a `commit`, or the `end` of a transaction, can still take effect after its call has ended."""
+    return commit.outcome != OK or (commit.call == "commit" and commit.end - commit.start > RETRY_SECONDS)
+
+
 class Commit(NamedTuple):
     rank: int
     start: float
@@ -54,9 +59,8 @@ class Groups:
         for group, operation in self._operations():
             if operation.number in ends or (operation.call == "commit" and operation.outcome != FAIL):
                 is_acknowledged = operation.outcome == OK
-                is_slow = operation.call == "commit" and operation.end - operation.start > RETRY_SECONDS
                 for partition, offset in operation.request["offsets"].items():
-                    commit = Commit(log.rank(partition, offset), operation.start, operation.end, is_acknowledged, is_slow or not is_acknowledged)
+                    commit = Commit(log.rank(partition, offset), operation.start, operation.end, is_acknowledged, may_come_late(operation))
                     commits[group, partition].append(commit)
                     if is_acknowledged or operation.number in ends:
                         self.highest[group, partition] = max(self.highest[group, partition], commit.rank)

@@ -3,6 +3,7 @@ import json
 import math
 import threading
 import time
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, TextIO
@@ -25,6 +26,11 @@ class Operation:
 
     def __str__(self) -> str:
         return f"{self.session}, operation {self.number} at {self.start:.1f} s"
+
+    @property
+    def party(self) -> str:
+        """For example, `franz-go.member` for the session `franz-go.member.2#5`."""
+        return self.session.rsplit(".", 1)[0]
 
     def sends(self) -> list[dict[str, Any]]:
         """The records of a `send`, each with `partition`, `value`, `outcome` and perhaps `offset`."""
@@ -81,10 +87,22 @@ class Recorder:
         self.file.write(json.dumps(fields, separators=(",", ":")) + "\n")
 
 
+def read(lines: Iterable[str], on_invoked: Callable[[Operation], None], on_completed: Callable[[Operation], None]) -> None:
+    """Reports the starts and ends of the operations in the order in which a recorder has written them."""
+    pending: dict[int, Operation] = {}
+    for fields in map(json.loads, lines):
+        if "call" in fields:
+            operation = pending[fields["number"]] = Operation(**fields)
+            on_invoked(operation)
+        else:
+            operation = pending.pop(fields["number"])
+            vars(operation).update(fields)
+            on_completed(operation)
+
+
 def load(path: Path) -> list[Operation]:
     """The operations in the order of their starts. One without an end has an unknown outcome."""
-    fields: dict[int, dict[str, Any]] = {}
+    operations: list[Operation] = []
     with open(path) as lines:
-        for line in map(json.loads, lines):
-            fields.setdefault(line["number"], {}).update(line)
-    return [Operation(**each) for each in fields.values()]
+        read(lines, operations.append, lambda _: None)
+    return operations

@@ -4,41 +4,30 @@ import shutil
 import subprocess
 import time
 from collections.abc import Callable, Sequence
-from typing import Self
 
 from ..clients import Client
 from ..cluster import wait
 from ..script import say
+from ..speed import patience
 from .faults import Fault, Faults
 from .history import OK
 from .progress import Progress
-from .workload import COPIES, EVENTS, PARTITIONS, FinalReader, Finisher, Member, Sender, Transactor, Worker, Workload, kill_workers, workers_of
+from .runner import Runner
+from .workload import COPIES, EVENTS, PARTITIONS, FinalReader, Finisher, Member, Sender, Transactor, Worker, Workload, workers_of
 
 
-class Run:
-    """The workers run while the context is entered. `patience` is the time for each recovery, in seconds."""
+class Run(Runner):
+    """`patience` is the time for each recovery, in seconds."""
 
     def __init__(self, workload: Workload, clients: list[Client], patience: float) -> None:
-        self.workload, self.clients, self.patience = workload, clients, patience
-        self.cluster, self.recorder = workload.cluster, workload.recorder
-        self.workers = [worker for client in clients for worker in workers_of(workload, client)]
+        super().__init__(workload, [worker for client in clients for worker in workers_of(workload, client)])
+        self.cluster, self.clients, self.patience = workload.cluster, clients, patience
         self.faults = Faults(self.cluster, self.workers, workload.seed)
-        self.started: list[Worker] = []
         self.progress, self.followed = Progress(), 0
 
-    def __enter__(self) -> Self:
+    def prepare(self) -> None:
         for topic in ("events", "copies"):
             self.cluster.cli("topic", "create", topic, f"--partitions={PARTITIONS}", "--replication=3", "--config=min.insync.replicas=2")
-        self.start(self.workers)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        kill_workers(self.started)
-
-    def start(self, workers: Sequence[Worker]) -> None:
-        for worker in workers:
-            self.started.append(worker)
-            worker.thread.start()
 
     def disturb(self, seconds: float) -> bool:
         """Runs rounds of faults. Returns false after the first one that the cluster or a client has not recovered from."""
@@ -67,17 +56,12 @@ class Run:
         heal = self.recorder.note("heal", expected={worker.party: worker.partitions for worker in self.workers})
 
         def has_progressed() -> bool:
-            for server in self.cluster.servers.values():
-                server.check()
-            if not all(worker.thread.is_alive() for worker in self.workers):
-                raise RuntimeError("a worker has ended with the error above")
             for operation in self.recorder.completed[self.followed:]:
                 self.progress.add(operation)
                 self.followed += 1
             return not self.progress.missing
 
-        with contextlib.suppress(TimeoutError):
-            wait("progress", has_progressed, self.patience, every=0.2)
+        self.watch(patience(self.patience), has_progressed)
         seconds = self.recorder.now() - heal.start
         self.recorder.note("recovered", seconds=seconds)
         say(f"  no progress: {self.progress.describe()}" if self.progress.missing else f"  all clients have made progress after {seconds:.1f} s")
@@ -124,10 +108,13 @@ class Run:
 
     def finish(self) -> None:
         """Stops the producers, lets the groups catch up, stops all others, and reads everything with each client."""
-        self.stop([worker for worker in self.workers if isinstance(worker, Sender | Transactor)])
+        producers = [worker for worker in self.workers if isinstance(worker, Sender | Transactor)]
+        self.stop(producers)
+        self.await_end(producers)
         self.complete([Finisher(self.workload, self.clients[0], EVENTS)])
         self.succeeds(lambda: wait("the groups to commit the last records", self.have_groups_finished, self.patience, every=1))
         self.stop(self.workers)
+        self.await_end(self.workers)
         self.complete([Finisher(self.workload, self.clients[0], COPIES)])
         self.complete([FinalReader(self.workload, client) for client in self.clients])
 
@@ -141,22 +128,13 @@ class Run:
                 last |= {sent["partition"]: sent["offset"] for sent in operation.sends() if sent.get("offset") is not None}
         for operation in operations:
             if operation.call == "committed" and operation.outcome == OK:
-                party = operation.session.rsplit(".", 1)[0]
-                behind -= {(party, partition) for partition, offset in operation.response["offsets"].items() if offset > last.get(partition, offset)}
+                behind -= {(operation.party, partition) for partition, offset in operation.response["offsets"].items() if offset > last.get(partition, offset)}
         return not behind
-
-    def stop(self, workers: Sequence[Worker]) -> None:
-        for worker in workers:
-            worker.stopping.set()
-        self.join(workers)
 
     def complete(self, workers: Sequence[Worker]) -> None:
         self.start(workers)
-        self.join(workers)
+        self.await_end(workers)
 
-    def join(self, workers: Sequence[Worker]) -> None:
-        until = time.monotonic() + self.patience
-        for worker in workers:
-            worker.thread.join(max(0, until - time.monotonic()))
-            if worker.thread.is_alive():
-                self.recorder.note("gave-up", why=f"waited {self.patience} s for {worker.name} to finish")
+    def await_end(self, workers: Sequence[Worker]) -> None:
+        for worker in self.join(workers, self.patience):
+            self.recorder.note("gave-up", why=f"waited {self.patience} s for {worker.name} to finish")

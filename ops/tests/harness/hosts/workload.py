@@ -103,9 +103,12 @@ class Worker:
     def time_limit(self, call: str) -> float:
         return CALL_SECONDS
 
+    def new_records(self, partitions: list[str]) -> list[dict[str, Any]]:
+        return [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for partition in partitions]
+
     def send(self, partitions: list[str], gap_ms: int = 0) -> list[dict[str, Any]]:
         """Sends a new value to each of the partitions, and returns those that were acknowledged."""
-        sends = [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for partition in partitions]
+        sends = self.new_records(partitions)
         return [sent for sent in self.call("send", sends=sends, gap_ms=gap_ms).sends() if sent["outcome"] == OK]
 
     def poll(self) -> Operation:
@@ -223,16 +226,6 @@ class FinalReader(Worker):
         while missing and not self.stopping.is_set():
             missing -= {record["value"] for record in self.call("poll", max=5000, wait_ms=300).records()}
         self.stopping.set()
-
-
-def kill_workers(workers: list[Worker]) -> None:
-    for worker in workers:
-        worker.stopping.set()
-    for worker in workers:
-        while worker.thread.is_alive():
-            if process := worker.running_process():
-                process.kill()
-            worker.thread.join(0.2)
 
 
 def workers_of(workload: Workload, client: Client) -> list[Worker]:

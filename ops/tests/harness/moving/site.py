@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from .. import check
-from ..clients import CLIENTS
+from ..clients import BY_NAME
 from ..cluster import Cluster, wait
 from ..driver import Driver
 from ..history import same
@@ -56,7 +56,7 @@ class Site:
         return [LIBRDKAFKA, FRANZ, *([JAVA] if not self.shared or self.old.release >= (2, 1) else [])]
 
     def driver(self, name: str, bootstrap: str, login: dict[str, str] | None = None) -> Driver:
-        driver = next(client for client in CLIENTS if client.name == name).start(bootstrap, self.directory / f"{name}.txt", login)
+        driver = BY_NAME[name].start(bootstrap, self.directory / f"{name}.txt", login)
         self.stack.callback(driver.close)
         return driver
 

@@ -1,7 +1,6 @@
 """Workers of all clients: alone, slow, and together under faults."""
 import itertools
 import random
-import signal
 import statistics
 import time
 from collections import Counter
@@ -96,11 +95,7 @@ def torment(bed: Bed, queue: Queue) -> None:
         if nodes:
             bed.restart_nodes(random.sample(NODES, nodes))
         else:
-            frozen = random.choice(queue.workers)
-            bed.fault("clients frozen", frozen.log.stem)
-            frozen.process.send_signal(signal.SIGSTOP)
-            time.sleep(SHORT_LOCK_MS / 1000 + 2)
-            frozen.process.send_signal(signal.SIGCONT)
+            bed.freeze_program(random.choice(queue.workers), SHORT_LOCK_MS / 1000 + 2)
         await_progress(queue.workers, feed)
         if rounds_done >= len(KILLED_NODES) and time.monotonic() > until:
             break

@@ -1,9 +1,7 @@
 """Five nodes in three racks, on machines that can lose power, get a slow disk, and be replaced."""
-import json
 import urllib.request
 from collections import defaultdict
 from pathlib import Path
-from typing import Any
 
 from ..clients import Ecosystem, home
 from ..hosts.cluster import HostCluster
@@ -67,9 +65,6 @@ class SoakCluster(HostCluster):
 
     def set_link(self, node: int, state: str) -> None:
         self.hosts[node].run("ip", "link", "set", "eth0", state)
-
-    def status(self) -> dict[str, Any]:
-        return json.loads(self.cli("cluster", "status", "--json"))
 
     def metrics(self, node: int) -> dict[str, float]:
         """Each metric as the sum over its labels, without the prefix `strandline_`."""

@@ -63,7 +63,7 @@ class Producer(CommandWorker):
 
     def step(self) -> None:
         partition = self.random.choice(EVENTS)
-        sends = [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for _ in range(30)]
+        sends = self.new_records([partition] * 30)
         self.produce(partition, sends, gap=PRODUCE_SECONDS / len(sends))
         partition = self.random.choice(STATE)
         self.produce(partition, [update for update in draw_updates(self, 60) if update["partition"] == partition], gap=0)

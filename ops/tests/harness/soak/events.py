@@ -5,6 +5,7 @@ import random
 import signal
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -51,7 +52,7 @@ class Events:
 
     def rolling_restart(self) -> str:
         for node in self.cluster.members:
-            self._await_permission(node)
+            wait(f"`cluster can-stop {node}` to succeed", partial(self.cluster.try_cli, "cluster", "can-stop", str(node)), PATIENCE_SECONDS, every=1)
             code = self.cluster.stop(node)
             self.cluster.start(node)
             require(code == 0, f"node {node} ended with {code} after SIGTERM")
@@ -128,16 +129,15 @@ class Events:
     def _victim(self) -> int:
         """Half of the time, the metadata leader."""
         if self.random.randrange(2):
-            return find_leader(self.cluster.known_metadata_leader)
+            return find_leader(self.cluster.metadata_leader)
         return self.random.choice(self.cluster.members)
 
     @contextlib.contextmanager
     def _down(self, nodes: list[int]) -> Iterator[None]:
         """Kills nodes, waits until the cluster has noticed, and starts them at the end."""
-        codes = [self.cluster.stop(node, signal.SIGKILL) for node in nodes]
-        self.recorder.note("down", nodes=nodes)
         try:
-            require(set(codes) == {-signal.SIGKILL}, f"nodes {nodes} ended with {codes} before they were killed")
+            self.cluster.crash(nodes)
+            self.recorder.note("down", nodes=nodes)
             for node in nodes:
                 self._await_status(node, "down", lambda broker: broker["fenced"])
             yield
@@ -150,18 +150,8 @@ class Events:
     def _await_status(self, node: int, what: str, condition: Callable[[dict[str, Any]], object]) -> None:
         def is_shown() -> bool:
             # The monitor reports a status that fails.
-            with contextlib.suppress(RuntimeError):
-                return any(broker["id"] == node and condition(broker) for broker in self.cluster.status()["brokers"])
-            return False
+            return any(broker["id"] == node and condition(broker) for broker in self.cluster.try_status().get("brokers", []))
         wait(f"the status to show node {node} as {what}", is_shown, PATIENCE_SECONDS, every=1)
-
-    def _await_permission(self, node: int) -> None:
-        def can_stop() -> bool:
-            with contextlib.suppress(RuntimeError):
-                self.cluster.cli("cluster", "can-stop", str(node))
-                return True
-            return False
-        wait(f"`cluster can-stop {node}` to succeed", can_stop, PATIENCE_SECONDS, every=1)
 
     def _set_members(self, members: set[int]) -> None:
         self.cluster.set_members(members)

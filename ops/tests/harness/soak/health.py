@@ -4,7 +4,6 @@ from collections import Counter
 
 from ..hosts.history import OK, Operation
 from .findings import Findings
-from .readers import party_of
 from .topics import ARCHIVE, EVENTS, JOBS
 
 # For how long the status may contradict the probe. That is time for three attempts that time out.
@@ -57,7 +56,7 @@ class Health:
             case "probe" if operation.outcome == OK:
                 self.failed_probes.clear()
                 self.last_served = operation.start
-                self._advance(party_of(operation), {ANY}, operation.end)
+                self._advance(operation.party, {ANY}, operation.end)
             case "probe":
                 self.failed_probes.append(operation)
                 self.served_since = operation.end
@@ -72,14 +71,14 @@ class Health:
             case "send":
                 acknowledged = {sent["partition"] for sent in operation.sends() if sent["outcome"] == OK}
                 self.written |= dict.fromkeys(acknowledged & self.written.keys(), operation.start)
-                if acknowledged and party_of(operation).endswith((".sender", ".produce")):
-                    self._advance(party_of(operation), acknowledged | {ANY}, operation.end)
+                if acknowledged and operation.party.endswith((".sender", ".produce")):
+                    self._advance(operation.party, acknowledged | {ANY}, operation.end)
             case "poll":
-                self._advance(party_of(operation), {record["partition"] for record in operation.records()}, operation.end)
+                self._advance(operation.party, {record["partition"] for record in operation.records()}, operation.end)
             case "commit" | "end" if operation.outcome == OK and request.get("commit", True):
-                self._advance(party_of(operation), {ANY}, operation.end)
+                self._advance(operation.party, {ANY}, operation.end)
             case "scan" if operation.outcome == OK:
-                self._advance(party_of(operation), {request["topic"]}, operation.end)
+                self._advance(operation.party, {request["topic"]}, operation.end)
 
     def _advance(self, party: str, partitions: set[str], now: float) -> None:
         if partitions:

@@ -1,7 +1,6 @@
 """Passes a history through all checks, while it is written or afterwards. The checks know nothing but the history."""
 import contextlib
 import gzip
-import json
 import math
 import time
 from collections import Counter
@@ -9,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TextIO
 
-from ..hosts.history import Operation, Recorder
+from ..hosts.history import Operation, Recorder, read
 from .findings import Findings
 from .health import Health
 from .jobs import Jobs
@@ -165,13 +164,5 @@ class JudgedRecorder(Recorder):
 
 def replay(path: Path, judge: Judge) -> None:
     """Also reads the history of a run that was killed, or is still going on."""
-    pending: dict[int, Operation] = {}
     with gzip.open(path, "rt") as lines, contextlib.suppress(EOFError):
-        for fields in map(json.loads, lines):
-            if "call" in fields:
-                operation = pending[fields["number"]] = Operation(**fields)
-                judge.on_invoked(operation)
-            else:
-                operation = pending.pop(fields["number"])
-                vars(operation).update(fields)
-                judge.on_completed(operation)
+        read(lines, judge.on_invoked, judge.on_completed)

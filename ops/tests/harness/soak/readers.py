@@ -1,18 +1,14 @@
 """Checks that each reader and group gets every record in order, and that each copier processes it exactly once."""
 from collections import defaultdict
 
+from ..hosts.groups import may_come_late
 from ..hosts.history import OK, Operation
 from ..hosts.log import Transaction
 from .findings import Findings
 from .ledger import HORIZON_SECONDS, Entry, Ledger
 
-# A client may have repeated a commit that took longer, and the copy may arrive late.
-COMMIT_SECONDS = 2
+# For how long a commit that may come late can still arrive.
 LATE_COMMIT_SECONDS = 120
-
-
-def party_of(operation: Operation) -> str:
-    return operation.session.rsplit(".", 1)[0]
 
 
 class Readers:
@@ -31,7 +27,7 @@ class Readers:
         self.assigned: dict[tuple[str, str], float] = {}
 
     def on_invoked(self, operation: Operation) -> None:
-        party = party_of(operation)
+        party = operation.party
         if operation.call == "commit":
             self.commits[party] = [commit for commit in self.commits[party] if commit.end > operation.start - HORIZON_SECONDS]
             self.commits[party].append(operation)
@@ -89,7 +85,7 @@ class Readers:
                 transactions[:] = copies[:1]
 
     def _advance(self, worker: str, partition: str, offset: int, poll: Operation) -> None:
-        party = party_of(poll)
+        party = poll.party
         position = self.positions[worker].get(partition)
         if position is None:
             position = self.reached[party, partition]
@@ -108,7 +104,7 @@ class Readers:
         confirmed = [commit for commit in commits if commit.outcome == OK and commit.end < time]
         if not confirmed:
             return 0
-        doubtful = [commit for commit in commits if commit.outcome != OK or commit.end - commit.start > COMMIT_SECONDS]
+        doubtful = [commit for commit in commits if may_come_late(commit)]
         possible = [confirmed[-1], *(commit for commit in doubtful if commit.end > time - LATE_COMMIT_SECONDS)]
         return min(commit.request["offsets"][partition] for commit in possible)
 

@@ -4,13 +4,14 @@ import json
 import math
 import subprocess
 import time
-from collections.abc import Callable, Iterator
-from typing import Any, Self
+from collections.abc import Iterator
+from typing import Any
 
 from ..clients import SDK
 from ..driver import ClientFailed
 from ..hosts.history import FAIL, OK
-from ..hosts.workload import Worker, Workload, kill_workers
+from ..hosts.runner import Runner
+from ..hosts.workload import Worker, Workload
 from ..script import say
 from . import topics
 from .cluster import RACKS, SoakCluster
@@ -28,28 +29,29 @@ RECOVERY_SECONDS = 420
 CALM_SECONDS = 30
 
 
-class Run:
-    """The workers run while the context is entered."""
+class Run(Runner):
+    poll_seconds = 1
 
     def __init__(self, workload: Workload, cluster: SoakCluster, sampler: Sampler, judge: Judge) -> None:
-        self.workload = workload
-        self.recorder = workload.recorder
         self.cluster = cluster
         self.judge = judge
         self.applications = [worker for client in CLIENTS.values() for worker in workers_of(workload, client)] + command_workers(workload)
         self.applications.append(Probe(workload))
-        self.workers = [sampler, StatusMonitor(workload, SDK), *self.applications]
+        super().__init__(workload, [sampler, StatusMonitor(workload, SDK), *self.applications])
 
-    def __enter__(self) -> Self:
+    def prepare(self) -> None:
         topics.create(self.cluster)
         self.recorder.note("readers", parties={each.party: each.partitions for each in self.applications if isinstance(each, Reader | Member | Copier)})
-        for worker in self.workers:
-            worker.thread.start()
-        return self
 
     def __exit__(self, *_: object) -> None:
         self.recorder.note("expect", parties={})
-        kill_workers(self.workers)
+        super().__exit__()
+
+    def on_node_ended(self, node: int) -> None:
+        """Reports the node and restarts it, as systemd would."""
+        with self._reporting("node-ended"):
+            super().on_node_ended(node)
+        self.cluster.start(node)
 
     def disturb(self, events: Events, kinds: Iterator[str], seconds: float, period: float) -> None:
         """An event begins `period` seconds after the start of the last one, but not before the cluster has recovered.
@@ -57,7 +59,7 @@ class Run:
         If `seconds` is infinite, the last event ends the load.
         """
         until = time.monotonic() + seconds
-        self._watch(CALM_SECONDS)
+        self.watch(CALM_SECONDS)
         self._await_applications()
         parties = {worker.party: expected_progress(worker) for worker in self.applications}
         limits = {worker.party: limit_of(worker) for worker in self.applications}
@@ -68,27 +70,25 @@ class Run:
                 break
             self._inflict(events, kind)
             self._recover(settles=period > 0)
-            self._watch(min(began + period, until) - time.monotonic())
+            self.watch(min(began + period, until) - time.monotonic())
         if seconds < math.inf:
-            self._watch(until - time.monotonic())
+            self.watch(until - time.monotonic())
 
     def finish(self) -> None:
         """Stops the producers, lets the readers and workers catch up, and reads the topics once more."""
         say("final reads")
         self.recorder.note("expect", parties={})
-        producers: list[Worker] = [worker for worker in self.applications if isinstance(worker, Sender | Transactor | Producer | Probe)]
-        for worker in producers:
-            worker.stopping.set()
-        self._watch(PATIENCE_SECONDS, lambda: not any(worker.thread.is_alive() for worker in producers))
+        producers = [worker for worker in self.applications if isinstance(worker, Sender | Transactor | Producer | Probe)]
+        self.stop(producers)
+        self.join(producers, PATIENCE_SECONDS)
         # The judge names the records that are left.
-        self._watch(PATIENCE_SECONDS, self._has_caught_up)
+        self.watch(PATIENCE_SECONDS, self._has_caught_up)
         with self._reporting("lost-job"):
-            if not self._watch(PATIENCE_SECONDS, self._is_queue_empty):
+            if not self.watch(PATIENCE_SECONDS, self._is_queue_empty):
                 raise TimeoutError(f"the queue is not empty: {self.cluster.cli('queue', 'describe', 'jobs')}")
-        for worker in self.workers:
-            worker.stopping.set()
-        self._watch(PATIENCE_SECONDS, lambda: not any(worker.thread.is_alive() for worker in self.workers if isinstance(worker, Scanner)))
-        kill_workers(self.workers)
+        self.stop(self.workers)
+        self.join([worker for worker in self.workers if isinstance(worker, Scanner)], PATIENCE_SECONDS)
+        self.kill_workers()
         for topic in SCANNED:
             if not Scanner(self.workload, SDK).scan(topic):
                 self.recorder.note("finding", kind="incomplete", evidence=f"the final read of {topic} failed")
@@ -98,7 +98,7 @@ class Run:
         """On a busy machine, a JVM may need a minute to start, and would miss the first events."""
         parties = {worker.party for worker in self.applications}
         started = self.judge.health.started
-        if not self._watch(RECOVERY_SECONDS, lambda: parties <= started):
+        if not self.watch(RECOVERY_SECONDS, lambda: parties <= started):
             raise RuntimeError(f"these applications have had no success, although nothing has failed: {sorted(parties - started)}")
 
     def _inflict(self, events: Events, kind: str) -> None:
@@ -113,15 +113,15 @@ class Run:
     def _recover(self, settles: bool) -> None:
         """Waits until the cluster is healthy, and has spread its work again. It gets no help."""
         began = self.recorder.now()
-        if not self._watch(RECOVERY_SECONDS, lambda: self._status().get("healthy", False)):
-            raise RuntimeError(f"the cluster needs a person, and a further event could destroy data: {self._status().get('reasons')}")
+        if not self.watch(RECOVERY_SECONDS, lambda: self.cluster.try_status().get("healthy", False)):
+            raise RuntimeError(f"the cluster needs a person, and a further event could destroy data: {self.cluster.try_status().get('reasons')}")
         healthy = round(self.recorder.now() - began, 1)
         self.recorder.note("recovered", healthy_after=healthy)
         self._await_probe(since=began + healthy)
         if not settles:
             return
-        if not self._watch(RECOVERY_SECONDS, lambda: not imbalances(self._status())):
-            self.recorder.note("finding", kind="not-balanced", evidence="; ".join(imbalances(self._status())))
+        if not self.watch(RECOVERY_SECONDS, lambda: not imbalances(self.cluster.try_status())):
+            self.recorder.note("finding", kind="not-balanced", evidence="; ".join(imbalances(self.cluster.try_status())))
             return
         balanced = round(self.recorder.now() - began, 1)
         self.recorder.note("recovered", balanced_after=balanced)
@@ -130,26 +130,9 @@ class Run:
     def _await_probe(self, since: float) -> None:
         """Unlike the judge's comparison of the status with the probe, this holds on a machine of any speed."""
         health = self.judge.health
-        if not self._watch(RECOVERY_SECONDS, lambda: health.last_served >= since):
+        if not self.watch(RECOVERY_SECONDS, lambda: health.last_served >= since):
             reasons = [attempt.response["why"] for attempt in health.failed_probes[-1:]]
             self.recorder.note("finding", kind="false-healthy", evidence=f"the status was healthy at {since:.0f} s, but the probe still fails: {reasons}")
-
-    def _watch(self, seconds: float, is_done: Callable[[], bool] = lambda: False) -> bool:
-        """Waits for a condition, and returns whether it holds. Meanwhile it restarts a node that ends, as systemd would."""
-        until = time.monotonic() + seconds
-        while not is_done():
-            if time.monotonic() >= until:
-                return False
-            for node, server in list(self.cluster.servers.items()):
-                if server.process.poll() is not None:
-                    with self._reporting("node-ended"):
-                        server.check()
-                    self.cluster.start(node)
-            for worker in self.workers:
-                if not worker.thread.is_alive() and not worker.stopping.is_set():
-                    raise RuntimeError(f"{worker.name} has ended with the error above")
-            time.sleep(1)
-        return True
 
     @contextlib.contextmanager
     def _reporting(self, kind: str) -> Iterator[None]:
@@ -158,11 +141,6 @@ class Run:
             yield
         except (ClientFailed, RuntimeError, OSError, subprocess.TimeoutExpired) as error:
             self.recorder.note("finding", kind=kind, evidence=str(error))
-
-    def _status(self) -> dict[str, Any]:
-        with contextlib.suppress(RuntimeError):
-            return self.cluster.status()
-        return {}
 
     def _has_caught_up(self) -> bool:
         with self.recorder.lock:

@@ -5,7 +5,6 @@ from typing import Any
 
 from ..hosts.history import OK, Operation
 from .health import verdict_of
-from .readers import party_of
 
 STEP_SECONDS = 10
 # Work that must have happened for a run to mean anything, by the nodes' counter.
@@ -34,7 +33,7 @@ class Timeline:
         request = operation.request
         if operation.outcome != OK and not self.is_ending:
             reason = re.sub(r"\d+", "N", operation.response.get("why", "see its log"))
-            self.failures[f"{party_of(operation)}, {operation.call}: {reason[:120]}"] += 1
+            self.failures[f"{operation.party}, {operation.call}: {reason[:120]}"] += 1
         match operation.call:
             case "expect":
                 self.is_ending = not request["parties"]
@@ -77,7 +76,7 @@ class Timeline:
         self.acknowledged[step] += acknowledged
         self._count(operation.session, "records acknowledged", acknowledged)
         self._count(operation.session, "records given up", len(operation.sends()) - acknowledged)
-        if party_of(operation).endswith(".sender"):
+        if operation.party.endswith(".sender"):
             self.slowest[step] = max(self.slowest[step], operation.end - operation.start)
 
     def _add_scan(self, operation: Operation) -> None:

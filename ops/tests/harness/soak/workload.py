@@ -4,13 +4,13 @@ import hashlib
 from typing import Any
 
 from .. import clients, kafka
+from ..clients import BY_NAME
 from ..driver import ClientFailed
 from ..hosts import workload as hosts
 from ..hosts.history import Operation
 from ..hosts.workload import EVENTS
 from .topics import ARCHIVE, JOBS, STATE, STREAMS
 
-BY_NAME = {client.name: client for client in clients.CLIENTS}
 LIBRDKAFKA = BY_NAME["confluent-kafka-python"]
 JAVA = dataclasses.replace(BY_NAME["kafka-clients"], command=[*kafka.JVM, *kafka.LIGHT, *BY_NAME["kafka-clients"].command[1:]])
 # By the names of their workers of queues.
@@ -65,7 +65,7 @@ class Sender(PaddedWorker, hosts.Sender):
 
     def step(self) -> None:
         partitions = EVENTS + ARCHIVE + self.random.choices(EVENTS + ARCHIVE, k=self.random.randrange(24))
-        sends = [{"partition": partition, "value": f"{self.name}:{next(self.values)}"} for partition in partitions]
+        sends = self.new_records(partitions)
         for partition in JOBS:
             [plan] = self.random.choices(list(PLANS), list(PLANS.values()))
             sends.append({"partition": partition, "value": f"{plan}:0:{self.name}/{next(self.values)}:0"})
