@@ -12,7 +12,7 @@ pub struct Retention {
     /// The oldest extent is deleted while the others hold at least this much; `None`: unlimited.
     pub bytes: Option<u64>,
     /// The wall clock; `None` while it may be wrong, and then nothing expires by age.
-    pub now_ms: Option<i64>,
+    pub wall_ms: Option<i64>,
 }
 
 impl Retention {
@@ -21,7 +21,7 @@ impl Retention {
     pub fn expired(&self, extents: &[Extent], mut total_bytes: u64, bound: Offset) -> Option<Offset> {
         let has_expired = |extent: &&Extent| {
             total_bytes = total_bytes.saturating_sub(extent.bytes);
-            let age_ms = self.now_ms.map(|now_ms| now_ms.saturating_sub(extent.age_time_ms));
+            let age_ms = self.wall_ms.map(|wall_ms| wall_ms.saturating_sub(extent.age_time_ms));
             let is_old = age_ms.zip(self.ms).is_some_and(|(age_ms, max)| age_ms > max);
             extent.end <= bound && (is_old || self.bytes.is_some_and(|max| total_bytes >= max))
         };
@@ -31,7 +31,7 @@ impl Retention {
     /// Returns the time from which uploaded records age. A timestamp that was in the future at the upload
     /// counts once it has passed, because the uploader's clock may have been behind.
     pub fn age_time_ms(&self, uploaded_age_time_ms: i64, max_timestamp_ms: i64) -> i64 {
-        let has_passed = self.now_ms.is_some_and(|now_ms| max_timestamp_ms <= now_ms);
+        let has_passed = self.wall_ms.is_some_and(|wall_ms| max_timestamp_ms <= wall_ms);
         if has_passed { uploaded_age_time_ms.max(max_timestamp_ms) } else { uploaded_age_time_ms }
     }
 }

@@ -15,8 +15,8 @@ fn retention_stops_at_the_first_extent_that_must_stay() {
         bytes: 50,
         age_time_ms,
     });
-    let expired = |ms, bytes, now_ms, bound| {
-        Retention { ms, bytes, now_ms }.expired(&extents, 160, Offset(bound)).map(Offset::get)
+    let expired = |ms, bytes, wall_ms, bound| {
+        Retention { ms, bytes, wall_ms }.expired(&extents, 160, Offset(bound)).map(Offset::get)
     };
     assert_eq!(expired(None, None, Some(1000), 99), None);
     assert_eq!(expired(Some(500), None, Some(1000), 99), Some(10));
@@ -29,7 +29,7 @@ fn retention_stops_at_the_first_extent_that_must_stay() {
 
 #[test]
 fn a_timestamp_counts_only_once_it_has_passed() {
-    let retention = Retention { ms: None, bytes: None, now_ms: Some(1000) };
+    let retention = Retention { ms: None, bytes: None, wall_ms: Some(1000) };
     assert_eq!([-1, 900, 1001].map(|timestamp| retention.age_time_ms(5, timestamp)), [5, 900, 5]);
 }
 

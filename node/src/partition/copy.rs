@@ -84,7 +84,7 @@ pub enum CopyError {
 impl Partition {
     /// Returns the leader's offsets, epoch and link state, all of the same moment. Never waits for the disk.
     pub fn copy_ends(&self) -> Result<CopyEnds, ServeError> {
-        self.ends_in(&mut self.state.lock(), None)
+        self.ends_in(&self.state.view(), None)
     }
 
     /// Appends copied records at the log end, and returns the state after that. It does not wait until they are
@@ -124,15 +124,14 @@ impl Partition {
     /// Raises the log start to that of the other side, but at most to the high watermark. Returns the log start; while it
     /// is below `there`, call again when the high watermark has risen.
     pub fn follow_log_start(&self, epoch: LeaderEpoch, there: Offset) -> Result<Offset, CopyError> {
-        let mut state = self.state.lock();
-        self.check_pulls(&mut state, epoch)?;
-        let leading = self.leading(&mut state, None)?;
-        let to = there.min(leading.core.high_watermark());
-        let local_start = leading.core.log_start();
-        match state.log_start(local_start) {
-            log_start if log_start < to => Ok(self.move_log_start(&mut state, to)?),
-            log_start => Ok(log_start),
-        }
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.check_pulls(state, epoch)?;
+            let core = &self.leading(state, None)?.core;
+            let to = there.min(core.high_watermark());
+            let log_start = state.log_start(core.log_start());
+            if log_start < to { Ok(self.move_log_start(state, to)?) } else { Ok(log_start) }
+        })
     }
 
     /// Reads about `max_bytes`, and at least one batch, from the batch that holds `from` on. Fails with
@@ -144,7 +143,7 @@ impl Partition {
         max_bytes: usize,
         up_to: ReadUpTo,
     ) -> Result<OwnBatches, ServeError> {
-        let mut ends = self.ends_in(&mut self.state.lock(), Some(epoch))?;
+        let mut ends = self.ends_in(&self.state.view(), Some(epoch))?;
         let stable_end = self.stable_end_for(Isolation::Committed, ends.high_watermark).await?;
         ends.stable_end = Some(stable_end);
         let end = if up_to == ReadUpTo::LogEnd { ends.log_end } else { stable_end };
@@ -179,7 +178,7 @@ impl Partition {
         let deadline = tokio::time::Instant::now() + patience;
         loop {
             self.wake_on_change(&waiter);
-            let ends = self.ends_in(&mut self.state.lock(), Some(epoch))?;
+            let ends = self.ends_in(&self.state.view(), Some(epoch))?;
             if ends.high_watermark > offset
                 || tokio::time::timeout_at(deadline, waiter.woken()).await.is_err()
             {
@@ -191,18 +190,20 @@ impl Partition {
     /// Lets retention and compaction, on all replicas, remove records below `offset`: the way back no longer needs them.
     /// `None` lets them remove any. While a topic has a way back, each leadership begins by keeping everything.
     pub fn release_below(&self, epoch: LeaderEpoch, offset: Option<Offset>) -> Result<(), ServeError> {
-        let mut state = self.state.lock();
-        self.leading(&mut state, Some(epoch))?;
-        state.link.set_uncopied(&self.log, offset.unwrap_or(NOTHING_UNCOPIED));
-        Ok(())
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.leading(state, Some(epoch))?;
+            state.link.set_uncopied(&self.log, offset.unwrap_or(NOTHING_UNCOPIED));
+            Ok(())
+        })
     }
 
-    fn check_pulls(&self, state: &mut State, epoch: LeaderEpoch) -> Result<(), CopyError> {
+    fn check_pulls(&self, state: &State, epoch: LeaderEpoch) -> Result<(), CopyError> {
         self.leading(state, Some(epoch))?;
         if state.link.pulls() { Ok(()) } else { Err(CopyError::NotPulling) }
     }
 
-    fn ends_in(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<CopyEnds, ServeError> {
+    fn ends_in(&self, state: &State, epoch: Option<LeaderEpoch>) -> Result<CopyEnds, ServeError> {
         let link_state = state.link.state();
         let is_compacted = state.settings.log.compaction.is_some();
         // Retention tells the core only afterwards.

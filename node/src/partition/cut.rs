@@ -4,7 +4,7 @@
 //! The replica has no role meanwhile, whatever the image says, so only the task with the [`LogCut`] changes its log.
 //! After a failure or a restart the work begins again, and finds what is left of it.
 
-use super::{Partition, ROLE_RETRY_MS};
+use super::{Partition, ROLE_RETRY_MS, RoleState};
 use crate::context::Context;
 use crate::error::ServeError;
 use std::sync::Arc;
@@ -43,6 +43,7 @@ pub(super) struct LogCut {
 impl LogCut {
     /// Keeps the replica from taking a role. `None` if the partition is being dropped.
     pub fn begin(partition: &Partition, state: &mut CutState) -> Option<Self> {
+        assert!(!state.is_running, "{}: two tasks cut the log", partition.tp);
         let partition = partition.this.upgrade()?;
         state.is_running = true;
         Some(LogCut { partition })
@@ -58,48 +59,52 @@ impl LogCut {
         change: impl FnOnce(&Arc<PartitionLog>) -> Result<(), LogError>,
     ) -> Result<(), ServeError> {
         let log = &self.partition.log;
-        let mut state = self.partition.state.lock();
-        if state.stopped {
-            return Err(ServeError::ShuttingDown);
-        }
-        change(log).map_err(|error| ServeError::Storage(error.to_string()))?;
-        state.replica.truncated(log.log_start(), log.log_end());
-        state.replica.lower_high_watermark(log.log_end());
-        Ok(())
+        let tp = self.partition.tp;
+        self.partition.event(|state, deferred| {
+            deferred.skips_tick = true;
+            assert!(matches!(state.role, RoleState::Idle), "{tp}: a task cuts the log of a role");
+            if state.stopped {
+                return Err(ServeError::ShuttingDown);
+            }
+            change(log).map_err(|error| ServeError::Storage(error.to_string()))?;
+            state.replica.truncated(log.log_start(), log.log_end());
+            state.replica.lower_high_watermark(log.log_end());
+            Ok(())
+        })
     }
 
     /// Lets the replica take a role again after a cut at `offset`: at once, or after a pause if the cut has failed.
     pub fn finish(self, offset: Offset, result: Result<(), ServeError>) {
         let partition = &self.partition;
         let now_ms = partition.context.now_ms();
-        let mut state = partition.state.lock();
-        state.cut.is_running = false;
-        match result {
-            Ok(()) => {
-                state.retry_role_at_ms = Some(now_ms);
-                state.cut.clear_problem(&partition.context, partition.tp);
+        partition.event(|state, _| {
+            state.cut.is_running = false;
+            match result {
+                Ok(()) => {
+                    state.retry_role_at_ms = Some(now_ms);
+                    state.cut.clear_problem(&partition.context, partition.tp);
+                }
+                Err(_) if state.stopped => {}
+                Err(error) => {
+                    let topic = &partition.topic;
+                    let number = partition.tp.partition;
+                    let text = format!(
+                        "cannot cut topic {topic}, partition {number} at offset {offset} and keep the cut records in \
+                         orphaned/: {error}; the partition is unavailable until that succeeds"
+                    );
+                    partition.context.problems.set(&problem_key(partition.tp), text);
+                    state.cut.has_failed = true;
+                    state.retry_role_at_ms = Some(now_ms + ROLE_RETRY_MS);
+                }
             }
-            Err(_) if state.stopped => {}
-            Err(error) => {
-                let topic = &partition.topic;
-                let number = partition.tp.partition;
-                let text = format!(
-                    "cannot cut topic {topic}, partition {number} at offset {offset} and keep the cut records in \
-                     orphaned/: {error}; the partition is unavailable until that succeeds"
-                );
-                partition.context.problems.set(&problem_key(partition.tp), text);
-                state.cut.has_failed = true;
-                state.retry_role_at_ms = Some(now_ms + ROLE_RETRY_MS);
-            }
-        }
-        drop(state);
-        self.retry_role(now_ms);
+        });
+        partition.retry_role_if_due(now_ms);
     }
 
     /// Like [`LogCut::finish`], for the cut that carries out a rewind.
     pub fn finish_rewind(self, rewind: Rewind, result: Result<(), ServeError>) {
         if result.is_ok() {
-            self.partition.state.lock().rewind.note_done(rewind);
+            self.partition.event(|state, _| state.rewind.note_done(rewind));
         }
         self.finish(rewind.offset, result);
     }
@@ -107,16 +112,11 @@ impl LogCut {
     /// Lets the replica take a role again after `pause_ms`, although its log was not cut.
     pub fn finish_unchanged(self, pause_ms: u64) {
         let now_ms = self.partition.context.now_ms();
-        let mut state = self.partition.state.lock();
-        state.cut.is_running = false;
-        state.retry_role_at_ms = Some(now_ms + pause_ms);
-        drop(state);
-        self.retry_role(now_ms);
-    }
-
-    fn retry_role(&self, now_ms: u64) {
+        self.partition.event(|state, _| {
+            state.cut.is_running = false;
+            state.retry_role_at_ms = Some(now_ms + pause_ms);
+        });
         self.partition.retry_role_if_due(now_ms);
-        self.partition.schedule_tick();
     }
 }
 

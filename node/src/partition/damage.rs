@@ -111,7 +111,7 @@ impl Partition {
 
     /// Truncates the log at the damage and returns whether that is done. Records that it cuts are copied to `orphaned/`
     /// first. A follower empties a compacted log instead, if [`tombstones`] says so.
-    pub(super) fn repair(&self, state: &mut State, follows: bool) -> bool {
+    pub(super) fn truncate_lost_end(&self, state: &mut State, follows: bool) -> bool {
         let may_miss_tombstones = follows && state.settings.log.compaction.is_some();
         let end = self.log.damaged().map(|from| LostEnd { from, may_miss_tombstones });
         let prepared = state.prepared_cut.filter(|prepared| Some(prepared.end) == end);
@@ -161,7 +161,8 @@ impl Partition {
                     comparison.common_end > Offset::ZERO && comparison.common_end >= visible.min(end.from);
             }
             let kept = partition.keep_cut_records(end.from, empties).await;
-            partition.state.lock().prepared_cut = kept.is_ok().then_some(PreparedCut { end, empties });
+            partition
+                .event(|state, _| state.prepared_cut = kept.is_ok().then_some(PreparedCut { end, empties }));
             let whole_copy = kept.as_ref().ok().cloned().flatten();
             cut.finish(end.from, kept.map(drop));
             if let Some(dir) = whole_copy.filter(|_| is_copy_spare) {
@@ -198,7 +199,7 @@ impl Partition {
             tokio::time::sleep(CATCH_UP_LOOK).await;
             let image = self.context.image();
             let Some(agreed) = image.partition(self.tp) else { return };
-            if Some(agreed.unclean_epoch) != unclean_epoch || self.state.lock().stopped {
+            if Some(agreed.unclean_epoch) != unclean_epoch || self.state.view().stopped {
                 return;
             }
             let is_intact = self.log.damaged().is_none() && self.log.damaged_ranges().is_empty();

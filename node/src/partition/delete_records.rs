@@ -13,7 +13,7 @@ impl Partition {
     /// Deletes the records below `before` (`None`: below the high watermark) and returns the new log start
     /// offset.
     pub async fn delete_records(&self, before: Option<Offset>) -> Result<Offset, ServeError> {
-        let high_watermark = self.leading(&mut self.state.lock(), None)?.core.high_watermark();
+        let high_watermark = self.leading(&self.state.view(), None)?.core.high_watermark();
         let to = before.unwrap_or(high_watermark);
         let records = self.on_reader(move |log| Ok(log.records_before(to))).await;
         let Some(log_start) = self.raise_log_start(to)? else {
@@ -27,21 +27,23 @@ impl Partition {
 
     /// Returns `None` for a tiered partition, whose log start must be agreed first.
     fn raise_log_start(&self, to: Offset) -> Result<Option<Offset>, ServeError> {
-        let mut state = self.state.lock();
-        if state.link.pulls() {
-            self.check_open(&mut state, None)?;
-        }
-        let high_watermark = self.leading(&mut state, None)?.core.high_watermark();
-        if to > high_watermark || to < Offset::ZERO {
-            return Err(ServeError::OffsetOutOfRange {
-                log_start: state.log_start(self.log.log_start()),
-                end: high_watermark,
-            });
-        }
-        if state.tier.is_tiered() {
-            return Ok(None);
-        }
-        self.move_local_start(&mut state, to).map(Some)
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            if state.link.pulls() {
+                self.check_open(state, None)?;
+            }
+            let high_watermark = self.leading(state, None)?.core.high_watermark();
+            if to > high_watermark || to < Offset::ZERO {
+                return Err(ServeError::OffsetOutOfRange {
+                    log_start: state.log_start(self.log.log_start()),
+                    end: high_watermark,
+                });
+            }
+            if state.tier.is_tiered() {
+                return Ok(None);
+            }
+            self.move_local_start(state, to).map(Some)
+        })
     }
 
     /// Raises the log start to `to`, which is at most the high watermark, and returns it. That of a tiered partition
@@ -93,7 +95,10 @@ impl Partition {
 
     /// Tells the leader state about a log start offset that retention has moved.
     pub fn log_start_may_have_moved(&self) {
-        self.announce_log_start(&mut self.state.lock());
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.announce_log_start(state);
+        });
     }
 
     fn announce_log_start(&self, state: &mut State) {

@@ -41,7 +41,7 @@ pub(super) enum FenceCheck {
 /// The partition's side: only these methods see its state.
 impl Partition {
     /// Checks that the topic takes clients' writes. Only the leader answers for that.
-    pub(super) fn check_open(&self, state: &mut State, epoch: Option<LeaderEpoch>) -> Result<(), ServeError> {
+    pub(super) fn check_open(&self, state: &State, epoch: Option<LeaderEpoch>) -> Result<(), ServeError> {
         let Some(closed) = state.link.closed_state() else { return Ok(()) };
         self.leading(state, epoch)?;
         Err(Fence { partition: self, closed }.refusal())
@@ -50,7 +50,7 @@ impl Partition {
     /// Like [`Partition::check_open`], for a produced batch.
     pub(super) fn pass_fence(
         &self,
-        state: &mut State,
+        state: &State,
         batch: &[u8],
         epoch: Option<LeaderEpoch>,
     ) -> Result<FenceCheck, ServeError> {

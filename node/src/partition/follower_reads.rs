@@ -70,7 +70,7 @@ impl Partition {
 
     /// Returns the position of this follower, if the current leader has sent it a high watermark.
     fn following(&self, asked: Option<LeaderEpoch>) -> Result<Following, ServeError> {
-        let state = self.state.lock();
+        let state = self.state.view();
         if state.stopped {
             return Err(ServeError::ShuttingDown);
         }

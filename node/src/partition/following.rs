@@ -140,21 +140,25 @@ impl Partition {
     /// Whether this replica leads. Only the leader deletes records by age; followers adopt its log start
     /// offset.
     pub fn leads(&self) -> bool {
-        matches!(self.state.lock().role, RoleState::Leader(_))
+        matches!(self.state.view().role, RoleState::Leader(_))
     }
 
     /// Returns the next message about this partition for `leader`, if there is one to send.
     pub fn next_request(&self, leader: BrokerId) -> Option<ReplicaFetchPartition> {
-        let mut state = self.state.lock();
-        let RoleState::Follower(following) = &mut state.role else { return None };
-        if following.leader != leader {
-            return None;
-        }
-        following.pause(self.tp, self.context.disk.is_stalled());
-        if following.paused {
-            // The stall may begin and end between two ticks.
-            self.schedule_tick();
-        }
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            let RoleState::Follower(following) = &mut state.role else { return None };
+            if following.leader != leader {
+                return None;
+            }
+            following.pause(self.tp, self.context.disk.is_stalled());
+            // A stall may begin and end between two ticks, and a tick must end the pause.
+            deferred.skips_tick = !following.paused;
+            self.take_request(following)
+        })
+    }
+
+    fn take_request(&self, following: &mut Following) -> Option<ReplicaFetchPartition> {
         let blank = ReplicaFetchPartition {
             topic_id: self.wire_topic_id.clone(),
             partition: self.tp.partition.0,
@@ -187,14 +191,17 @@ impl Partition {
 
     /// Forgets the outstanding request after the stream to `leader` broke.
     pub fn disconnected(&self, leader: BrokerId) {
-        if let RoleState::Follower(following) = &mut self.state.lock().role
-            && following.leader == leader
-        {
-            following.core.disconnected();
-            following.unsent_ack = None;
-            // That report may have been lost with the stream.
-            following.must_report_failure = following.paused;
-        }
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            if let RoleState::Follower(following) = &mut state.role
+                && following.leader == leader
+            {
+                following.core.disconnected();
+                following.unsent_ack = None;
+                // That report may have been lost with the stream.
+                following.must_report_failure = following.paused;
+            }
+        });
     }
 
     /// Processes a response from `leader` and its batches.
@@ -252,7 +259,7 @@ impl Partition {
                 NextFetch::None
             }
             Action::Append { base } => {
-                let now_ms = self.context.clock.wall_ms();
+                let wall_ms = self.context.clock.wall_ms();
                 let ages =
                     data.key_ends.iter().copied().zip(data.key_ages_ms.iter().copied()).collect::<Vec<_>>();
                 let min_insync = state.settings.min_insync_replicas;
@@ -265,9 +272,9 @@ impl Partition {
                             .partition(self.tp)
                             .is_some_and(|agreed| !agreed.elr.is_empty() && agreed.isr.len() < min_insync)
                 };
-                let appended = match self.log.append_as_follower(batches, now_ms, &ages) {
+                let appended = match self.log.append_as_follower(batches, wall_ms, &ages) {
                     Err(AppendError::StorageFull) if frees_space() && self.log.log_end() == base => {
-                        self.log.append_into_reserve(batches, now_ms, &ages)
+                        self.log.append_into_reserve(batches, wall_ms, &ages)
                     }
                     appended => appended,
                 };

@@ -1,14 +1,14 @@
 //! The invariants in the head of this module's parent, as assertions.
 
-use super::{Partition, RoleState};
+use super::{Partition, RoleState, State};
 
 impl Partition {
-    /// Checks the state between two events, in builds with assertions. Locks the state.
-    pub(super) fn check_invariants(&self) {
-        if !cfg!(debug_assertions) {
+    /// Checks the state at the end of an event, in builds with assertions.
+    pub(super) fn check_invariants(&self, state: &State) {
+        // Destructors run events too, and a second panic would abort the process.
+        if !cfg!(debug_assertions) || std::thread::panicking() {
             return;
         }
-        let state = self.state.lock();
         let tp = self.tp;
         let (epoch, high_watermark, log_end) = match &state.role {
             RoleState::Idle => return,

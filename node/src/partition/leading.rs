@@ -3,10 +3,12 @@
 
 use super::feed::Feed;
 use super::late_writes::ObservedWait;
+use super::replica::ReplicaSession;
 use super::tier::TierTask;
 use super::transactions::LeaderTransactions;
 use super::{Acks, Completion, DeferredActions, Partition, Produced, RoleState, ServeError, State};
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use strandline_core::partition::transactions::Confirmation;
 use strandline_core::partition::{Effects, Leader};
 use strandline_record::{BrokerId, LeaderEpoch, Offset, TopicPartition};
@@ -47,6 +49,11 @@ impl Leading {
             transactions: LeaderTransactions::default(),
             tier: None,
         }
+    }
+
+    /// Returns the follower's state, unless it belongs to another stream than `session`.
+    pub fn feed_mut(&mut self, session: &Arc<ReplicaSession>) -> Option<&mut Feed> {
+        self.feeds.get_mut(&session.broker).filter(|feed| Arc::ptr_eq(&feed.session, session))
     }
 
     pub fn wait(&mut self, acks: Acks, waiting: Waiting) {
@@ -137,7 +144,7 @@ impl<'a> Leadership<'a> {
     }
 
     fn leading(&mut self) -> Result<&mut Leading, ServeError> {
-        self.partition.leading(self.state, None)
+        self.partition.leading_mut(self.state)
     }
 }
 
@@ -157,13 +164,13 @@ impl Partition {
     /// Returns the leader state, if this node leads in the leader epoch that the client named.
     pub(super) fn leading<'a>(
         &self,
-        state: &'a mut State,
+        state: &'a State,
         asked: Option<LeaderEpoch>,
-    ) -> Result<&'a mut Leading, ServeError> {
+    ) -> Result<&'a Leading, ServeError> {
         if state.stopped {
             return Err(ServeError::ShuttingDown);
         }
-        match &mut state.role {
+        match &state.role {
             RoleState::Leader(leading) => {
                 let current = leading.core.epoch();
                 match asked {
@@ -193,6 +200,13 @@ impl Partition {
         }
     }
 
+    /// Like [`Partition::leading`] in any leader epoch, for an event that changes the leader state.
+    pub(super) fn leading_mut<'a>(&self, state: &'a mut State) -> Result<&'a mut Leading, ServeError> {
+        self.leading(state, None)?;
+        let RoleState::Leader(leading) = &mut state.role else { unreachable!("the replica leads") };
+        Ok(leading)
+    }
+
     /// Whether another replica may lead by now, without this node learning of it.
     pub(super) fn is_cut_off(&self) -> bool {
         let Some(cut_off) = self.context.contacts.cut_off() else { return false };
@@ -213,7 +227,7 @@ impl Partition {
 
     /// Checks that this node leads in the leader epoch that the client named. Locks the state.
     pub(super) fn check_leads(&self, asked: Option<LeaderEpoch>) -> Result<(), ServeError> {
-        self.leading(&mut self.state.lock(), asked).map(|_| ())
+        self.leading(&self.state.view(), asked).map(|_| ())
     }
 
     /// Checks that `epoch`, in which something was read without the lock, has not ended.

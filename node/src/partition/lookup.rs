@@ -42,8 +42,8 @@ impl Partition {
         isolation: Isolation,
     ) -> Result<(Option<Offset>, i64, LeaderEpoch), ServeError> {
         let (epoch, mut end) = {
-            let mut state = self.state.lock();
-            let leading = self.leading(&mut state, leader_epoch)?;
+            let state = self.state.view();
+            let leading = self.leading(&state, leader_epoch)?;
             let epoch = leading.core.epoch();
             let end = leading.core.high_watermark();
             let local_start = leading.core.log_start();
@@ -75,7 +75,7 @@ impl Partition {
         };
         let found = self.on_reader(find).await;
         self.still_leads(epoch)?;
-        let is_tiered = self.state.lock().tier.is_tiered();
+        let is_tiered = self.state.view().tier.is_tiered();
         let mut found = found.map_err(|error| match error {
             // Local retention has overtaken the search.
             ReadError::OutOfRange { .. } if is_tiered => ServeError::OffsetNotAvailable,
@@ -103,7 +103,7 @@ impl Partition {
         timestamp_ms: i64,
         local: Option<(Offset, i64)>,
     ) -> Result<Option<(Offset, i64)>, Miss> {
-        let Some(part) = self.remote_part(&self.state.lock()) else { return Ok(None) };
+        let Some(part) = self.remote_part(&self.state.view()) else { return Ok(None) };
         let threads = &self.context.reads;
         let time_ms = match timestamp_ms {
             MAX_TIMESTAMP => part.largest_time(local.map_or(0, |(_, at)| at), threads).await?,
@@ -114,7 +114,7 @@ impl Partition {
 
     /// The log start of clients, which is below the local start if the bucket has older records.
     pub(super) fn clients_start(&self) -> Offset {
-        self.state.lock().log_start(self.log.log_start())
+        self.state.view().log_start(self.log.log_start())
     }
 
     /// Returns the leader epoch of the record at an offset or, at the log end, of the last record.
@@ -131,8 +131,8 @@ impl Partition {
         asked: LeaderEpoch,
         leader_epoch: Option<LeaderEpoch>,
     ) -> Result<Option<(LeaderEpoch, Offset)>, ServeError> {
-        let mut state = self.state.lock();
-        let leading = self.leading(&mut state, leader_epoch)?;
+        let state = self.state.view();
+        let leading = self.leading(&state, leader_epoch)?;
         let current = leading.core.epoch();
         Ok(match self.stored_epoch(&state, asked) {
             _ if asked > current || asked < LeaderEpoch(0) => None,

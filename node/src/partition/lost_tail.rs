@@ -44,7 +44,7 @@ impl Partition {
                 }
                 Err(error) => return cut.finish(from, Err(partition.read_error(error))),
             }
-            partition.state.lock().replica.lower_high_watermark(from);
+            partition.event(|state, _| state.replica.lower_high_watermark(from));
             cut.finish(from, Ok(()));
         });
     }
@@ -52,7 +52,7 @@ impl Partition {
     /// Whether this replica has records, and has not followed since the unclean election of `unclean_epoch`. It may then
     /// have the only copy of records that the election has given up.
     pub(super) fn has_only_history_before(&self, unclean_epoch: LeaderEpoch) -> bool {
-        let (_, learnt_in) = self.state.lock().known_high_watermark();
+        let (_, learnt_in) = self.state.view().known_high_watermark();
         learnt_in < unclean_epoch && self.log.last_epoch().is_some_and(|last| last < unclean_epoch)
     }
 

@@ -44,7 +44,7 @@ impl Partition {
         // A scrape must not make the log read its transactions from disk. Until they are loaded, it shows no lag.
         let stable_end = self.log.stable_end_cached(offsets.high_watermark).unwrap_or(offsets.high_watermark);
         let (leader_epoch, leading) = {
-            let state = self.state.lock();
+            let state = self.state.view();
             match &state.role {
                 RoleState::Idle => (None, None),
                 RoleState::Follower(following) => (Some(following.core.epoch()), None),

@@ -1,10 +1,12 @@
 //! One replica of one partition on this node: the deciding `core::partition` connected to the partition's
 //! log.
 //!
-//! Every event runs through [`Partition::event`]: it locks the state briefly, lets the core decide, and collects the
+//! Only [`Partition::event`] can change the state. It locks the state briefly, lets the core decide, and collects the
 //! consequences in [`DeferredActions`]: responses to producers, wake-ups and proposals. They are carried out after the
-//! lock is released. Lock order: partition state, then the log's own lock, then the queue of a replication session
-//! or fetcher. No lock is held across an await or a read from disk.
+//! lock is released. All other code gets a read-only guard from [`StateLock::view`].
+//!
+//! Lock order: partition state, then the log's own lock, then the queue of a replication session or fetcher. No lock
+//! is held across an await or a read from disk.
 //!
 //! Each feature keeps its part of [`State`] in a type with private fields, which unit tests build without a node. Its
 //! work is done by further types. They use the log, the context and a few operations of the partition, and never lock
@@ -83,7 +85,7 @@ use admission::Admission;
 use bytes::Bytes;
 use cut::CutState;
 use damage::PreparedCut;
-use event::DeferredActions;
+use event::{DeferredActions, StateLock};
 use first_batches::FirstBatches;
 use following::Following;
 use leading::Leading;
@@ -95,7 +97,6 @@ use strandline_core::partition::{Effects, LeaderConfig, LogState, Replica, Role,
 use strandline_metadata::configs::TopicSettings;
 use strandline_metadata::{Image, Topic};
 use strandline_record::{LeaderEpoch, Offset, TopicPartition};
-use strandline_storage::lock::Mutex;
 use strandline_storage::{KnownHighWatermark, PartitionLog, ReadError};
 use tier::AppliedTier;
 use transactions::Confirmations;
@@ -116,7 +117,7 @@ pub struct Partition {
     /// Whether `schedule` has this partition for the next tick.
     is_due: AtomicBool,
     log: Arc<PartitionLog>,
-    state: Mutex<State>,
+    state: StateLock,
     /// Held during a round of the repair of damaged ranges, also across awaits. No event takes it.
     repair_round: tokio::sync::Mutex<()>,
     admission: Admission,
@@ -188,7 +189,7 @@ impl Partition {
             schedule,
             is_due: AtomicBool::new(false),
             repair_round: tokio::sync::Mutex::default(),
-            state: Mutex::new(State {
+            state: StateLock::new(State {
                 replica,
                 role: RoleState::Idle,
                 settings,
@@ -281,8 +282,8 @@ impl Partition {
                 RoleChange::MarkDamaged { from } => self.mark_damaged(from, agreed.leader_epoch),
                 RoleChange::Repair { follows } => {
                     self.end_role(state, deferred);
-                    // A log that could not be repaired takes no role.
-                    if !self.repair(state, follows) {
+                    // A log that still has its lost end takes no role.
+                    if !self.truncate_lost_end(state, follows) {
                         return;
                     }
                     if !follows {
@@ -293,6 +294,8 @@ impl Partition {
         };
         self.end_role(state, deferred);
         tracing::debug!(partition = %self.tp, topic = %self.topic, ?role, "taking a role");
+        let is_idle = matches!(role, Role::Idle(_));
+        assert!(is_idle || !state.replica.is_damaged(), "{}: a log with a lost end takes a role", self.tp);
         match role {
             Role::Idle(_) => {}
             Role::Leader { epoch } => self.lead_or_rewind(state, image, epoch, now_ms),
@@ -389,7 +392,7 @@ impl Partition {
 
     /// The high watermark that this replica knows, to be saved for the next start of the node.
     pub fn known_high_watermark(&self) -> KnownHighWatermark {
-        let (offset, epoch) = self.state.lock().known_high_watermark();
+        let (offset, epoch) = self.state.view().known_high_watermark();
         KnownHighWatermark { epoch, offset }
     }
 
@@ -444,8 +447,8 @@ impl Partition {
 
     /// Reads further idempotency keys from the log. Returns whether there may be more.
     pub async fn read_keys(&self, max_bytes: usize) -> bool {
-        let now_ms = self.context.clock.wall_ms();
-        match self.on_reader(move |log| log.catch_up_dedup(max_bytes, now_ms)).await {
+        let wall_ms = self.context.clock.wall_ms();
+        match self.on_reader(move |log| log.catch_up_dedup(max_bytes, wall_ms)).await {
             Ok(done) => !done,
             Err(error) => {
                 tracing::warn!(partition = %self.tp, %error, "idempotency keys cannot be read");

@@ -43,7 +43,7 @@ pub struct PartitionOffsets {
 
 impl Partition {
     pub fn offsets(&self) -> PartitionOffsets {
-        let state = self.state.lock();
+        let state = self.state.view();
         let (role, high_watermark, maximal_isr) = match &state.role {
             RoleState::Idle => (ReplicaRole::Idle, state.replica.high_watermark(), Vec::new()),
             RoleState::Leader(leading) => (
@@ -76,7 +76,7 @@ impl Partition {
     /// Describes this log, up to a lost end, for an election. The caller adds what concerns the process. `None` while
     /// a leader or a power loss may still change the log.
     pub fn final_end(&self) -> Option<LogEndReport> {
-        let state = self.state.lock();
+        let state = self.state.view();
         let image = self.context.image();
         let agreed = image.partition(self.tp).filter(|agreed| agreed.leader.is_none())?;
         if state.stopped || state.cut.is_running() || !matches!(state.role, RoleState::Idle) {

@@ -163,7 +163,7 @@ impl Partition {
     }
 
     /// Checks that this replica leads, and that its replicas and its disk allow an append.
-    fn check_takes_batch(&self, state: &mut State, offer: Offer<'_>) -> Result<Target, ServeError> {
+    fn check_takes_batch(&self, state: &State, offer: Offer<'_>) -> Result<Target, ServeError> {
         let leading = self.leading(state, offer.leader_epoch)?;
         if self.is_cut_off() {
             return Err(ServeError::CutOff);
@@ -203,8 +203,8 @@ impl Partition {
             }
         }
         self.admit_new_producer(state, sender)?;
-        let now_ms = self.context.clock.wall_ms();
-        let outcome = match self.log.append_as_leader(batches, target.epoch, now_ms) {
+        let wall_ms = self.context.clock.wall_ms();
+        let outcome = match self.log.append_as_leader(batches, target.epoch, wall_ms) {
             Ok(outcome) => outcome,
             Err(AppendError::Duplicate { base_offset, last_offset, log_append_time }) => {
                 let first_copy = FirstCopy { base_offset, last_offset, log_append_time };
@@ -239,7 +239,7 @@ impl Partition {
 
     /// Returns the topic's rules for new batches, and `max.message.bytes`. Locks the state.
     pub(super) fn intake_rules(&self) -> (IntakeRules, usize) {
-        let state = self.state.lock();
+        let state = self.state.view();
         (state.settings.intake, state.settings.log.max_message_bytes)
     }
 

@@ -162,7 +162,10 @@ impl Partition {
     /// Registers a waiter that is woken once, when the high watermark or a leader's log start advances, or the role
     /// ends. The stable end waits for markers to be below the high watermark, so it needs no event of its own.
     pub fn wake_on_change(&self, waiter: &Arc<FetchWaiter>) {
-        self.state.lock().waiters.add(waiter);
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            state.waiters.add(waiter);
+        });
     }
 
     /// Reads visible records, as far as the `memory` of their response allows. Does not wait for the bucket:
@@ -193,8 +196,8 @@ impl Partition {
         memory: &Reservation,
     ) -> Result<Fetched, ServeError> {
         let (check, is_current, mut fetched) = {
-            let mut state = self.state.lock();
-            let leading = self.leading(&mut state, request.leader_epoch)?;
+            let state = self.state.view();
+            let leading = self.leading(&state, request.leader_epoch)?;
             let core = &leading.core;
             let local_start = core.log_start();
             let end = core.high_watermark();
@@ -469,7 +472,7 @@ impl Partition {
     pub(super) fn read_error(&self, error: ReadError) -> ServeError {
         match error {
             ReadError::OutOfRange { log_start, log_end } => ServeError::OffsetOutOfRange {
-                log_start: self.state.lock().log_start(log_start),
+                log_start: self.state.view().log_start(log_start),
                 end: log_end,
             },
             ReadError::Damaged { from } => {

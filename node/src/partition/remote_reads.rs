@@ -14,7 +14,7 @@ impl Partition {
     }
 
     pub(super) fn remote_part_with(&self, offset: Offset) -> Option<RemotePart<'_>> {
-        let part = self.remote_part(&self.state.lock())?;
+        let part = self.remote_part(&self.state.view())?;
         (part.log.log_start..part.local_start).contains(&offset).then_some(part)
     }
 

@@ -2,7 +2,7 @@
 
 use super::feed::{ColdRead, Feed, Outstanding};
 use super::leading::Leading;
-use super::{Partition, RoleState};
+use super::{Partition, RoleState, State};
 use crate::partition::replica::{self, ReplicaSession};
 use bytes::Bytes;
 use std::sync::Arc;
@@ -24,11 +24,7 @@ impl Partition {
             let epoch = LeaderEpoch(fetch.leader_epoch);
             let effects = match &mut state.role {
                 RoleState::Leader(leading) if fetch.stop => {
-                    if leading
-                        .feeds
-                        .get(&session.broker)
-                        .is_some_and(|feed| Arc::ptr_eq(&feed.session, session))
-                    {
+                    if leading.feed_mut(session).is_some() {
                         leading.feeds.remove(&session.broker);
                     }
                     if fetch.cannot_append {
@@ -120,16 +116,15 @@ impl Partition {
         session: &Arc<ReplicaSession>,
         max_bytes: usize,
     ) -> Option<(ReplicaDataPartition, Vec<Bytes>)> {
-        let (epoch, outstanding, end, fetched) = {
-            let mut state = self.state.lock();
-            let leading = self.leading(&mut state, None).ok()?;
+        let (epoch, outstanding, end, fetched) = self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            let leading = self.leading_mut(state).ok()?;
             let epoch = leading.core.epoch();
             let end = leading.core.log_end();
-            let feed =
-                leading.feeds.get_mut(&session.broker).filter(|feed| Arc::ptr_eq(&feed.session, session))?;
+            let feed = leading.feed_mut(session)?;
             let outstanding = feed.outstanding?;
-            (epoch, outstanding, end, feed.take_cold(outstanding))
-        };
+            Some((epoch, outstanding, end, feed.take_cold(outstanding)))
+        })?;
         // Within an epoch a leader's log only grows, so it may be read without the lock. The epoch is checked
         // again below.
         let read = match fetched {
@@ -151,17 +146,47 @@ impl Partition {
             }
             _ => Vec::new(),
         };
-        let mut state = self.state.lock();
-        let read = match read {
-            // The request stays outstanding, and the repair makes the partition ready again.
-            Err(ReadError::DamagedRange { .. }) => {
-                self.begin_repair(&mut state.repair);
-                Ok(Vec::new())
+        let response = self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.begin_response(state, session, epoch, outstanding, &read)
+        })?;
+        match read {
+            Ok(batches) => {
+                let batch_bytes = batches.iter().map(Bytes::len).sum::<usize>();
+                let batch_bytes = u32::try_from(batch_bytes).expect("a read is bounded");
+                let (key_ends, key_ages_ms) = ages.into_iter().unzip();
+                Some((ReplicaDataPartition { batch_bytes, key_ends, key_ages_ms, ..response }, batches))
             }
-            read => read,
-        };
+            Err(ReadError::DamagedRange { .. }) => Some((response, Vec::new())),
+            Err(ReadError::OutOfRange { log_start, .. }) if outstanding.from < log_start => {
+                let outcome = Outcome::BelowLogStart as i32;
+                let log_start_offset = log_start.0;
+                Some((ReplicaDataPartition { outcome, log_start_offset, ..response }, Vec::new()))
+            }
+            Err(error) => {
+                let error = self.read_error(error);
+                tracing::warn!(partition = %self.tp, follower = %session.broker, %error, "cannot send data to a follower");
+                Some((ReplicaDataPartition { outcome: Outcome::Error as i32, ..response }, Vec::new()))
+            }
+        }
+    }
+
+    /// Notes that the follower gets the result of `read`, and returns a response with the leader's offsets. `None` if
+    /// the leader epoch or the request has changed during the read, or if there is nothing new to send.
+    fn begin_response(
+        &self,
+        state: &mut State,
+        session: &Arc<ReplicaSession>,
+        epoch: LeaderEpoch,
+        outstanding: Outstanding,
+        read: &Result<Vec<Bytes>, ReadError>,
+    ) -> Option<ReplicaDataPartition> {
+        if matches!(read, Err(ReadError::DamagedRange { .. })) {
+            // The repair makes the partition ready again.
+            self.begin_repair(&mut state.repair);
+        }
         let uncopied = state.link.uncopied();
-        let leading = self.leading(&mut state, None).ok()?;
+        let leading = self.leading_mut(state).ok()?;
         if leading.core.epoch() != epoch {
             return None;
         }
@@ -169,11 +194,25 @@ impl Partition {
         let log_start = leading.core.log_start();
         // Followers may lead next, so they keep the records that have yet to be copied to another cluster.
         let held_by_all = leading.core.min_flushed_end().unwrap_or(Offset::ZERO).min(uncopied);
-        let feed = leading.feeds.get_mut(&session.broker)?;
-        if !Arc::ptr_eq(&feed.session, session) || feed.outstanding != Some(outstanding) {
+        let feed = leading.feed_mut(session)?;
+        if feed.outstanding != Some(outstanding) {
             return None;
         }
-        let answer = ReplicaDataPartition {
+        match read {
+            Ok(batches) if !batches.is_empty() => {
+                feed.outstanding = None;
+                (feed.sent_high_watermark, feed.sent_log_start) = (high_watermark, log_start);
+            }
+            // Offsets without data leave the request outstanding.
+            Ok(_) | Err(ReadError::DamagedRange { .. }) => {
+                if feed.sent_high_watermark == high_watermark && feed.sent_log_start == log_start {
+                    return None;
+                }
+                (feed.sent_high_watermark, feed.sent_log_start) = (high_watermark, log_start);
+            }
+            Err(_) => feed.outstanding = None,
+        }
+        Some(ReplicaDataPartition {
             topic_id: self.wire_topic_id.clone(),
             partition: self.tp.partition.0,
             leader_epoch: epoch.0,
@@ -184,37 +223,7 @@ impl Partition {
             log_start_offset: log_start.0,
             held_by_all: held_by_all.0,
             ..Default::default()
-        };
-        match read {
-            Ok(batches) if batches.is_empty() => {
-                // Offsets without data leave the request outstanding.
-                if feed.sent_high_watermark == high_watermark && feed.sent_log_start == log_start {
-                    return None;
-                }
-                (feed.sent_high_watermark, feed.sent_log_start) = (high_watermark, log_start);
-                Some((answer, Vec::new()))
-            }
-            Ok(batches) => {
-                feed.outstanding = None;
-                (feed.sent_high_watermark, feed.sent_log_start) = (high_watermark, log_start);
-                let batch_bytes = batches.iter().map(Bytes::len).sum::<usize>();
-                let batch_bytes = u32::try_from(batch_bytes).expect("a read is bounded");
-                let (key_ends, key_ages_ms) = ages.into_iter().unzip();
-                Some((ReplicaDataPartition { batch_bytes, key_ends, key_ages_ms, ..answer }, batches))
-            }
-            Err(ReadError::OutOfRange { log_start, .. }) if outstanding.from < log_start => {
-                feed.outstanding = None;
-                let outcome = Outcome::BelowLogStart as i32;
-                Some((ReplicaDataPartition { outcome, log_start_offset: log_start.0, ..answer }, Vec::new()))
-            }
-            Err(error) => {
-                feed.outstanding = None;
-                drop(state);
-                let error = self.read_error(error);
-                tracing::warn!(partition = %self.tp, follower = %session.broker, %error, "cannot send data to a follower");
-                Some((ReplicaDataPartition { outcome: Outcome::Error as i32, ..answer }, Vec::new()))
-            }
-        }
+        })
     }
 
     /// Whether the limit on copying applies to the follower: it is a new replica, and it lags. One that keeps
@@ -224,7 +233,7 @@ impl Partition {
         if !replica::copies(image, self.tp, session.broker) {
             return false;
         }
-        let state = self.state.lock();
+        let state = self.state.view();
         let RoleState::Leader(leading) = &state.role else { return false };
         leading.feeds.get(&session.broker).is_some_and(|feed| feed.lags)
     }
@@ -241,7 +250,7 @@ impl Partition {
         crate::env::spawn(async move {
             // Held until the batches have been sent, which limits the memory used for a slow follower.
             let Ok(place) = session.cold_reads(for_copy).clone().acquire_owned().await else { return };
-            if partition.with_feed(&session, |feed| feed.outstanding == Some(outstanding)) != Some(true) {
+            if !partition.is_outstanding(&session, outstanding) {
                 return;
             }
             let from = outstanding.from;
@@ -251,19 +260,31 @@ impl Partition {
         });
     }
 
+    /// Whether the follower still waits on this stream for the response to `request`.
+    fn is_outstanding(&self, session: &Arc<ReplicaSession>, request: Outstanding) -> bool {
+        let state = self.state.view();
+        let RoleState::Leader(leading) = &state.role else { return false };
+        let Some(feed) = leading.feeds.get(&session.broker) else { return false };
+        Arc::ptr_eq(&feed.session, session) && feed.outstanding == Some(request)
+    }
+
     /// Applies `update` to the follower's state on this stream, if there is any.
     fn with_feed<T>(&self, session: &Arc<ReplicaSession>, update: impl FnOnce(&mut Feed) -> T) -> Option<T> {
-        let mut state = self.state.lock();
-        let RoleState::Leader(leading) = &mut state.role else { return None };
-        let feed = leading.feeds.get_mut(&session.broker)?;
-        Arc::ptr_eq(&feed.session, session).then(|| update(feed))
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            let RoleState::Leader(leading) = &mut state.role else { return None };
+            leading.feed_mut(session).map(update)
+        })
     }
 
     /// Forgets a follower whose stream has ended.
     pub fn forget_follower(&self, session: &Arc<ReplicaSession>) {
-        if let RoleState::Leader(leading) = &mut self.state.lock().role {
-            leading.feeds.retain(|_, feed| !Arc::ptr_eq(&feed.session, session));
-        }
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            if let RoleState::Leader(leading) = &mut state.role {
+                leading.feeds.retain(|_, feed| !Arc::ptr_eq(&feed.session, session));
+            }
+        });
     }
 }
 

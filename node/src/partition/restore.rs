@@ -39,9 +39,9 @@ impl Partition {
         let local_start = leading.core.log_start();
         let log_start = state.log_start(local_start);
         self.check_room_for_backlog(state)?;
-        let now_ms = self.context.clock.wall_ms();
+        let wall_ms = self.context.clock.wall_ms();
         let appended = checked
-            .and_then(|checked| self.log.append_backup(checked, epoch, now_ms))
+            .and_then(|checked| self.log.append_backup(checked, epoch, wall_ms))
             .map_err(|error| self.append_error(error))?;
         let end = appended.last_offset.plus(1);
         if appended.written {

@@ -8,28 +8,28 @@ use strandline_storage::DueScan;
 impl Partition {
     /// Returns the leader epoch, or the reason why this replica does not lead.
     pub fn leader_epoch(&self) -> Result<LeaderEpoch, ServeError> {
-        Ok(self.leading(&mut self.state.lock(), None)?.core.epoch())
+        Ok(self.leading(&self.state.view(), None)?.core.epoch())
     }
 
     /// Whether the topic honours the header `deliver-at`.
     pub fn has_delays(&self) -> bool {
-        self.state.lock().settings.log.delay_max_ms > 0
+        self.state.view().settings.log.delay_max_ms > 0
     }
 
     /// Whether compaction removes records of the topic.
     pub fn compacts_records(&self) -> bool {
-        self.state.lock().settings.log.compaction.is_some()
+        self.state.view().settings.log.compaction.is_some()
     }
 
     /// The age from which retention may delete a record.
     pub fn record_lifetime_ms(&self) -> Option<i64> {
-        let state = self.state.lock();
+        let state = self.state.view();
         Some(state.settings.log.retention_ms?.saturating_add(state.settings.log.delay_max_ms))
     }
 
     /// Whether the topic is for dead letters.
     pub fn takes_dead_letters(&self) -> bool {
-        self.state.lock().settings.takes_dead_letters
+        self.state.view().settings.takes_dead_letters
     }
 
     /// Returns the offsets that a reader may see.
@@ -38,7 +38,7 @@ impl Partition {
         epoch: LeaderEpoch,
         isolation: Isolation,
     ) -> Result<Range<Offset>, ServeError> {
-        let mut end = self.leading(&mut self.state.lock(), Some(epoch))?.core.high_watermark();
+        let mut end = self.leading(&self.state.view(), Some(epoch))?.core.high_watermark();
         if isolation == Isolation::Committed {
             end = self.stable_end_for(isolation, end).await?;
         }

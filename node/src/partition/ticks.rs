@@ -1,14 +1,14 @@
 //! The time-outs of a partition, and the schedule that keeps partitions without any from being visited.
 //!
 //! ```text
-//!   resting ──any event──► due ──tick──► nothing is open: resting
+//!   resting ────event────► due ──tick──► nothing is open: resting
 //!                           ▲     │
 //!                           └─────┘ something is open
 //! ```
 //!
-//! Invariant: a tick would change nothing in a resting partition. Every event makes its partition due after it has
-//! changed the state ([`Partition::carry_out`]), and a tick clears that before it reads the state. Damage that only the
-//! log knows of, and a disk that stalls, are no events of a partition: [`Broker::tick`] watches for those.
+//! Invariant: a tick would change nothing in a resting partition. An event makes its partition due after it has
+//! changed the state, unless it sets [`DeferredActions::skips_tick`]. A tick clears that mark before it reads the state.
+//! Damage that only the log knows of, and a disk that stalls, are no events: [`Broker::tick`] watches for those.
 //!
 //! A follower that has acknowledged the whole log is caught up for any length of time, so an idle partition needs no
 //! timer. High watermarks are saved only if a partition was ticked since the last save.
@@ -106,7 +106,10 @@ impl Partition {
     }
 
     pub(super) fn retry_role_if_due(&self, now_ms: u64) {
-        let is_due = self.state.lock().retry_role_at_ms.take_if(|at| *at <= now_ms).is_some();
+        let is_due = self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            state.retry_role_at_ms.take_if(|at| *at <= now_ms).is_some()
+        });
         if is_due {
             let image = self.context.image();
             if let Some(agreed) = image.partition(self.tp) {

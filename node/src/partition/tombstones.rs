@@ -69,7 +69,7 @@ impl Comparison {
 impl Partition {
     /// Answers a replica whose log ends in `last_epoch`. Locks the state.
     pub fn purges(&self, last_epoch: LeaderEpoch) -> Purges {
-        let state = self.state.lock();
+        let state = self.state.view();
         let leads = matches!(state.role, RoleState::Leader(_));
         let epoch_end = self.log.end_of_epoch(last_epoch).filter(|(epoch, _)| leads && *epoch == last_epoch);
         Purges {

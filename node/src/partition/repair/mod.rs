@@ -82,40 +82,51 @@ impl Partition {
 
     /// Ends the repair if nothing is left to do, and returns whether it did. Locks the state.
     fn end_repair_if_done(&self) -> bool {
-        let mut state = self.state.lock();
-        let is_done = state.stopped || self.log.damaged_ranges().is_empty();
-        if is_done {
-            state.repair.end();
-            state.wake_readers(self.tp);
-        }
-        is_done
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            let is_done = state.stopped || self.log.damaged_ranges().is_empty();
+            if is_done {
+                state.repair.end();
+                state.wake_readers(self.tp);
+            }
+            is_done
+        })
     }
 
     /// Lets followers and consumers try damaged offsets again. Locks the state.
     fn announce_repair(&self) {
-        self.state.lock().wake_readers(self.tp);
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            state.wake_readers(self.tp);
+        });
     }
 
     /// See [`RepairState::note_survey`]. Locks the state.
     fn note_survey(&self, surveyed: &[DamagedRange]) -> Vec<DamagedRange> {
-        self.state.lock().repair.note_survey(surveyed)
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            state.repair.note_survey(surveyed)
+        })
     }
 
     /// The offsets that this replica cannot read, with what the last round has learnt about them.
     pub fn damaged_ranges(&self) -> Vec<DamagedRange> {
-        let state = self.state.lock();
+        let state = self.state.view();
         state.repair.classify(self.log.damaged_ranges())
     }
 
     /// Whether a range that is not lost has outlasted a short repair. Locks the state.
     fn lacks_records(&self) -> bool {
-        let is_lasting = self.state.lock().repair.is_lasting(self.context.now_ms());
+        let is_lasting = self.state.view().repair.is_lasting(self.context.now_ms());
         is_lasting && self.damaged_ranges().iter().any(|range| range.state != RangeState::Lost)
     }
 
     /// Returns the error for a reader that has met a damaged range, and starts its repair. Locks the state.
     pub(super) fn range_error(&self, offsets: Range<Offset>) -> ServeError {
-        self.tend_ranges(&mut self.state.lock());
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            self.tend_ranges(state);
+        });
         let known = self.damaged_ranges().into_iter().find(|known| known.offsets.contains(&offsets.start));
         let range = known.unwrap_or(DamagedRange { offsets, state: RangeState::Copying });
         ServeError::DamagedRange(describe(self, &range))

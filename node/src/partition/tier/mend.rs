@@ -104,8 +104,8 @@ impl TierLeader {
             lost.extend(self.fill(&mut draft, offsets.end, sizes.object_bytes, &view).await?);
             let headers = draft.batches.iter().flat_map(|bytes| BatchIter::new(bytes)).flatten();
             let max_timestamp_ms = headers.map(|(header, _)| header.max_timestamp()).max().unwrap_or(-1);
-            let now_ms = partition.context.clock.wall_ms();
-            let age = partition.log.age_time_ms(base..draft.end, max_timestamp_ms, now_ms);
+            let wall_ms = partition.context.clock.wall_ms();
+            let age = partition.log.age_time_ms(base..draft.end, max_timestamp_ms, wall_ms);
             let age_time_ms = age.filter(|_| lost.is_empty()).unwrap_or(hole.age_time_ms);
             ObjectName { base, end: draft.end, max_timestamp_ms, age_time_ms }
         };

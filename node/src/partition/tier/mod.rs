@@ -319,41 +319,43 @@ impl Partition {
 
     /// `None` unless this replica leads a tiered partition. Locks the state.
     fn tier_leader(&self) -> Option<Arc<TierLeader>> {
-        self.state.lock().tier_leader()
+        self.state.view().tier_leader()
     }
 
     /// The agreed end of the records in the bucket; 0 unless the topic is tiered. Locks the state.
     pub(super) fn remote_end(&self) -> Offset {
-        self.state.lock().tier.remote().map_or(Offset::ZERO, |remote| remote.end())
+        self.state.view().tier.remote().map_or(Offset::ZERO, |remote| remote.end())
     }
 
     /// See [`AppliedTier::log_start_as_leader`]. Locks the state.
     fn log_start_as_leader(&self, local_start: Offset) -> Offset {
-        self.state.lock().tier.log_start_as_leader(local_start)
+        self.state.view().tier.log_start_as_leader(local_start)
     }
 
     /// `None` once the leadership in `epoch` or the tier has ended. Locks the state.
     fn tier_view(&self, epoch: LeaderEpoch, tier: TierId) -> Option<View> {
-        let now_ms = self.context.clock.trusted_ms();
-        let mut state = self.state.lock();
-        let high_watermark = self.leading(&mut state, Some(epoch)).ok()?.core.high_watermark();
+        let wall_ms = self.context.clock.trusted_ms();
+        let state = self.state.view();
+        let high_watermark = self.leading(&state, Some(epoch)).ok()?.core.high_watermark();
         let log = &state.settings.log;
         Some(View {
             remote: state.tier.remote().filter(|remote| remote.tier == tier)?.clone(),
             settings: state.settings.tier?,
-            retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, now_ms },
+            retention: Retention { ms: log.retention_ms, bytes: log.retention_bytes, wall_ms },
             bound: state.rewind.agreed().map_or(high_watermark, |rewind| rewind.offset.min(high_watermark)),
         })
     }
 
     /// Raises the local start, unless the leadership or the tier of `leader` has ended. Locks the state.
     fn raise_local_start_for(&self, leader: &TierLeader, start: Offset) -> Result<(), ServeError> {
-        let mut state = self.state.lock();
-        let is_current = state.tier_leader().is_some_and(|current| std::ptr::eq(&*current, leader));
-        if is_current {
-            self.move_local_start(&mut state, start)?;
-        }
-        Ok(())
+        self.event(|state, deferred| {
+            deferred.skips_tick = true;
+            let is_current = state.tier_leader().is_some_and(|current| std::ptr::eq(&*current, leader));
+            if is_current {
+                self.move_local_start(state, start)?;
+            }
+            Ok(())
+        })
     }
 
     /// Proposes a command. After a success or a rejection, this replica has applied an image that shows the

@@ -54,9 +54,10 @@ impl TierLeader {
 
     async fn trim_expired(&self, first: &mut Option<FirstObject>) -> Result<(), ServeError> {
         let (log, Some(view)) = (&self.partition.log, self.view()) else { return Ok(()) };
-        let Retention { ms, now_ms, .. } = view.retention;
-        if let Some((ms, now_ms)) = ms.into_iter().chain(view.settings.local_retention_ms).min().zip(now_ms) {
-            log.close_if_expired(ms, now_ms);
+        let Retention { ms, wall_ms, .. } = view.retention;
+        if let Some((ms, wall_ms)) = ms.into_iter().chain(view.settings.local_retention_ms).min().zip(wall_ms)
+        {
+            log.close_if_expired(ms, wall_ms);
         }
         self.shorten_local_log();
         self.upload_due.wake();
@@ -71,7 +72,7 @@ impl TierLeader {
             bytes: run.bytes,
             age_time_ms: view.retention.age_time_ms(run.age_time_ms, run.max_timestamp_ms),
         };
-        let segments = log.extents(view.remote.end(), now_ms.unwrap_or(0));
+        let segments = log.extents(view.remote.end(), wall_ms.unwrap_or(0));
         let extents: Vec<_> = view.remote.runs.iter().map(extent).chain(segments).collect();
         if let Some(start) = self.expired(&view, &extents, view.remote.bytes()) {
             self.trim_because(start, None, &rule(&view)).await?;

@@ -196,9 +196,9 @@ impl TierLeader {
             }
             let range = offsets.start..ready.end;
             let topic = topic.clone();
-            let now_ms = partition.context.clock.wall_ms();
+            let wall_ms = partition.context.clock.wall_ms();
             let object =
-                match partition.on_reader(move |log| read_object(log, range, topic, sizes, now_ms)).await {
+                match partition.on_reader(move |log| read_object(log, range, topic, sizes, wall_ms)).await {
                     Ok(Some(object)) => object,
                     // A trim has passed these records.
                     Ok(None) | Err(ReadError::OutOfRange { .. }) => break,
@@ -316,7 +316,7 @@ fn read_object(
     offsets: Range<Offset>,
     topic: TopicDescription,
     sizes: Sizes,
-    now_ms: i64,
+    wall_ms: i64,
 ) -> Result<Option<Object>, ReadError> {
     let base = offsets.start;
     let (batches, mut aborted, end) = read_batches(log, offsets.clone(), offsets.end, sizes.object_bytes)?;
@@ -326,7 +326,7 @@ fn read_object(
     let Some(max_timestamp_ms) = headers.map(|(header, _)| header.max_timestamp()).max() else {
         return Ok(None);
     };
-    let age_time_ms = log.age_time_ms(base..end, max_timestamp_ms, now_ms);
+    let age_time_ms = log.age_time_ms(base..end, max_timestamp_ms, wall_ms);
     let epochs = log.epochs_in(base..end);
     // The log forgets both below its start.
     if log.log_start() > base {

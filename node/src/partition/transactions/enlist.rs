@@ -109,8 +109,8 @@ impl Enlistment {
         }
         let id = self.id.clone();
         let flow = self.flow;
-        let now_ms = context.clock.wall_ms();
-        let command = Command::AddToTransaction { id, identity, flow, partitions, seen: 0, now_ms };
+        let wall_ms = context.clock.wall_ms();
+        let command = Command::AddToTransaction { id, identity, flow, partitions, seen: 0, now_ms: wall_ms };
         match context.metadata.propose(command, DEADLINE).await {
             Ok(Response::Transaction(reply)) => {
                 context.metadata.images().wait_applied(reply.index).await;

@@ -97,7 +97,7 @@ impl Partition {
 
     /// Answers through `completion` when the high watermark has reached the present log end.
     fn wait_for_log_end(&self, state: &mut State, completion: Completion, deferred: &mut DeferredActions) {
-        let leading = match self.leading(state, None) {
+        let leading = match self.leading_mut(state) {
             Ok(leading) => leading,
             Err(error) => return deferred.done.push((completion, Err(error))),
         };
@@ -120,7 +120,7 @@ impl Partition {
         if self.has_dedup_key() {
             return false;
         }
-        let state = self.state.lock();
+        let state = self.state.view();
         let RoleState::Leader(leading) = &state.role else { return false };
         leading.core.check_produce(Acks::All).is_ok()
     }
