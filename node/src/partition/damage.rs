@@ -1,5 +1,7 @@
 //! Logs that have lost their end. Such a replica takes no role until the metadata records the damage; then its
 //! log is truncated and fetched again. [`super::repair`] mends damage in front of the end.
+//!
+//! Only a follower may empty its log instead, because it can fetch all records again.
 
 use super::cut::LogCut;
 use super::{DeferredActions, Partition, ROLE_RETRY_MS, RoleState, State, tombstones};
@@ -12,7 +14,7 @@ use strandline_record::{LeaderEpoch, Offset};
 use strandline_storage::RepairError;
 
 /// Interval between checks whether a log that began again has caught up.
-const CATCH_UP_LOOK: Duration = Duration::from_secs(1);
+const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A log's lost end, and what the cut there depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,22 +114,30 @@ impl Partition {
     /// Truncates the log at the damage and returns whether that is done. Records that it cuts are copied to `orphaned/`
     /// first. A follower empties a compacted log instead, if [`tombstones`] says so.
     pub(super) fn truncate_lost_end(&self, state: &mut State, follows: bool) -> bool {
-        let may_miss_tombstones = follows && state.settings.log.compaction.is_some();
-        let end = self.log.damaged().map(|from| LostEnd { from, may_miss_tombstones });
-        let prepared = state.prepared_cut.filter(|prepared| Some(prepared.end) == end);
-        if let Some(end) = end
-            && prepared.is_none()
-            && (may_miss_tombstones || end.from < self.log.log_end())
-        {
-            self.prepare_cut(state, end);
-            return false;
+        let tp = self.tp;
+        assert!(state.replica.is_damaged(), "{tp}: a log without a lost end is truncated");
+        assert!(matches!(state.role, RoleState::Idle), "{tp}: a lost end is truncated under a role");
+        assert!(!state.cut.is_running(), "{tp}: a lost end is truncated while a task cuts the log");
+        let mut empties = false;
+        if let Some(from) = self.log.damaged() {
+            let may_miss_tombstones = follows && state.settings.log.compaction.is_some();
+            let end = LostEnd { from, may_miss_tombstones };
+            if let Some(prepared) = state.prepared_cut
+                && prepared.end == end
+            {
+                empties = prepared.empties;
+            } else if may_miss_tombstones || from < self.log.log_end() {
+                self.begin_preparing_cut(state, end);
+                return false;
+            }
         }
-        let repaired = if prepared.is_some_and(|prepared| prepared.empties) {
+        let truncated = if empties {
+            assert!(follows, "{tp}: a replica empties its log before it leads");
             self.log.reset_to(Offset::ZERO).map(|()| Offset::ZERO)
         } else {
             self.log.cut_damage()
         };
-        match repaired {
+        match truncated {
             Ok(end) => {
                 tracing::info!(partition = %self.tp, %end, "removed damaged records; fetching them again");
                 self.context.meters.partitions.damage_repaired.inc();
@@ -143,32 +153,11 @@ impl Partition {
         }
     }
 
-    /// Prepares the cut in the background. The image is applied again afterwards.
-    fn prepare_cut(&self, state: &mut State, end: LostEnd) {
+    /// Runs [`prepare_cut`] in the background. The image is applied again afterwards.
+    fn begin_preparing_cut(&self, state: &mut State, end: LostEnd) {
         let Some(cut) = LogCut::begin(self, &mut state.cut) else { return };
-        let (visible, _) = state.known_high_watermark();
-        crate::env::spawn(async move {
-            let partition = cut.partition().clone();
-            let unclean_epoch = partition.context.image().partition(partition.tp).map(|it| it.unclean_epoch);
-            let mut empties = false;
-            let mut is_copy_spare = false;
-            if end.may_miss_tombstones {
-                let Some(comparison) = tombstones::compare(&partition, end.from).await else {
-                    return cut.finish_unchanged(ROLE_RETRY_MS);
-                };
-                empties = !comparison.may_continue;
-                is_copy_spare =
-                    comparison.common_end > Offset::ZERO && comparison.common_end >= visible.min(end.from);
-            }
-            let kept = partition.keep_cut_records(end.from, empties).await;
-            partition
-                .event(|state, _| state.prepared_cut = kept.is_ok().then_some(PreparedCut { end, empties }));
-            let whole_copy = kept.as_ref().ok().cloned().flatten();
-            cut.finish(end.from, kept.map(drop));
-            if let Some(dir) = whole_copy.filter(|_| is_copy_spare) {
-                partition.context.unless_stopping(partition.delete_when_whole(dir, unclean_epoch)).await;
-            }
-        });
+        let (high_watermark, _) = state.known_high_watermark();
+        crate::env::spawn(prepare_cut(cut, end, high_watermark));
     }
 
     /// Copies the segments from `from` on to `orphaned/`. If the cut `empties` the log, it makes a second copy of all
@@ -196,7 +185,7 @@ impl Partition {
     /// partition begins another history than that of `unclean_epoch`.
     async fn delete_when_whole(&self, dir: PathBuf, unclean_epoch: Option<LeaderEpoch>) {
         loop {
-            tokio::time::sleep(CATCH_UP_LOOK).await;
+            tokio::time::sleep(CATCH_UP_CHECK_INTERVAL).await;
             let image = self.context.image();
             let Some(agreed) = image.partition(self.tp) else { return };
             if Some(agreed.unclean_epoch) != unclean_epoch || self.state.view().stopped {
@@ -215,5 +204,33 @@ impl Partition {
                 tracing::warn!(partition = %self.tp, %error, "cannot delete the log's copy in orphaned/")
             }
         }
+    }
+}
+
+/// Decides whether the log must begin again, and copies the records that the cut will remove to `orphaned/`.
+async fn prepare_cut(cut: LogCut, end: LostEnd, high_watermark: Offset) {
+    let partition = cut.partition().clone();
+    let unclean_epoch = partition.context.image().partition(partition.tp).map(|it| it.unclean_epoch);
+    let mut empties = false;
+    let mut leader_has_visible_records = false;
+    if end.may_miss_tombstones {
+        let Some(comparison) = tombstones::compare(&partition, end.from).await else {
+            return cut.finish_unchanged(ROLE_RETRY_MS);
+        };
+        empties = !comparison.may_continue;
+        leader_has_visible_records =
+            comparison.common_end > Offset::ZERO && comparison.common_end >= high_watermark.min(end.from);
+    }
+    let whole_copy = match partition.keep_cut_records(end.from, empties).await {
+        Ok(whole_copy) => whole_copy,
+        Err(error) => {
+            partition.event(|state, _| state.prepared_cut = None);
+            return cut.finish(end.from, Err(error));
+        }
+    };
+    partition.event(|state, _| state.prepared_cut = Some(PreparedCut { end, empties }));
+    cut.finish(end.from, Ok(()));
+    if leader_has_visible_records && let Some(dir) = whole_copy {
+        partition.context.unless_stopping(partition.delete_when_whole(dir, unclean_epoch)).await;
     }
 }

@@ -4,7 +4,7 @@
 //! again, and would keep the value that it deletes. So it asks the others, and continues its log only if none of them
 //! has removed a tombstone after the records that it has in common with the leader.
 //!
-//! An answer stays true: the report of the damage has begun a leader epoch, in which tombstones are removed only as far
+//! A response stays true: the report of the damage has begun a leader epoch, in which tombstones are removed only as far
 //! as this replica acknowledges them again.
 //!
 //! Each of the others may lead before this replica has caught up, so all are asked. A replica names the highest offset
@@ -29,7 +29,7 @@ const DEADLINE: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// One replica's answer.
+/// One replica's response.
 #[derive(Clone, Copy, Debug)]
 pub struct Purges {
     /// The leader epoch that the replica has applied.
@@ -53,16 +53,18 @@ pub(super) struct Comparison {
 impl Comparison {
     const NOTHING_IN_COMMON: Self = Comparison { common_end: Offset::ZERO, may_continue: false };
 
-    /// Judges the answers about a log that is good below `lost`. `followers` has `None` for each unknown one.
+    /// Judges the responses about a log that is good below `lost`. `followers` has `None` for each unknown one.
     fn of(lost: Offset, leader: Option<Purges>, followers: &[Option<Purges>]) -> Self {
-        let Some(leader @ Purges { epoch_end: Some(epoch_end), .. }) = leader else {
-            return Self::NOTHING_IN_COMMON;
-        };
+        let Some(leader) = leader else { return Self::NOTHING_IN_COMMON };
+        let Some(epoch_end) = leader.epoch_end else { return Self::NOTHING_IN_COMMON };
         let common_end = epoch_end.min(lost);
         // Any of them may lead before this log has caught up. Compaction removes only committed records, so the
-        // leader's end is a limit for those that have not answered.
-        let limits = followers.iter().map(|answer| answer.map_or(leader.log_end, |it| it.limit));
-        Comparison { common_end, may_continue: limits.fold(leader.limit, Offset::max) <= common_end }
+        // leader's end is a limit for those that have not responded.
+        let mut limit = leader.limit;
+        for follower in followers {
+            limit = limit.max(follower.map_or(leader.log_end, |purges| purges.limit));
+        }
+        Comparison { common_end, may_continue: limit <= common_end }
     }
 }
 
@@ -70,13 +72,15 @@ impl Partition {
     /// Answers a replica whose log ends in `last_epoch`. Locks the state.
     pub fn purges(&self, last_epoch: LeaderEpoch) -> Purges {
         let state = self.state.view();
-        let leads = matches!(state.role, RoleState::Leader(_));
-        let epoch_end = self.log.end_of_epoch(last_epoch).filter(|(epoch, _)| leads && *epoch == last_epoch);
+        let epoch_end = match (&state.role, self.log.end_of_epoch(last_epoch)) {
+            (RoleState::Leader(_), Some((epoch, end))) if epoch == last_epoch => Some(end),
+            _ => None,
+        };
         Purges {
             leader_epoch: state.leader_epoch,
             limit: self.log.purge_limit(),
             log_end: self.log.log_end(),
-            epoch_end: epoch_end.map(|(_, end)| end),
+            epoch_end,
         }
     }
 }
@@ -85,19 +89,29 @@ impl Partition {
 /// other leader any more.
 pub(super) async fn compare(partition: &Partition, lost: Offset) -> Option<Comparison> {
     let context = &partition.context;
-    let last_epoch = partition.log.epoch_at(lost.plus(-1)).filter(|_| lost > partition.log.log_start());
-    let Some(last_epoch) = last_epoch else { return Some(Comparison::NOTHING_IN_COMMON) };
+    let Some(last_epoch) = partition.log.epoch_at(lost.plus(-1)) else {
+        return Some(Comparison::NOTHING_IN_COMMON);
+    };
+    if lost <= partition.log.log_start() {
+        return Some(Comparison::NOTHING_IN_COMMON);
+    }
     let began = Instant::now();
     loop {
         let image = context.image();
         let agreed = image.partition(partition.tp)?;
-        let leader = agreed.leader.filter(|leader| *leader != context.id)?;
-        let followers = agreed.replicas.iter().copied().filter(|id| ![leader, context.id].contains(id));
-        let ids: Vec<BrokerId> = [leader].into_iter().chain(followers).collect();
-        let questions: Vec<_> = ids.iter().map(|id| ask(partition, &image, *id, last_epoch)).collect();
-        let responses = join_all(questions).await;
-        let answers: Vec<Option<Purges>> = responses.iter().map(Response::purges).collect();
-        let comparison = Comparison::of(lost, answers[0], &answers[1..]);
+        let leader = agreed.leader?;
+        if leader == context.id {
+            return None;
+        }
+        let mut requests = vec![ask(partition, &image, leader, last_epoch)];
+        for &id in &agreed.replicas {
+            if id != leader && id != context.id {
+                requests.push(ask(partition, &image, id, last_epoch));
+            }
+        }
+        let responses = join_all(requests).await;
+        let purges: Vec<Option<Purges>> = responses.iter().map(Response::purges).collect();
+        let comparison = Comparison::of(lost, purges[0], &purges[1..]);
         let is_final = !responses.iter().any(|response| matches!(response, Response::NotYet));
         if comparison.may_continue || is_final || began.elapsed() >= PATIENCE {
             return Some(comparison);
@@ -135,8 +149,10 @@ async fn ask(partition: &Partition, image: &Image, id: BrokerId, last_epoch: Lea
     let call = async { partition.context.peers.client(id, &broker.endpoints.peer)?.log_ends(request).await };
     let Ok(Ok(reply)) = timeout(DEADLINE, call).await else { return Response::NotYet };
     let reply = reply.into_inner();
-    let is_registered = reply.broker_id == id.0 && reply.broker_epoch == broker.epoch.0;
-    let Some(end) = reply.partitions.first().filter(|_| is_registered) else { return Response::NotYet };
+    if reply.broker_id != id.0 || reply.broker_epoch != broker.epoch.0 {
+        return Response::NotYet;
+    }
+    let Some(end) = reply.partitions.first() else { return Response::NotYet };
     let leader_epoch = LeaderEpoch(end.leader_epoch);
     let is_current = image.partition(partition.tp).is_some_and(|agreed| agreed.leader_epoch == leader_epoch);
     match end.purge_limit {
@@ -156,7 +172,7 @@ async fn ask(partition: &Partition, image: &Image, id: BrokerId, last_epoch: Lea
 mod tests {
     use super::*;
 
-    fn answer(limit: i64, log_end: i64, epoch_end: Option<i64>) -> Option<Purges> {
+    fn purges(limit: i64, log_end: i64, epoch_end: Option<i64>) -> Option<Purges> {
         Some(Purges {
             leader_epoch: LeaderEpoch(3),
             limit: Offset(limit),
@@ -171,22 +187,22 @@ mod tests {
 
     #[test]
     fn a_log_continues_unless_some_replica_may_have_purged_beyond_it() {
-        assert!(continues(answer(100, 150, Some(120)), answer(90, 150, None)));
-        assert!(!continues(answer(101, 150, Some(120)), answer(90, 150, None)));
-        assert!(!continues(answer(90, 150, Some(120)), answer(101, 150, None)));
+        assert!(continues(purges(100, 150, Some(120)), purges(90, 150, None)));
+        assert!(!continues(purges(101, 150, Some(120)), purges(90, 150, None)));
+        assert!(!continues(purges(90, 150, Some(120)), purges(101, 150, None)));
     }
 
     #[test]
     fn records_that_the_leader_lacks_do_not_count() {
-        assert!(continues(answer(80, 150, Some(80)), answer(80, 150, None)));
-        assert!(!continues(answer(90, 150, Some(80)), answer(80, 150, None)));
-        assert!(!continues(answer(0, 150, None), answer(0, 150, None)));
-        assert!(!continues(None, answer(0, 150, None)));
+        assert!(continues(purges(80, 150, Some(80)), purges(80, 150, None)));
+        assert!(!continues(purges(90, 150, Some(80)), purges(80, 150, None)));
+        assert!(!continues(purges(0, 150, None), purges(0, 150, None)));
+        assert!(!continues(None, purges(0, 150, None)));
     }
 
     #[test]
     fn a_replica_that_is_down_may_have_purged_all_that_the_leader_has() {
-        assert!(continues(answer(100, 100, Some(100)), None));
-        assert!(!continues(answer(100, 101, Some(101)), None));
+        assert!(continues(purges(100, 100, Some(100)), None));
+        assert!(!continues(purges(100, 101, Some(101)), None));
     }
 }

@@ -10,6 +10,7 @@ use crate::context::Context;
 use crate::error::ServeError;
 use crate::partition::broker::Broker;
 use futures::future::try_join_all;
+use std::ops::Range;
 use std::time::Duration;
 use strandline_metadata::version::RANGE_REPAIR_SINCE;
 use strandline_metadata::{Image, Rejection};
@@ -33,7 +34,6 @@ pub async fn accept_loss(
     tp: TopicPartition,
     dry_run: bool,
 ) -> Result<AcceptLossResponse, ServeError> {
-    let refused = |why: String| ServeError::Rejected(Rejection::Invalid(why));
     let image = &*context.image();
     if image.metadata_version < RANGE_REPAIR_SINCE {
         let why = "this needs metadata version 12; run `strandline cluster upgrade` when all nodes run this release";
@@ -51,18 +51,12 @@ pub async fn accept_loss(
     }
     let mut replicas = agreed.replicas.clone();
     replicas.sort_by_key(|id| Some(*id) != agreed.leader);
-    let survey = |id: BrokerId| async move {
-        ask(context, image, id, tp, Vec::new()).await.map_err(|why| {
-            refused(format!(
-                "node {id} may have a good copy, and has not responded ({why}); nothing was given up. Start it with \
-                 its data. Only if its disk is lost, run `strandline cluster replace-node {id}` and try again"
-            ))
-        })
-    };
-    let surveys: Vec<_> = replicas.iter().copied().map(survey).collect();
+    let surveys: Vec<_> = replicas.iter().map(|id| survey(context, image, *id, tp)).collect();
     let replies = try_join_all(surveys).await?;
     let mut lost = merged(replies.iter().flat_map(|reply| reply.lost.clone()).collect());
-    if let Some(why) = replies.into_iter().find_map(|reply| reply.undecided).filter(|_| lost.is_empty()) {
+    if lost.is_empty()
+        && let Some(why) = replies.into_iter().find_map(|reply| reply.undecided)
+    {
         return Err(refused(format!("nothing was given up, because a repair is under way: {why}")));
     }
     let mut given_up = Vec::new();
@@ -81,6 +75,29 @@ pub async fn accept_loss(
     aborted.dedup();
     let ranges = lost.into_iter().map(|LostOffsets { from, to }| AcceptedGap { from, to }).collect();
     Ok(AcceptLossResponse { error: None, ranges, aborted })
+}
+
+/// Asks a replica which of its offsets are lost.
+async fn survey(
+    context: &Context,
+    image: &Image,
+    id: BrokerId,
+    tp: TopicPartition,
+) -> Result<RepairRangesReply, ServeError> {
+    ask(context, image, id, tp, Vec::new()).await.map_err(|why| {
+        refused(format!(
+            "node {id} may have a good copy, and has not responded ({why}); nothing was given up. Start it with \
+             its data. Only if its disk is lost, run `strandline cluster replace-node {id}` and try again"
+        ))
+    })
+}
+
+fn refused(why: String) -> ServeError {
+    ServeError::Rejected(Rejection::Invalid(why))
+}
+
+fn to_wire(offsets: &Range<Offset>) -> LostOffsets {
+    LostOffsets { from: offsets.start.0, to: offsets.end.0 }
 }
 
 fn merged(mut ranges: Vec<LostOffsets>) -> Vec<LostOffsets> {
@@ -158,7 +175,7 @@ impl Repairer<'_> {
                 reply.undecided = Some(describe(partition, &range));
                 continue;
             };
-            reply.lost.push(LostOffsets { from: offsets.start.0, to: offsets.end.0 });
+            reply.lost.push(to_wire(&offsets));
             for ordered in give_up {
                 let both = offsets.start.max(Offset(ordered.from))..offsets.end.min(Offset(ordered.to));
                 if both.is_empty() {
@@ -168,9 +185,7 @@ impl Repairer<'_> {
                     partition.on_disk(move |log| log.accept_loss(both)).await.map_err(|it| it.to_string())?;
                 tracing::warn!(topic = %partition.topic, partition = partition.tp.partition.get(), offsets = ?loss.lost,
                     aborted = ?loss.aborted, kept_in = ?loss.kept_in, "an operator has accepted the loss of records");
-                reply
-                    .given_up
-                    .extend(loss.lost.iter().map(|it| LostOffsets { from: it.start.0, to: it.end.0 }));
+                reply.given_up.extend(loss.lost.iter().map(to_wire));
                 reply.aborted.extend(loss.aborted.iter().map(|(_, first)| first.0));
             }
         }
@@ -198,13 +213,12 @@ impl Repairer<'_> {
             reply.undecided.get_or_insert(why);
             return Ok(());
         }
-        let wire = |it: std::ops::Range<Offset>| LostOffsets { from: it.start.0, to: it.end.0 };
-        reply
-            .lost
-            .extend(partition.tier_status().map(|it| it.lost()).unwrap_or_default().into_iter().map(wire));
+        if let Some(status) = partition.tier_status() {
+            reply.lost.extend(status.lost().iter().map(to_wire));
+        }
         if !ordered.is_empty() {
             let given_up = Box::pin(partition.give_up_remote(&ordered)).await?;
-            reply.given_up.extend(given_up.into_iter().map(wire));
+            reply.given_up.extend(given_up.iter().map(to_wire));
         }
         Ok(())
     }

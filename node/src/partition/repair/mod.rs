@@ -29,7 +29,7 @@ pub use survey::{DamagedRange, RangeState};
 use super::admission::producer_of;
 use super::{Partition, State};
 use crate::error::ServeError;
-use sources::{Answer, Source};
+use sources::{RangeResponse, Source};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
@@ -239,21 +239,23 @@ impl<'a> Repairer<'a> {
         };
         *from = repair.end();
         let mut pushed = Ok::<(), RepairError>(());
-        while let Some(wanted) = repair.wanted().filter(|_| pushed.is_ok()) {
+        while pushed.is_ok()
+            && let Some(wanted) = repair.wanted()
+        {
             match source.read(partition, wanted).await {
-                Answer::Has { batches, purged_to, compacted_to } => {
+                RangeResponse::Has { batches, purged_to, compacted_to } => {
                     repair.source_compacted_to(compacted_to);
-                    let push = move |_: &_| Ok((repair.push(&batches, purged_to), repair));
-                    (pushed, repair) = partition.on_disk(push).await?;
+                    (pushed, repair) =
+                        partition.on_disk(move |_| Ok((repair.push(&batches, purged_to), repair))).await?;
                 }
-                Answer::Lacks { until, .. } => {
-                    let skip = move |_: &_| {
+                RangeResponse::Lacks { until, .. } => {
+                    let skipped = partition.on_disk(move |_| {
                         repair.skip_to(until);
                         Ok(repair)
-                    };
-                    repair = partition.on_disk(skip).await?;
+                    });
+                    repair = skipped.await?;
                 }
-                Answer::Silent(_) => break,
+                RangeResponse::Silent(_) => break,
             }
         }
         let offsets = partition.on_disk(move |_| repair.finish()).await?;

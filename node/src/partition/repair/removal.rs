@@ -21,30 +21,41 @@ pub async fn without_risky_removals(context: &Context, command: Command) -> Opti
         Command::Batch(parts) => &parts[..],
         single => std::slice::from_ref(single),
     };
-    let staying: BTreeSet<BrokerId> =
-        parts.iter().filter_map(|part| removal(image, part)).flat_map(|(_, ids)| ids.to_vec()).collect();
+    let mut staying = BTreeSet::<BrokerId>::new();
+    for part in parts {
+        if let Some((_, ids)) = removal(image, part) {
+            staying.extend(ids);
+        }
+    }
     let asked: Vec<_> = staying.into_iter().map(|id| repairs_of(context, image, id)).collect();
     let repairs: BTreeSet<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
-    let is_safe = |part: &Command| {
-        removal(image, part)
-            .is_none_or(|(tp, staying)| staying.iter().all(|id| !repairs.contains(&(tp, *id))))
-    };
     match command {
         Command::Batch(mut parts) => {
-            parts.retain(is_safe);
-            (!parts.is_empty()).then_some(Command::Batch(parts))
+            parts.retain(|part| !is_risky(image, part, &repairs));
+            if parts.is_empty() { None } else { Some(Command::Batch(parts)) }
         }
-        single => Some(single).filter(is_safe),
+        single if is_risky(image, &single, &repairs) => None,
+        single => Some(single),
     }
+}
+
+/// Whether the command removes a replica while one that stays is among the `repairs`.
+fn is_risky(image: &Image, command: &Command, repairs: &BTreeSet<(TopicPartition, BrokerId)>) -> bool {
+    let Some((tp, staying)) = removal(image, command) else { return false };
+    staying.iter().any(|id| repairs.contains(&(tp, *id)))
 }
 
 /// Returns the partition from which a command removes a replica, and the replicas that stay. A node that is down and
 /// being drained does not count: an operator has declared it lost, and a repair would wait for it forever.
 fn removal<'a>(image: &Image, command: &'a Command) -> Option<(TopicPartition, &'a [BrokerId])> {
     let Command::SetReplicas { tp, replicas, .. } = command else { return None };
-    let may_respond = |id: BrokerId| image.broker(id).is_some_and(|it| !(it.fenced && it.draining));
-    let removes = image.partition(*tp)?.replicas.iter().any(|id| !replicas.contains(id) && may_respond(*id));
-    removes.then_some((*tp, &replicas[..]))
+    for id in &image.partition(*tp)?.replicas {
+        let may_respond = image.broker(*id).is_some_and(|it| !(it.fenced && it.draining));
+        if may_respond && !replicas.contains(id) {
+            return Some((*tp, &replicas[..]));
+        }
+    }
+    None
 }
 
 async fn repairs_of(
@@ -56,9 +67,13 @@ async fn repairs_of(
     let mut peer = context.peers.client(id, &broker.endpoints.peer).ok()?;
     let reply = tokio::time::timeout(DEADLINE, peer.report(ReportRequest::default())).await.ok()?.ok()?;
     let ranges = NodeReport::decode(reply.into_inner().report).ok()?.damaged_ranges;
-    let repairs = ranges.iter().filter(|range| !range.lost).filter_map(|range| {
-        let topic = image.topic_by_name(&range.topic)?.id;
-        Some((TopicPartition { topic, partition: PartitionId(range.partition) }, id))
-    });
-    Some(repairs.collect())
+    let mut repairs = Vec::new();
+    for range in ranges {
+        if !range.lost
+            && let Some(topic) = image.topic_by_name(&range.topic)
+        {
+            repairs.push((TopicPartition { topic: topic.id, partition: PartitionId(range.partition) }, id));
+        }
+    }
+    Some(repairs)
 }

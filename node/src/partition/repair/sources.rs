@@ -7,7 +7,7 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_bucket::{Bucket, BucketError, Entry, Listed, PartitionDir, StoredObject};
+use strandline_bucket::{Bucket, BucketError, Entry, PartitionDir, StoredObject};
 use strandline_metadata::Image;
 use strandline_metadata::tier::Run;
 use strandline_record::{
@@ -38,8 +38,8 @@ pub(super) struct Source {
     silence: Option<String>,
 }
 
-/// A source's answer about the first of some offsets.
-pub(super) enum Answer {
+/// A source's response about the first of some offsets.
+pub(super) enum RangeResponse {
     Has {
         batches: Bytes,
         purged_to: Offset,
@@ -66,8 +66,11 @@ impl fmt::Display for Source {
 impl Source {
     /// Returns the sources of a partition. Those that are likely to respond come first.
     pub fn all(partition: &Partition, image: &Image, agreed: &strandline_metadata::Partition) -> Vec<Source> {
-        let others = agreed.replicas.iter().filter(|id| **id != partition.context.id).map(|id| Some(*id));
-        let mut nodes: Vec<_> = others.chain(image.remote_log(partition.tp).map(|_| None)).collect();
+        let others = agreed.replicas.iter().filter(|id| **id != partition.context.id);
+        let mut nodes: Vec<Option<BrokerId>> = others.map(|id| Some(*id)).collect();
+        if image.remote_log(partition.tp).is_some() {
+            nodes.push(None);
+        }
         nodes.sort_by_key(|node| {
             let is_down = node.is_some_and(|id| image.broker(id).is_none_or(|broker| broker.fenced));
             (is_down, node.is_none_or(|id| !agreed.isr.contains(&id)))
@@ -80,21 +83,25 @@ impl Source {
     }
 
     /// Asks for one piece from the start of `offsets` on.
-    pub async fn read(&mut self, partition: &Partition, offsets: Range<Offset>) -> Answer {
+    pub async fn read(&mut self, partition: &Partition, offsets: Range<Offset>) -> RangeResponse {
         if let Some(why) = &self.silence {
-            return Answer::Silent(why.clone());
+            return RangeResponse::Silent(why.clone());
         }
         let Some(epoch) = partition.log.epoch_at(offsets.start) else {
-            return Answer::Silent("the log has changed during the repair".to_owned());
+            return RangeResponse::Silent("the log has changed during the repair".to_owned());
         };
         let read = match self.node {
             Some(id) => timeout(PEER_DEADLINE, Box::pin(self.read_peer(partition, id, offsets, epoch))).await,
             None => timeout(BUCKET_DEADLINE, Box::pin(read_bucket(partition, offsets, epoch))).await,
         };
-        read.unwrap_or_else(|_| Err("no response in time".to_owned())).unwrap_or_else(|why| {
-            let why = format!("waiting for {self}, which may have a copy: {why}");
-            Answer::Silent(self.silence.insert(why).clone())
-        })
+        let failure = match read {
+            Ok(Ok(response)) => return response,
+            Ok(Err(failure)) => failure,
+            Err(_) => "no response in time".to_owned(),
+        };
+        let why = format!("waiting for {self}, which may have a copy: {failure}");
+        self.silence = Some(why.clone());
+        RangeResponse::Silent(why)
     }
 
     async fn read_peer(
@@ -103,7 +110,7 @@ impl Source {
         id: BrokerId,
         offsets: Range<Offset>,
         epoch: LeaderEpoch,
-    ) -> Result<Answer, String> {
+    ) -> Result<RangeResponse, String> {
         let context = &partition.context;
         let image = partition.context.image();
         let broker = image.broker(id).ok_or("it is not registered")?;
@@ -126,7 +133,7 @@ impl Source {
         };
         let until = Offset(reply.lacks_until);
         match Outcome::try_from(reply.outcome) {
-            Ok(Outcome::Data) if !reply.batches.is_empty() => Ok(Answer::Has {
+            Ok(Outcome::Data) if !reply.batches.is_empty() => Ok(RangeResponse::Has {
                 batches: reply.batches,
                 purged_to: Offset(reply.purged_to),
                 compacted_to: Offset(reply.compacted_to),
@@ -134,7 +141,7 @@ impl Source {
             Ok(why) if why != Outcome::Data && until > offsets.start => {
                 // The image describes an earlier process of that node, whose log may have been longer.
                 let why = if reply.broker_epoch == broker.epoch.0 { why } else { Outcome::Damaged };
-                Ok(Answer::Lacks { until, why })
+                Ok(RangeResponse::Lacks { until, why })
             }
             _ => Err("its response is not valid".to_owned()),
         }
@@ -146,22 +153,24 @@ async fn read_bucket(
     partition: &Partition,
     offsets: Range<Offset>,
     epoch: LeaderEpoch,
-) -> Result<Answer, String> {
+) -> Result<RangeResponse, String> {
     let remote = &partition.context.remote;
     let image = partition.context.image();
     let from = offsets.start;
     let Some(log) = image.remote_log(partition.tp) else { return Ok(missing(offsets.end)) };
-    let run = match log.runs.iter().find(|run| run.end > from) {
-        Some(run) if run.name.base.max(log.log_start) > from => {
-            return Ok(missing(run.name.base.max(log.log_start)));
-        }
-        Some(run) if log.epoch_at(from) == Some(epoch) => run,
-        _ => return Ok(missing(offsets.end)),
-    };
+    let Some(run) = log.runs.iter().find(|run| run.end > from) else { return Ok(missing(offsets.end)) };
+    let run_start = run.name.base.max(log.log_start);
+    if run_start > from {
+        return Ok(missing(run_start));
+    }
+    if log.epoch_at(from) != Some(epoch) {
+        return Ok(missing(offsets.end));
+    }
     let dir = remote.dir(&image, partition.tp, log.tier);
-    let answer = read_run(&**remote.bucket()?, dir, run, from).await.map_err(|error| error.to_string())?;
+    let response = read_run(&**remote.bucket()?, dir, run, from).await.map_err(|error| error.to_string())?;
     // A wrong or unmounted bucket lacks everything.
-    remote.verify_id(&image).await.map(|()| answer)
+    remote.verify_id(&image).await?;
+    Ok(response)
 }
 
 async fn read_run(
@@ -169,16 +178,22 @@ async fn read_run(
     dir: PartitionDir,
     run: &Run,
     from: Offset,
-) -> Result<Answer, BucketError> {
-    let object = |listed: &Listed| match dir.parse(&listed.path)? {
-        Entry::Object(of, name) if of == run.name && name.end > from => Some((name, listed.bytes)),
-        _ => None,
+) -> Result<RangeResponse, BucketError> {
+    let mut objects = Vec::new();
+    for listed in bucket.list(&dir.run(run.name)).await? {
+        if let Some(Entry::Object(of, name)) = dir.parse(&listed.path)
+            && of == run.name
+            && name.end > from
+        {
+            objects.push((name, listed.bytes));
+        }
+    }
+    let Some((name, size)) = objects.into_iter().min_by_key(|(name, _)| name.base) else {
+        return Ok(missing(run.end));
     };
-    let listing = bucket.list(&dir.run(run.name)).await?;
-    let (name, size) = match listing.iter().filter_map(object).min_by_key(|(name, _)| name.base) {
-        Some((name, size)) if name.base <= from => (name, size),
-        next => return Ok(missing(next.map_or(run.end, |(name, _)| name.base.min(run.end)))),
-    };
+    if name.base > from {
+        return Ok(missing(name.base.min(run.end)));
+    }
     let object = StoredObject { bucket, path: dir.object(run.name, &name), name, bytes: size };
     let blocks = object.header().await?.map(|header| header.blocks).unwrap_or_default();
     let Some(block) = blocks.iter().find(|block| block.end > from) else {
@@ -186,11 +201,15 @@ async fn read_run(
     };
     let Ok(bytes) = object.block(block).await? else { return Ok(missing(block.end.min(run.end))) };
     let first = size_while(&bytes, |batch| batch.next_offset() <= from);
-    Ok(Answer::Has { batches: bytes.slice(first..), purged_to: Offset::ZERO, compacted_to: Offset::ZERO })
+    Ok(RangeResponse::Has {
+        batches: bytes.slice(first..),
+        purged_to: Offset::ZERO,
+        compacted_to: Offset::ZERO,
+    })
 }
 
-fn missing(until: Offset) -> Answer {
-    Answer::Lacks { until, why: Outcome::Damaged }
+fn missing(until: Offset) -> RangeResponse {
+    RangeResponse::Lacks { until, why: Outcome::Damaged }
 }
 
 /// Returns the partition of a request, if this is the node that is meant.
@@ -225,36 +244,35 @@ fn read_log(
     offsets: Range<Offset>,
     epoch: LeaderEpoch,
 ) -> Result<ReadRangeReply, ReadError> {
-    let lacks = |outcome: Outcome, until: Offset| {
-        Ok(ReadRangeReply { outcome: outcome as i32, lacks_until: until.0, ..Default::default() })
-    };
     let from = offsets.start;
     let end = log.log_end();
     let own_epoch = log.epoch_at(from);
     let start = log.log_start();
     if from < start {
-        return lacks(Outcome::BelowLogStart, start);
+        return Ok(lacks(Outcome::BelowLogStart, start));
     }
     // Logs with different epochs at an offset differ in all later ones too (KIP-101).
     if from >= end || own_epoch != Some(epoch) {
-        return lacks(
-            if log.damaged().is_some() { Outcome::Damaged } else { Outcome::NotReceived },
-            offsets.end,
-        );
+        let why = if log.damaged().is_some() { Outcome::Damaged } else { Outcome::NotReceived };
+        return Ok(lacks(why, offsets.end));
     }
     // Before the read, and `purged_to` after it, so that both hold for the batches.
     let compacted_to = log.compacted_to().0;
     match log.read_for_repair(from, PIECE_BYTES) {
         // The log has lost its end before this offset.
-        Ok(read) if read.is_empty() => lacks(Outcome::Damaged, offsets.end),
+        Ok(read) if read.is_empty() => Ok(lacks(Outcome::Damaged, offsets.end)),
         Ok(read) => {
             let upto = log.epoch_start_above(epoch).unwrap_or(end).min(offsets.end);
             let batches = read.slice(..size_while(&read, |batch| batch.base_offset() < upto));
             Ok(ReadRangeReply { batches, purged_to: log.purged_to().0, compacted_to, ..Default::default() })
         }
-        Err(ReadError::DamagedRange { to, .. }) => lacks(Outcome::Damaged, to),
+        Err(ReadError::DamagedRange { to, .. }) => Ok(lacks(Outcome::Damaged, to)),
         Err(error) => Err(error),
     }
+}
+
+fn lacks(why: Outcome, until: Offset) -> ReadRangeReply {
+    ReadRangeReply { outcome: why as i32, lacks_until: until.0, ..Default::default() }
 }
 
 /// Returns the size of the first batches that meet a condition.

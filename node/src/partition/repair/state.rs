@@ -40,6 +40,7 @@ impl RepairState {
     }
 
     pub(super) fn end(&mut self) {
+        assert!(self.task.is_some(), "only the running task ends a repair");
         self.task = None;
     }
 
@@ -60,8 +61,12 @@ impl RepairState {
     /// Takes the result of a round, and returns the ranges that it is the first to find lost.
     pub(super) fn note_survey(&mut self, surveyed: &[DamagedRange]) -> Vec<DamagedRange> {
         let Some(task) = &mut self.task else { return Vec::new() };
-        let lost = surveyed.iter().filter(|range| range.state == RangeState::Lost);
-        let newly_lost = lost.filter(|range| !task.surveyed.contains(range)).cloned().collect();
+        let mut newly_lost = Vec::new();
+        for range in surveyed {
+            if range.state == RangeState::Lost && !task.surveyed.contains(range) {
+                newly_lost.push(range.clone());
+            }
+        }
         task.surveyed = surveyed.to_vec();
         newly_lost
     }

@@ -1,6 +1,6 @@
 //! Finds out why offsets are still damaged after all sources were tried, and whether the log must be cut there.
 
-use super::sources::{Answer, Source};
+use super::sources::{RangeResponse, Source};
 use crate::partition::Partition;
 use crate::partition::replica::copies;
 use std::collections::BTreeSet;
@@ -42,7 +42,7 @@ impl fmt::Display for RangeState {
     }
 }
 
-/// The answers of all sources about the first part of a range.
+/// The responses of all sources about the first part of a range.
 struct Part {
     range: DamagedRange,
     has_copy: bool,
@@ -59,7 +59,7 @@ pub(super) struct Survey<'a> {
 }
 
 impl<'a> Survey<'a> {
-    /// `image` must be older than all answers of the sources.
+    /// `image` must be older than all responses of the sources.
     pub fn new(partition: &'a Partition, sources: Vec<Source>, image: &'a Image, agreed: &'a Agreed) -> Self {
         Survey { partition, sources, image, agreed }
     }
@@ -93,22 +93,33 @@ impl<'a> Survey<'a> {
         let mut not_received = BTreeSet::new();
         for source in &mut self.sources {
             match source.read(self.partition, offsets.clone()).await {
-                Answer::Has { .. } => {
+                RangeResponse::Has { .. } => {
                     let state = RangeState::Waiting(match &source.unusable {
                         Some(why) => format!("cannot use the copy of {source}: {why}"),
                         None => format!("{source} has a copy, which could not be used yet"),
                     });
                     return Part { range: DamagedRange { offsets, state }, has_copy: true, not_received };
                 }
-                Answer::Lacks { until, why } => {
+                RangeResponse::Lacks { until, why } => {
+                    assert!(until > offsets.start, "{source} lacks no offset from {} on", offsets.start);
                     offsets.end = offsets.end.min(until);
-                    not_received.extend(source.node.filter(|_| why == Outcome::NotReceived));
+                    if why == Outcome::NotReceived
+                        && let Some(id) = source.node
+                    {
+                        not_received.insert(id);
+                    }
                     if why != Outcome::Damaged && source.node == self.agreed.leader {
                         state = RangeState::Waiting("the leader's log no longer includes them".to_owned());
                     }
                 }
-                Answer::Silent(why) => state = RangeState::Waiting(why),
+                RangeResponse::Silent(why) => state = RangeState::Waiting(why),
             }
+        }
+        if state == RangeState::Lost {
+            assert!(
+                self.sources.iter().all(Source::responds),
+                "offsets count as lost although a source is silent"
+            );
         }
         Part { range: DamagedRange { offsets, state }, has_copy: false, not_received }
     }
@@ -162,12 +173,21 @@ impl<'a> Survey<'a> {
     /// after a restart or an unclean election it may be far behind.
     fn was_never_replicated(&self, part: &Part) -> bool {
         let Survey { partition, image, agreed, .. } = *self;
-        let lacks = |id: &BrokerId| part.not_received.contains(id);
-        let is_other = |id: &&BrokerId| **id != partition.context.id && !copies(image, partition.tp, **id);
-        let mut others = agreed.replicas.iter().filter(is_other).peekable();
+        if agreed.isr.iter().any(|id| part.not_received.contains(id)) {
+            return true;
+        }
+        let mut has_other_replica = false;
+        for id in &agreed.replicas {
+            if *id == partition.context.id || copies(image, partition.tp, *id) {
+                continue;
+            }
+            if !part.not_received.contains(id) {
+                return false;
+            }
+            has_other_replica = true;
+        }
         let is_of_this_epoch = partition.log.epoch_at(part.range.offsets.start) == Some(agreed.leader_epoch);
-        // One eligible replica is no proof, because it may have lost its end in a crash.
-        let all_lack = others.peek().is_some() && others.all(lacks);
-        agreed.isr.iter().any(lacks) || all_lack && (is_of_this_epoch || agreed.elr.iter().any(lacks))
+        // One eligible replica is no proof, because it may have lost its end in a crash. So all others must lack it too.
+        has_other_replica && (is_of_this_epoch || agreed.elr.iter().any(|id| part.not_received.contains(id)))
     }
 }
