@@ -5,10 +5,9 @@ from pathlib import Path
 
 from comparison import crowd, readers, sick
 from comparison.crowd import CrowdRun
-from comparison.drawing import picture
 from comparison.load import FROM_DISK_MAX
 from comparison.measures import turns_of
-from comparison.plot import plot
+from comparison.pictures import ratios_picture, steady_picture
 from comparison.results import COSTS_WITH_KAFKA, FILE, OTHERS, RATIO_SPREAD_MAX, SHARES, UNITS, Comparison, Results, Spread, Verdict, number
 from comparison.steady import NAMES, NO_BROKER, ROWS, SteadyRun
 from harness import pauses
@@ -355,9 +354,9 @@ def headline(found: Results) -> str:
 
 def write(found: Results) -> None:
     """Writes the pictures, the tables of the manual and the README's figures."""
-    PICTURE.write_text(picture(found))
+    PICTURE.write_text(ratios_picture(found))
     if found.steady:
-        PLOT.write_text(plot(found.steady))
+        PLOT.write_text(steady_picture(found.steady))
     replace_part(PAGE, "ops/bench/compare", sections(found))
     replace_part(README, "ops/bench/compare", headline(found))
     pauses.write()
