@@ -147,7 +147,7 @@ fn the_objects_of_a_deleted_topic_go_after_a_delay_that_outlasts_restarts() {
         let node = restart(side).await;
         sleep(Duration::from_secs(20)).await;
         assert_eq!(bucket.record_paths(), kept);
-        assert!(node.get().unwrap().image().tiers.tombstones.is_empty());
+        assert!(node.get().unwrap().image().tiers.deleted.is_empty());
         assert_eq!(side.records("kept", 0).await, records);
     });
 }
@@ -184,7 +184,7 @@ fn the_objects_of_a_deleted_topic_are_forgotten_once_the_nodes_have_no_bucket() 
         side.nodes[0].config.remote_log_location = None;
         let node = restart(side).await;
         sleep(Duration::from_secs(20)).await;
-        assert!(node.get().unwrap().image().tiers.tombstones.is_empty());
+        assert!(node.get().unwrap().image().tiers.deleted.is_empty());
         await_problem(side, "old objects", false).await;
     });
 }

@@ -3,6 +3,7 @@
 
 mod admin;
 pub mod bucket;
+pub mod deleted_tiers;
 mod empty_election;
 mod leadership;
 pub mod log_ends;
@@ -12,7 +13,6 @@ mod replace;
 pub mod settings;
 mod space;
 pub(crate) mod switching;
-pub mod tombstones;
 mod waits;
 mod wording;
 

@@ -215,7 +215,7 @@ async fn run_node(
             tasks.spawn("transactions", transactions::watch(context.clone()));
             tasks.spawn("limits", crate::health::limits::watch(context.clone()));
             tasks.spawn("queues", shares.clone().run());
-            tasks.spawn("deleted tiers", crate::controller::tombstones::run(context.clone()));
+            tasks.spawn("deleted tiers", crate::controller::deleted_tiers::run(context.clone()));
             tasks.spawn("links", links.clone().run());
             tasks.spawn("cluster log", cluster_log::run(context.clone()));
             tasks.spawn("log ends", background::read_log_ends(context.clone(), broker.clone()));

@@ -1,4 +1,4 @@
-//! Tiered storage: remote logs, their settings, and tombstones.
+//! Tiered storage: remote logs, their settings, and deleted tiers.
 
 use crate::common::{TOPIC, World, create_topic, id};
 use proptest::prelude::*;
@@ -137,7 +137,7 @@ fn a_run_loses_its_size_only_if_a_cut_shortens_it() {
 }
 
 #[test]
-fn disabling_needs_consent_and_leaves_a_tombstone_as_deletion_does() {
+fn disabling_needs_consent_and_leaves_a_deleted_tier_as_deletion_does() {
     let mut world = World::with_partition(&[ON]);
     let first = world.remote().tier;
     world.done(world.upload(0, 0, 10));
@@ -150,10 +150,11 @@ fn disabling_needs_consent_and_leaves_a_tombstone_as_deletion_does() {
     let second = TierId(world.image.index);
     assert_eq!(*world.remote(), RemoteLog::new(second));
     world.done(Command::DeleteTopic { id: TOPIC });
-    world
-        .done(Command::Tier(TierCommand::AgeTombstones { ages: vec![(TOPIC, first, 7), (TOPIC, first, 3)] }));
+    world.done(Command::Tier(TierCommand::AgeDeletedTiers {
+        ages: vec![(TOPIC, first, 7), (TOPIC, first, 3)],
+    }));
     let ages = |world: &World| -> Vec<_> {
-        world.image.tiers.tombstones.iter().map(|((_, tier), tombstone)| (*tier, tombstone.age_ms)).collect()
+        world.image.tiers.deleted.iter().map(|((_, tier), deleted)| (*tier, deleted.age_ms)).collect()
     };
     assert_eq!(ages(&world), [(first, 7), (second, 0)]);
     world.done(Command::Tier(TierCommand::ForgetTier { topic: TOPIC, tier: first }));
@@ -161,7 +162,7 @@ fn disabling_needs_consent_and_leaves_a_tombstone_as_deletion_does() {
 }
 
 #[test]
-fn a_tier_that_ends_and_begins_again_in_one_batch_has_no_tombstone() {
+fn a_tier_that_ends_and_begins_again_in_one_batch_is_not_deleted() {
     let mut world = World::with_partition(&[]);
     let alter = |(key, value): (&str, &str)| Command::AlterTopicConfigs {
         topic: TOPIC,
@@ -169,7 +170,7 @@ fn a_tier_that_ends_and_begins_again_in_one_batch_has_no_tombstone() {
         unset: Default::default(),
     };
     world.apply(Command::Batch([ON, OFF, ON].map(alter).into()));
-    assert_eq!((world.image.tiers.logs.size(), world.image.tiers.tombstones.size()), (1, 0));
+    assert_eq!((world.image.tiers.logs.size(), world.image.tiers.deleted.size()), (1, 0));
 }
 
 #[test]
@@ -222,7 +223,7 @@ fn the_commands_keep_their_encoding() {
         (world.cut_remote(4), format!("4302{topic}00080208")),
         (Command::Tier(TierCommand::SetBucket { id: TOPIC.0 }), format!("4303{topic}")),
         (
-            Command::Tier(TierCommand::AgeTombstones { ages: vec![(TOPIC, tier, 7)] }),
+            Command::Tier(TierCommand::AgeDeletedTiers { ages: vec![(TOPIC, tier, 7)] }),
             format!("430401{topic}0807"),
         ),
         (Command::Tier(TierCommand::ForgetTier { topic: TOPIC, tier }), format!("4305{topic}08")),

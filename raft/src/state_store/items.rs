@@ -36,7 +36,7 @@
 //!   N │ postcard of link and note    one byte
 //!   D                                Raft index of the last removal of or from a link
 //!   O │ topic id 16 │ partition BE   RemoteLog
-//!   B                                the bucket's id and all tombstones of tiers
+//!   B                                the bucket's id and all deleted tiers
 //!   x │ number u32 BE                a part of the snapshot (`strandline_metadata::snapshot`)
 //! ```
 
@@ -60,7 +60,7 @@ const ACLS: &[u8] = b"a";
 const ACCESS_CHANGES: &[u8] = b"c";
 /// Key of `Links::removed_at`.
 const LINK_REMOVAL: &[u8] = b"D";
-/// Key of the bucket's id and the tombstones of tiers.
+/// Key of the bucket's id and the deleted tiers.
 const BUCKET: &[u8] = b"B";
 
 /// New values by their keys. `None` removes an item.
@@ -79,7 +79,7 @@ pub(super) fn write_changes(batch: &mut Changes, image: &Image, delta: &Delta) {
         put(batch, former_members_key(*tp), image.former_members.get(tp).map(encode));
         put(batch, given_up_key(*tp), image.given_up.get(tp).map(encode));
         put(batch, placement_rule_key(*tp), image.placement_rules.get(tp).map(encode));
-        // A remote log only ends with a tombstone.
+        // A remote log only ends when its tier is deleted.
         if delta.tiers || image.remote_log(*tp).is_some() {
             put(batch, remote_log_key(*tp), image.remote_log(*tp).map(encode));
         }
@@ -265,7 +265,7 @@ pub(super) fn read_item(image: &mut Image, key: &[u8], value: &[u8]) -> io::Resu
         b'R' => image.links.rewinds.insert_mut(decode_tp(key)?, decode(value)?),
         b'D' => image.links.removed_at = decode(value)?,
         b'O' => image.tiers.logs.insert_mut(decode_tp(key)?, decode(value)?),
-        b'B' => (image.tiers.bucket, image.tiers.tombstones) = decode(value)?,
+        b'B' => (image.tiers.bucket, image.tiers.deleted) = decode(value)?,
         b'N' => {
             let (link, note): (Arc<str>, LinkNote) = decode(key)?;
             image.links.set_note(&link, &note, true);
@@ -466,8 +466,8 @@ fn encode_closing(image: &Image, tp: TopicPartition) -> Option<Vec<u8>> {
 /// `None` for a cluster that never tiered a topic, so that earlier releases can read its store.
 fn encode_bucket(image: &Image) -> Option<Vec<u8>> {
     let id = image.tiers.bucket;
-    let tombstones = &image.tiers.tombstones;
-    (id.is_some() || !tombstones.is_empty()).then(|| encode(&(id, tombstones)))
+    let deleted = &image.tiers.deleted;
+    (id.is_some() || !deleted.is_empty()).then(|| encode(&(id, deleted)))
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {

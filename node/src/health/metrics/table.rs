@@ -298,7 +298,7 @@ table! {
     TIER_FAILING = gauge("strandline_tier_failing_partitions", &[], "Partitions whose uploads fail");
     TIER_DAMAGED = gauge("strandline_tier_damaged_partitions", &[],
         "Partitions that this node leads and of which the bucket lacks records");
-    TIER_TOMBSTONES = gauge("strandline_tier_pending_deletions", &[],
+    TIER_PENDING_DELETIONS = gauge("strandline_tier_pending_deletions", &[],
         "Formerly tiered topics whose objects are not deleted yet, according to the metadata of this node");
     TIER_CACHE = gauge("strandline_tier_cache_bytes", &[],
         "Memory used for reads from the bucket (remote.log.cache.bytes)");

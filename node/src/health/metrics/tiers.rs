@@ -21,7 +21,7 @@ pub(super) fn gather(broker: &Broker, limit: usize, page: &mut Page) {
     page.add(&TIER_SERVED, &[], remote.meters.served_bytes.get());
     page.add(&TIER_FAILED_LOADS, &[], remote.meters.failed_loads.get());
     page.add(&TIER_CACHE, &[], remote.cache_bytes());
-    page.add(&TIER_TOMBSTONES, &[], image.tiers.tombstones.size());
+    page.add(&TIER_PENDING_DELETIONS, &[], image.tiers.deleted.size());
 
     let led = tiers::led(broker);
     let sum = |count: fn(&TierReport) -> u64| led.iter().map(|(_, report)| count(report)).sum::<u64>();

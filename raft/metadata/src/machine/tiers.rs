@@ -4,7 +4,7 @@ use super::store::{Applied, existing_partition, stale};
 use crate::command::{Rejection, Response, tp};
 use crate::configs::{REMOTE_DELETE_ON_DISABLE, REMOTE_STORAGE_ENABLE, invalid, is_set, is_tiered};
 use crate::image::{Delta, Image, Topic, TopicConfigs};
-use crate::tier::{MAX_TIER_BYTES, RemoteLog, TierCommand, Tombstone};
+use crate::tier::{DeletedTier, MAX_TIER_BYTES, RemoteLog, TierCommand};
 use std::sync::Arc;
 use strandline_record::{LeaderEpoch, Offset, TierId, TopicId, TopicPartition};
 
@@ -46,16 +46,16 @@ pub(super) fn decide(image: &mut Image, command: &TierCommand, delta: &mut Delta
             image.tiers.bucket = Some(id);
             delta.tiers = true;
         }
-        TierCommand::AgeTombstones { ref ages } => {
+        TierCommand::AgeDeletedTiers { ref ages } => {
             for &(topic, tier, age_ms) in ages {
-                if let Some(tombstone) = image.tiers.tombstones.get_mut(&(topic, tier)) {
-                    tombstone.age_ms = tombstone.age_ms.max(age_ms);
+                if let Some(deleted) = image.tiers.deleted.get_mut(&(topic, tier)) {
+                    deleted.age_ms = deleted.age_ms.max(age_ms);
                     delta.tiers = true;
                 }
             }
         }
         TierCommand::ForgetTier { topic, tier } => {
-            delta.tiers |= image.tiers.tombstones.remove_mut(&(topic, tier));
+            delta.tiers |= image.tiers.deleted.remove_mut(&(topic, tier));
         }
     }
     Ok(Response::Done)
@@ -106,7 +106,7 @@ pub(super) fn follow_topic(image: &mut Image, topic: &Topic, delta: &mut Delta) 
     }
     let tier = image.remote_log(tp(topic.id, 0)).map_or(TierId(image.index), |log| log.tier);
     // The parts of a batch share an index, so a tier may have begun and ended under this id, without objects.
-    delta.tiers |= image.tiers.tombstones.remove_mut(&(topic.id, tier));
+    delta.tiers |= image.tiers.deleted.remove_mut(&(topic.id, tier));
     for tp in (0..topic.partitions).map(|number| tp(topic.id, number)) {
         if image.remote_log(tp).is_none() {
             put(image, tp, RemoteLog::new(tier), delta);
@@ -114,14 +114,14 @@ pub(super) fn follow_topic(image: &mut Image, topic: &Topic, delta: &mut Delta) 
     }
 }
 
-/// Replaces a topic's remote logs by a tombstone. Even without runs, there may be objects.
+/// Replaces a topic's remote logs by a [`DeletedTier`]. Even without runs, there may be objects.
 pub(super) fn end_tier(image: &mut Image, topic: &Topic, delta: &mut Delta) {
     let Some(tier) = image.remote_log(tp(topic.id, 0)).map(|log| log.tier) else { return };
     for tp in (0..topic.partitions).map(|number| tp(topic.id, number)) {
         image.tiers.logs.remove_mut(&tp);
         delta.partitions.insert(tp);
     }
-    let tombstone = Tombstone { name: topic.name.clone(), age_ms: 0 };
-    image.tiers.tombstones.insert_mut((topic.id, tier), tombstone);
+    let deleted = DeletedTier { name: topic.name.clone(), age_ms: 0 };
+    image.tiers.deleted.insert_mut((topic.id, tier), deleted);
     delta.tiers = true;
 }

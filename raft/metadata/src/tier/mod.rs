@@ -9,7 +9,7 @@
 //! * The number of a run has a time and a random part, because leader epochs repeat when an older copy of the cluster's
 //!   data is put back.
 //! * The bucket's id is in the name of its object, so that a late put cannot overwrite it.
-//! * Raft's leader counts the age of a deleted topic's tombstone, so that a wrong clock deletes no object early.
+//! * Raft's leader counts the age of a deleted tier, so that a wrong clock deletes no object early.
 
 mod log;
 
@@ -36,12 +36,12 @@ pub struct Tiers {
     /// One entry for each partition of a tiered topic.
     pub logs: Map<TopicPartition, Arc<RemoteLog>>,
     /// Tiers that have ended, and whose objects may still exist.
-    pub tombstones: Map<(TopicId, TierId), Tombstone>,
+    pub deleted: Map<(TopicId, TierId), DeletedTier>,
 }
 
 /// The remains of a topic that was deleted, or whose tiering was disabled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Tombstone {
+pub struct DeletedTier {
     /// The topic's name, for messages.
     pub name: Arc<str>,
     /// A lower bound of the time since then. It is counted, so that a wrong clock deletes nothing early.
@@ -77,9 +77,9 @@ pub enum TierCommand {
     RewindRemote { tp: TopicPartition, tier: TierId, leader_epoch: LeaderEpoch, end: Offset },
     /// Sets [`Tiers::bucket`]. It can be replaced only while no topic is tiered.
     SetBucket { id: Uuid },
-    /// Raises [`Tombstone::age_ms`]. Unknown tombstones and lower ages are skipped.
-    AgeTombstones { ages: Vec<(TopicId, TierId, u64)> },
-    /// Removes a tombstone, if it exists, after its objects were deleted.
+    /// Raises [`DeletedTier::age_ms`]. Unknown tiers and lower ages are skipped.
+    AgeDeletedTiers { ages: Vec<(TopicId, TierId, u64)> },
+    /// Removes a [`DeletedTier`], if it exists, after its objects were deleted.
     ForgetTier { topic: TopicId, tier: TierId },
 }
 
@@ -104,7 +104,7 @@ impl Image {
         for (tp, log) in &self.tiers.logs {
             let is_live = self.topics.get(&tp.topic).is_some_and(|topic| is_tiered(&topic.configs))
                 && self.partitions.contains_key(tp)
-                && !self.tiers.tombstones.contains_key(&(tp.topic, log.tier));
+                && !self.tiers.deleted.contains_key(&(tp.topic, log.tier));
             if !is_live || !log.is_ordered() {
                 return Err(format!("the remote log of {tp} has no tiered partition, or is out of order"));
             }

@@ -1,4 +1,4 @@
-//! The work of Raft's leader in the bucket. It marks ended tiers, deletes their objects after
+//! The work of Raft's leader in the bucket. It marks deleted tiers, removes their objects after
 //! `remote.log.delete.delay.ms`, and writes the bucket's id if a link has created the first tiered topic.
 
 use super::{PROPOSE_DEADLINE, bucket};
@@ -14,14 +14,14 @@ use strandline_record::{PartitionId, TierId, TopicId, TopicPartition};
 use tokio::time::Instant;
 
 const PROBLEM: &str = "bucket:controller";
-/// Times during the delay that a tombstone's age is stored. A change of the leader loses at most one step.
+/// Times during the delay that a deleted tier's age is stored. A change of the leader loses at most one step.
 const AGE_STEPS: u32 = 24;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 const MAX_PAUSE: Duration = Duration::from_secs(10);
 const MAX_AGES_PER_COMMAND: usize = 10_000;
 const CONCURRENT_DELETES: usize = 16;
 
-/// For each tombstone, when this leader first saw it, and its age in milliseconds then.
+/// For each deleted tier, when this leader first saw it, and its age in milliseconds then.
 type FirstSeen = BTreeMap<(TopicId, TierId), (Instant, u64)>;
 
 /// Runs until the node stops.
@@ -34,7 +34,7 @@ pub async fn run(context: Arc<Context>) {
             () = context.stopping.cancelled() => return,
             Ok(()) = leadership.changed() => context.problems.clear(PROBLEM),
             () = lead(&context), if is_leader => {}
-            () = mark_ended(&context), if is_leader => {}
+            () = mark_deleted(&context), if is_leader => {}
         }
     }
 }
@@ -47,7 +47,7 @@ async fn lead(context: &Context) {
         let image = context.image();
         let outcome = if image.tiers.bucket.is_none() && !image.tiers.logs.is_empty() {
             bucket::establish(context, &image, false).await.map_err(|error| error.to_string())
-        } else if !image.tiers.tombstones.is_empty() {
+        } else if !image.tiers.deleted.is_empty() {
             expire(context, &image, step, &mut seen).await
         } else {
             drop(image);
@@ -63,8 +63,8 @@ async fn lead(context: &Context) {
     }
 }
 
-/// Marks each ended tier at once, so that a restore from the bucket alone does not take it for a live topic.
-async fn mark_ended(context: &Context) {
+/// Marks each deleted tier at once, so that a restore from the bucket alone does not take it for a live topic.
+async fn mark_deleted(context: &Context) {
     let Ok(bucket) = context.remote.bucket() else { return std::future::pending().await };
     // Without a delay, a mark could arrive after the deletion of its directory.
     if context.config.remote_log_delete_delay.is_zero() {
@@ -74,8 +74,8 @@ async fn mark_ended(context: &Context) {
     let mut marked = BTreeSet::<(TopicId, TierId)>::new();
     loop {
         let image = context.image();
-        marked.retain(|key| image.tiers.tombstones.contains_key(key));
-        let next = image.tiers.tombstones.keys().find(|key| !marked.contains(*key)).copied();
+        marked.retain(|key| image.tiers.deleted.contains_key(key));
+        let next = image.tiers.deleted.keys().find(|key| !marked.contains(*key)).copied();
         let Some((topic, tier)) = next else {
             drop(image);
             images.changed_image().await;
@@ -101,20 +101,20 @@ async fn expire(
     seen: &mut FirstSeen,
 ) -> Result<(), String> {
     let delay_ms = context.config.remote_log_delete_delay.as_millis() as u64;
-    seen.retain(|key, _| image.tiers.tombstones.contains_key(key));
+    seen.retain(|key, _| image.tiers.deleted.contains_key(key));
     let mut ages = Vec::new();
     let mut due = Vec::new();
-    for (&(topic, tier), tombstone) in &image.tiers.tombstones {
-        let (since, before_ms) = *seen.entry((topic, tier)).or_insert((Instant::now(), tombstone.age_ms));
+    for (&(topic, tier), deleted) in &image.tiers.deleted {
+        let (since, before_ms) = *seen.entry((topic, tier)).or_insert((Instant::now(), deleted.age_ms));
         let age_ms = before_ms.saturating_add(since.elapsed().as_millis() as u64);
         if age_ms >= delay_ms {
-            due.push((topic, tier, &tombstone.name));
-        } else if age_ms.saturating_sub(tombstone.age_ms) >= step.as_millis() as u64 {
+            due.push((topic, tier, &deleted.name));
+        } else if age_ms.saturating_sub(deleted.age_ms) >= step.as_millis() as u64 {
             ages.push((topic, tier, age_ms));
         }
     }
     for ages in ages.chunks(MAX_AGES_PER_COMMAND) {
-        propose(context, TierCommand::AgeTombstones { ages: ages.to_vec() }).await;
+        propose(context, TierCommand::AgeDeletedTiers { ages: ages.to_vec() }).await;
     }
     let mut outcome = Ok(());
     for (topic, tier, name) in due {
@@ -127,11 +127,13 @@ async fn expire(
             tracing::warn!(
                 "remote.log.location is not set, so the old objects of topic {name} are not deleted"
             );
-        } else if let Some(cluster) = image.cluster_id.filter(|_| image.tiers.bucket.is_some()) {
+        } else if image.tiers.bucket.is_some()
+            && let Some(cluster) = image.cluster_id
+        {
             // In a wrong bucket the directory would look empty.
             context.remote.verify_id(image).await.map_err(failed)?;
             let bucket = context.remote.bucket().map_err(failed)?;
-            if let Err(error) = empty(&**bucket, &topic_path(cluster, topic, tier)).await {
+            if let Err(error) = delete_directory(&**bucket, &topic_path(cluster, topic, tier)).await {
                 outcome = Err(failed(error.to_string()));
                 continue;
             }
@@ -144,7 +146,7 @@ async fn expire(
 }
 
 /// Deletes a topic's directory, with one listing for each partition.
-async fn empty(bucket: &dyn Bucket, topic: &str) -> Result<(), BucketError> {
+async fn delete_directory(bucket: &dyn Bucket, topic: &str) -> Result<(), BucketError> {
     for partition in bucket.directories(topic).await? {
         for objects in bucket.list(&format!("{topic}/{partition}")).await?.chunks(CONCURRENT_DELETES) {
             let deletes: Vec<_> = objects.iter().map(|object| bucket.delete(&object.path)).collect();
