@@ -412,7 +412,7 @@ pub struct Delta {
     pub acls: bool,
     /// Some configuration of a running node changed.
     pub node_configs: bool,
-    /// The bucket's id or some tombstone changed.
+    /// The bucket's id or some deleted tier changed.
     pub tiers: bool,
     pub registry: RegistryDelta,
     pub transactions: TransactionsDelta,
@@ -475,6 +475,16 @@ impl Image {
         self.brokers.get(&id)
     }
 
+    /// Whether the broker is registered and unfenced.
+    pub fn is_alive(&self, id: BrokerId) -> bool {
+        self.broker(id).is_some_and(|broker| !broker.fenced)
+    }
+
+    /// Whether the broker is registered and being drained.
+    pub fn is_draining(&self, id: BrokerId) -> bool {
+        self.broker(id).is_some_and(|broker| broker.draining)
+    }
+
     /// How many replicas a partition should have. Before metadata version 3 this is what it has, or will have
     /// after its reassignment.
     pub fn intended_replicas(&self, tp: TopicPartition) -> usize {
@@ -492,6 +502,11 @@ impl Image {
     /// Replicas of this partition that have not been in sync since they were added.
     pub fn new_replicas(&self, tp: TopicPartition) -> impl Iterator<Item = BrokerId> + '_ {
         self.new_replicas.get(&tp).into_iter().flatten().copied()
+    }
+
+    /// Whether this replica has not been in sync since it was added.
+    pub fn is_new_replica(&self, tp: TopicPartition, id: BrokerId) -> bool {
+        self.new_replicas.get(&tp).is_some_and(|new| new.contains(&id))
     }
 
     /// The replica count to which `min.insync.replicas` is limited. New replicas count once they have been in
@@ -517,7 +532,7 @@ impl Image {
 
     /// Whether this broker takes no partition over from a working leader, not even to finish a reassignment.
     pub fn refuses_leadership(&self, id: BrokerId) -> bool {
-        self.standby.contains(&id) || self.is_relieved(id) || self.broker(id).is_some_and(|b| b.draining)
+        self.standby.contains(&id) || self.is_relieved(id) || self.is_draining(id)
     }
 
     /// Whether this broker may be given new replicas, as far as the metadata tells.

@@ -68,10 +68,11 @@ pub(super) fn register(
         slow.state = SlowState::Returned;
         slow.changed_at = index;
     }
-    match *registration.process == BrokerProcess::default() {
-        true => image.processes.remove(&id),
-        false => image.processes.insert(id, registration.process.clone()),
-    };
+    if *registration.process == BrokerProcess::default() {
+        image.processes.remove(&id);
+    } else {
+        image.processes.insert(id, registration.process.clone());
+    }
 
     // After an unclean stop, the end of a log may be missing if records were acknowledged before they were
     // flushed.
@@ -163,14 +164,15 @@ pub(super) fn set_slow(
         SlowChange::Mark(slowness) => Some(SlowState::Marked(slowness)),
         SlowChange::Demote(slowness) => Some(SlowState::Demoted(slowness)),
         SlowChange::Overload(slowness) => Some(SlowState::Overloaded(slowness)),
-        SlowChange::Return => known.map(|_| SlowState::Returned),
-        SlowChange::Forget => None,
+        SlowChange::Return if known.is_some() => Some(SlowState::Returned),
+        SlowChange::Return | SlowChange::Forget => None,
     };
-    let relapses = known.map_or(0, |known| {
+    let mut relapses = 0;
+    if let Some(known) = known {
         let is_relief = matches!(change, SlowChange::Mark(_) | SlowChange::Demote(_));
         let is_relapse = is_relief && !matches!(known.state, SlowState::Demoted(_));
-        known.relapses.saturating_add(u32::from(is_relapse))
-    });
+        relapses = known.relapses.saturating_add(u32::from(is_relapse));
+    }
     let changed_at = image.index;
     match state {
         Some(state) => image.slow.insert(id, SlowBroker { state, relapses, changed_at }),
@@ -217,9 +219,13 @@ pub(super) fn unregister(image: &mut Image, index: u64, id: BrokerId, delta: &mu
     if broker.epoch.0 == index {
         return Err(Rejection::Invalid(format!("broker {id} registered in the same log entry")));
     }
-    let wanted = |target: &Option<Vec<BrokerId>>| target.as_ref().is_some_and(|t| t.contains(&id));
-    let holds = |p: &crate::image::Partition| p.replicas.contains(&id) || wanted(&p.reassignment);
-    let replicas = image.partitions.values().filter(|p| holds(p)).count();
+    let replicas = image
+        .partitions
+        .values()
+        .filter(|p| {
+            p.replicas.contains(&id) || p.reassignment.as_ref().is_some_and(|target| target.contains(&id))
+        })
+        .count();
     if replicas > 0 {
         return Err(Rejection::BrokerHoldsReplicas {
             id,

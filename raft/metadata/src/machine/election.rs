@@ -60,8 +60,7 @@ fn lead_alone(partition: &mut Partition, leader: BrokerId) {
 fn first_alive(image: &Image, partition: &Partition, among: impl Fn(BrokerId) -> bool) -> Option<BrokerId> {
     let mut fallback = None;
     for &id in &partition.replicas {
-        let is_alive = image.brokers.get(&id).is_some_and(|broker| !broker.fenced);
-        if !among(id) || !is_alive {
+        if !among(id) || !image.is_alive(id) {
             continue;
         }
         if !image.gives_up_leadership(id) {
@@ -98,8 +97,7 @@ fn transfer_leadership(image: &Image, partition: &mut Partition, to: BrokerId) -
     if !partition.replicas.contains(&to) {
         return Err(Rejection::NotReplica(to));
     }
-    let willing = image.brokers.get(&to).is_some_and(|b| !b.fenced) && !image.refuses_leadership(to);
-    if !willing || !partition.isr.contains(&to) {
+    if !image.is_alive(to) || image.refuses_leadership(to) || !partition.isr.contains(&to) {
         return Err(Rejection::NoEligibleReplica);
     }
     if partition.leader != Some(to) {
@@ -111,18 +109,23 @@ fn transfer_leadership(image: &Image, partition: &mut Partition, to: BrokerId) -
 
 fn elect_unclean(image: &Image, tp: TopicPartition, partition: &mut Partition) -> Result<(), Rejection> {
     if !settings(image, tp, partition).unclean_leader_election {
-        return Err(Rejection::InvalidConfig {
-            key: configs::UNCLEAN_LEADER_ELECTION_ENABLE.to_owned(),
-            reason: "the topic does not allow an unclean election".to_owned(),
-        });
+        return Err(unclean_election_disabled());
     }
-    let eligible = |b| partition.isr.contains(&b) || partition.elr.contains(&b);
-    if first_alive(image, partition, eligible).is_some() {
+    let eligible =
+        first_alive(image, partition, |b| partition.isr.contains(&b) || partition.elr.contains(&b));
+    if eligible.is_some() {
         return Err(Rejection::Invalid("a member of the ISR or ELR is alive".to_owned()));
     }
     let leader = first_alive(image, partition, |_| true).ok_or(Rejection::NoEligibleReplica)?;
     begin_new_history(partition, leader);
     Ok(())
+}
+
+fn unclean_election_disabled() -> Rejection {
+    Rejection::InvalidConfig {
+        key: configs::UNCLEAN_LEADER_ELECTION_ENABLE.to_owned(),
+        reason: "the topic does not allow an unclean election".to_owned(),
+    }
 }
 
 /// Starts a new history of the partition with the log of this replica.
@@ -152,8 +155,8 @@ fn find_leaderless(
     if current_broker(image, leader, broker_epoch)?.fenced {
         return Err(Rejection::BrokerFenced(leader));
     }
-    let eligible = |b| is_eligible(image, tp, &partition, b);
-    if partition.leader.is_some() || first_alive(image, &partition, eligible).is_some() {
+    let eligible = first_alive(image, &partition, |b| is_eligible(image, tp, &partition, b));
+    if partition.leader.is_some() || eligible.is_some() {
         return Err(Rejection::Invalid("a member of the ISR or ELR is alive".to_owned()));
     }
     Ok(partition)
@@ -168,7 +171,9 @@ pub(super) fn elect_compared(
     delta: &mut Delta,
 ) -> Applied {
     let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
-    first_alive(image, &partition, |b| partition.elr.contains(&b)).ok_or(Rejection::NoEligibleReplica)?;
+    if first_alive(image, &partition, |b| partition.elr.contains(&b)).is_none() {
+        return Err(Rejection::NoEligibleReplica);
+    }
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);
     lead_alone(&mut partition, leader);
     Ok(Response::Partition(put_partition(image, tp, partition, delta)))
@@ -189,19 +194,13 @@ pub(super) fn recover(
     delta: &mut Delta,
 ) -> Applied {
     let mut partition = find_leaderless(image, tp, partition_epoch, (leader, broker_epoch))?;
-    let is_awaited = |id: &BrokerId| {
-        image.broker(*id).is_none_or(|broker| broker.fenced) && image.new_replicas(tp).all(|new| new != *id)
-    };
-    let all_run =
-        image.metadata_version >= LOG_COMPARISON_SINCE && !partition.replicas.iter().any(is_awaited);
+    let all_run = image.metadata_version >= LOG_COMPARISON_SINCE
+        && partition.replicas.iter().all(|id| image.is_alive(*id) || image.is_new_replica(tp, *id));
     let settings = settings(image, tp, &partition);
     let all_stopped = partition.isr.is_empty() && partition.elr.is_empty();
     let may_lose = settings.unclean_leader_election || settings.log.flush != FlushMode::Ack && all_stopped;
     if !(ordered || may_lose || all_run) {
-        return Err(Rejection::InvalidConfig {
-            key: configs::UNCLEAN_LEADER_ELECTION_ENABLE.to_owned(),
-            reason: "the topic does not allow an unclean election".to_owned(),
-        });
+        return Err(unclean_election_disabled());
     }
     begin_new_history(&mut partition, leader);
     abort_after_election(image, tp, delta)?;

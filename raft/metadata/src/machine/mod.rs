@@ -33,7 +33,7 @@
 //! * every accepted command that names or changes a partition raises its partition epoch by exactly one, even
 //!   if nothing else changes; a rejected one never does, nor does a change of its remote log;
 //! * whenever the ISR reaches the effective `min.insync.replicas`, the ELR is empty (from then on the high
-//!   watermark may pass what the members of the ELR hold);
+//!   watermark may pass what the members of the ELR hold), except where `store::keeps_candidates` holds;
 //! * [`Image::check_partition`] holds for every partition that was written.
 
 mod access;

@@ -77,19 +77,17 @@ pub(super) fn set_replicas(
         return Err(stale(&partition));
     }
     check_replicas(image, replicas, &partition.replicas)?;
-    let stays = |b: &BrokerId| replicas.contains(b);
-    let removes = !partition.replicas.iter().all(stays);
-    let is_away = |b: &BrokerId| image.broker(*b).is_none_or(|broker| broker.fenced);
+    let removes = partition.replicas.iter().any(|b| !replicas.contains(b));
     let gives_up = image.metadata_version >= GIVEN_UP_REPLICAS_SINCE
         && partition.reassignment.is_none()
-        && partition.replicas.iter().any(|b| !stays(b) && is_away(b));
+        && partition.replicas.iter().any(|b| !replicas.contains(b) && !image.is_alive(*b));
     let counted_before = image.counted_replicas(tp, &partition);
-    let loses_candidate = !partition.isr.iter().chain(&partition.elr).all(stays);
+    let loses_candidate = partition.isr.iter().chain(&partition.elr).any(|b| !replicas.contains(b));
 
     partition.replicas = replicas.to_vec();
-    partition.isr.retain(stays);
-    partition.elr.retain(stays);
-    partition.damage_reports.retain(|b, _| stays(b));
+    partition.isr.retain(|b| replicas.contains(b));
+    partition.elr.retain(|b| replicas.contains(b));
+    partition.damage_reports.retain(|b, _| replicas.contains(b));
     if partition.reassignment.as_deref() == Some(replicas) {
         partition.reassignment = None;
     }
@@ -128,12 +126,14 @@ pub(super) fn plan_reassignment(
     target: Option<&[BrokerId]>,
     delta: &mut Delta,
 ) -> Applied {
-    if let Some(target) = target.filter(|_| image.metadata_version >= GIVEN_UP_REPLICAS_SINCE) {
+    if image.metadata_version >= GIVEN_UP_REPLICAS_SINCE
+        && let Some(target) = target
+    {
         let partition = find_partition(image, tp)?;
         check_replicas(image, target, &partition.replicas)?;
-        let is_lost = |b: &BrokerId| image.broker(*b).is_some_and(|broker| broker.fenced && !broker.draining);
         let held = partition.reassignment.as_ref().unwrap_or(&partition.replicas);
-        if held.iter().any(|b| !target.contains(b) && is_lost(b)) {
+        let mut dropped = held.iter().filter(|b| !target.contains(b));
+        if dropped.any(|b| image.broker(*b).is_some_and(|broker| broker.fenced && !broker.draining)) {
             let counted = image.counted_replicas(tp, &partition).min(image.intended_replicas(tp));
             image.given_up.insert_mut(tp, u32::try_from(counted).unwrap_or(u32::MAX));
         }
@@ -165,18 +165,17 @@ pub(super) fn check_replicas(
     replicas: &[BrokerId],
     present: &[BrokerId],
 ) -> Result<(), Rejection> {
-    let invalid = |reason: String| Err(Rejection::InvalidReplicas(reason));
     if replicas.is_empty() {
-        return invalid("it is empty".to_owned());
+        return Err(Rejection::InvalidReplicas("it is empty".to_owned()));
     }
     for (i, id) in replicas.iter().enumerate() {
         if replicas[..i].contains(id) {
-            return invalid(format!("broker {id} appears twice"));
+            return Err(Rejection::InvalidReplicas(format!("broker {id} appears twice")));
         }
         match image.brokers.get(id) {
-            None => return invalid(format!("broker {id} is not registered")),
+            None => return Err(Rejection::InvalidReplicas(format!("broker {id} is not registered"))),
             Some(b) if b.draining && !present.contains(id) => {
-                return invalid(format!("broker {id} is being drained"));
+                return Err(Rejection::InvalidReplicas(format!("broker {id} is being drained")));
             }
             Some(_) => {}
         }

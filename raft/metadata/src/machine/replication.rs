@@ -52,8 +52,11 @@ pub(super) fn set_replication(
                 image.awaited_replicas.remove_mut(&topic);
             }
             let replicas = replicas.min(possible);
-            (next.replicas, next.exceptions) = (replicas, Default::default());
-            next.ordered.values_mut().for_each(|order| order.intended = replicas);
+            next.replicas = replicas;
+            next.exceptions.clear();
+            for order in next.ordered.values_mut() {
+                order.intended = replicas;
+            }
         }
         Some(number) if !(0..known.partitions).contains(&number.0) => {
             return Err(Rejection::UnknownPartition);
@@ -61,7 +64,9 @@ pub(super) fn set_replication(
         Some(number) => {
             set_partition(&mut next, &known, number, replicas);
             // Cancelling a reassignment does not undo what was ordered since.
-            next.ordered.entry(number).and_modify(|order| order.intended = replicas);
+            if let Some(order) = next.ordered.get_mut(&number) {
+                order.intended = replicas;
+            }
         }
     }
     put(image, topic, next, delta);
@@ -120,10 +125,11 @@ pub(super) fn order_reassignment(
             }
             let response = partitions::set_reassignment(image, tp, Some(target), delta)?;
             let order = BeforeOrder { replicas: before.replicas, intended: next.of(tp.partition) };
-            match image.partition(tp).is_some_and(|partition| partition.reassignment.is_some()) {
+            if image.partition(tp).is_some_and(|partition| partition.reassignment.is_some()) {
                 // A second order replaces the first one, which nobody has cancelled: both are undone together.
-                true => drop(next.ordered.entry(tp.partition).or_insert(order)),
-                false => drop(next.ordered.remove(&tp.partition)),
+                next.ordered.entry(tp.partition).or_insert(order);
+            } else {
+                next.ordered.remove(&tp.partition);
             }
             set_partition(&mut next, &topic, tp.partition, target.len() as u32);
             if image.metadata_version >= BALANCING_SINCE {
@@ -198,9 +204,8 @@ pub(super) fn forget_move_rule(image: &mut Image, tp: TopicPartition) {
 /// Forgets the order and the rule of a reassignment that has ended.
 pub(super) fn end_order(image: &mut Image, tp: TopicPartition, delta: &mut Delta) {
     forget_move_rule(image, tp);
-    let has_order = |replication: &&Arc<Replication>| replication.ordered.contains_key(&tp.partition);
-    if let Some(replication) = image.replication.get(&tp.topic).filter(has_order) {
-        let mut next = Replication::clone(replication);
+    if image.is_ordered(tp) {
+        let mut next = recorded(image, tp.topic);
         next.ordered.remove(&tp.partition);
         put(image, tp.topic, next, delta);
     }
@@ -251,12 +256,11 @@ pub(super) fn record_existing_topics(image: &mut Image, delta: &mut Delta) {
 }
 
 fn check_count(replicas: usize) -> Result<(), Rejection> {
-    match (1..=MAX_REPLICAS as usize).contains(&replicas) {
-        true => Ok(()),
-        false => Err(Rejection::InvalidReplicas(format!(
-            "a partition has 1 to {MAX_REPLICAS} replicas, not {replicas}"
-        ))),
+    if !(1..=MAX_REPLICAS as usize).contains(&replicas) {
+        let reason = format!("a partition has 1 to {MAX_REPLICAS} replicas, not {replicas}");
+        return Err(Rejection::InvalidReplicas(reason));
     }
+    Ok(())
 }
 
 fn recorded(image: &Image, topic: TopicId) -> Replication {

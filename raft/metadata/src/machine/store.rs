@@ -91,7 +91,9 @@ pub(super) fn put_partition(
     if image.metadata_version >= FORMER_MEMBERS_SINCE {
         record_former_members(image, tp, &next);
     }
-    image.check_partition(tp, &next).unwrap_or_else(|broken| panic!("{tp}: {broken}: {next:?}"));
+    if let Err(broken) = image.check_partition(tp, &next) {
+        panic!("{tp}: {broken}: {next:?}");
+    }
     image.partitions.insert_mut(tp, Arc::new(next.clone()));
     delta.partitions.insert(tp);
     if next.reassignment.is_none() {
@@ -119,10 +121,11 @@ fn record_new_replicas(image: &mut Image, tp: TopicPartition, next: &Partition) 
 fn record_former_members(image: &mut Image, tp: TopicPartition, next: &Partition) {
     let mut former = BTreeSet::new();
     if !next.elr.is_empty() || next.isr.len() < settings(image, tp, next).min_insync_replicas {
-        let before = image.partitions.get(&tp).into_iter();
-        let members = before.flat_map(|before| before.isr.iter().chain(&before.elr));
-        let leaving = members.filter(|b| !next.elr.contains(b));
-        former.extend(image.former_members.get(&tp).into_iter().flatten().chain(leaving).copied());
+        former = image.former_members.get(&tp).cloned().unwrap_or_default();
+        if let Some(before) = image.partitions.get(&tp) {
+            let members = before.isr.union(&before.elr).copied();
+            former.extend(members.filter(|b| !next.elr.contains(b)));
+        }
         former.retain(|b| next.replicas.contains(b) && !next.isr.contains(b));
     }
     if !former.is_empty() {
