@@ -7,7 +7,9 @@ use crate::error::ServeError;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use strandline_core::controller::{LogEndReport, most_complete_replica, orders, unclean_election_command};
+use strandline_core::controller::{
+    LogEndReport, admin_commands, most_complete_replica, unclean_election_command,
+};
 use strandline_metadata::version::LOG_END_REPORTS_SINCE;
 use strandline_metadata::{BrokerState, Command, Election, Image, Partition, Rejection, Response};
 use strandline_record::{BrokerId, Offset, TopicPartition};
@@ -47,7 +49,7 @@ impl Controller {
         // The controller may change the partition at the same moment, so that only a part of the order is applied.
         let mut why = "the partition keeps changing".to_owned();
         for _ in 0..ORDER_ATTEMPTS {
-            let responses = self.propose_batch(orders::choose_leader(&image, tp, to)).await?;
+            let responses = self.propose_batch(admin_commands::choose_leader(&image, tp, to)).await?;
             image = self.context.image();
             let partition = image.partition(tp).ok_or(ServeError::UnknownPartition)?;
             let is_applied = !responses.iter().any(|response| matches!(response, Response::Rejected(_)));

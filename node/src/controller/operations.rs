@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
+use strandline_core::controller::plan::{Scope, plan_moves};
 use strandline_core::controller::reassignment::{self, DrainProgress};
-use strandline_core::controller::rebalance::{self, Scope};
 use strandline_core::controller::restoration;
 use strandline_metadata::balancing::PlacementRule;
 use strandline_metadata::version::{
@@ -179,7 +179,7 @@ impl Controller {
         let image = self.context.image();
         let fitness = self.fitness(&image).await;
         let now = image.clone();
-        let planned = self.plan(move || rebalance::plan(&now, &fitness, Scope::ALL)).await?;
+        let planned = self.plan(move || plan_moves(&now, &fitness, Scope::ALL)).await?;
         if !dry_run {
             self.propose_all(planned.iter().flat_map(|change| change.order(&image)).collect()).await?;
         }

@@ -2,7 +2,7 @@
 //! partitions.
 
 use super::ranking::{Load, target_replicas};
-use super::stalls;
+use super::stalled_replicas;
 use super::table::PartitionTable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -72,16 +72,25 @@ impl Index {
                 }
             }
         }
-        // How many replicas partitions should have is recorded by topic.
-        let of_topic = |id| image.topics.get(id).map_or(0, |topic| topic.partitions);
-        let of_topics = delta.topics.iter().flat_map(|id| {
-            (0..of_topic(id)).map(|n| TopicPartition { topic: *id, partition: PartitionId(n) })
-        });
-        for tp in delta.partitions.iter().copied().chain(of_topics).chain(of_brokers) {
-            match image.partition(tp) {
-                Some(partition) => self.classify(image, tp, partition, now_ms),
-                None => self.forget(tp),
+        for &tp in &delta.partitions {
+            self.refresh(image, tp, now_ms);
+        }
+        // The intended number of replicas is recorded by topic.
+        for &id in &delta.topics {
+            let Some(topic) = image.topics.get(&id) else { continue };
+            for number in 0..topic.partitions {
+                self.refresh(image, TopicPartition { topic: id, partition: PartitionId(number) }, now_ms);
             }
+        }
+        for tp in of_brokers {
+            self.refresh(image, tp, now_ms);
+        }
+    }
+
+    fn refresh(&mut self, image: &Image, tp: TopicPartition, now_ms: u64) {
+        match image.partition(tp) {
+            Some(partition) => self.classify(image, tp, partition, now_ms),
+            None => self.forget(tp),
         }
     }
 
@@ -157,7 +166,7 @@ impl Index {
     fn classify(&mut self, image: &Image, tp: TopicPartition, partition: &Arc<Partition>, now_ms: u64) {
         self.remember(tp, partition);
         let is_misplaced = self.may_need_others(image, tp, partition);
-        set(&mut self.lagging, tp, stalls::lagging(image, partition).next().is_some());
+        set(&mut self.lagging, tp, stalled_replicas::lagging(image, partition).next().is_some());
         set(&mut self.reassigning, tp, partition.reassignment.is_some());
         set(&mut self.misplaced_replicas, tp, is_misplaced);
         set(&mut self.awaiting_restoration, tp, is_misplaced);
@@ -169,7 +178,7 @@ impl Index {
     /// for it.
     fn may_need_others(&self, image: &Image, tp: TopicPartition, partition: &Partition) -> bool {
         let held = target_replicas(partition);
-        if held.iter().any(|id| image.broker(*id).is_some_and(|broker| broker.draining)) {
+        if held.iter().any(|id| image.is_draining(*id)) {
             return true;
         }
         let may_have_failed =
@@ -250,7 +259,7 @@ pub(super) fn better_leader(image: &Image, partition: &Partition) -> Option<Brok
         .find(|id| image.broker_state(*id) < BrokerState::Full && !image.gives_up_leadership(*id))?;
     // While replicas move, the preferred one may be about to leave.
     let is_ready = partition.isr.contains(&preferred) && partition.reassignment.is_none();
-    (preferred != leader && is_ready).then_some(preferred)
+    if preferred != leader && is_ready { Some(preferred) } else { None }
 }
 
 /// The replicas that may lead in place of `leader`, in assignment order. A broker that lacks a listener is among them
@@ -263,24 +272,22 @@ pub(super) fn successors(
     let must_leave = image.standby.contains(&leader);
     partition.replicas.iter().copied().filter(move |&id| {
         let declines = if must_leave { image.refuses_leadership(id) } else { image.gives_up_leadership(id) };
-        !declines && partition.isr.contains(&id) && image.broker(id).is_some_and(|broker| !broker.fenced)
+        !declines && partition.isr.contains(&id) && image.is_alive(id)
     })
 }
 
 fn set(class: &mut BTreeSet<TopicPartition>, tp: TopicPartition, member: bool) {
-    match member {
-        true => class.insert(tp),
-        false => class.remove(&tp),
-    };
+    if member {
+        class.insert(tp);
+    } else {
+        class.remove(&tp);
+    }
 }
 
 fn set_since(class: &mut BTreeMap<TopicPartition, u64>, tp: TopicPartition, member: bool, now_ms: u64) {
-    match member {
-        true => {
-            class.entry(tp).or_insert(now_ms);
-        }
-        false => {
-            class.remove(&tp);
-        }
+    if member {
+        class.entry(tp).or_insert(now_ms);
+    } else {
+        class.remove(&tp);
     }
 }

@@ -1,18 +1,18 @@
 //! The controller: decisions for the whole cluster, made by the broker that leads Raft.
 //!
 //! ```text
-//!   heartbeats, closed streams, probe results ─▶ sessions ──▶ FenceBroker / UnfenceBroker, probes
-//!   heartbeats that announce a shutdown ───────▶ shutdown ──▶ ElectLeader::To, FenceBroker, "may shut down"
-//!   delays in heartbeats ──────────────────────▶ slowness ──▶ SetSlow
-//!   fencing, disks in heartbeats, tick ────────▶ broker_states ▶ SetBrokerState: up, full, away, lost or replaced
-//!   image, tick ─▶ index ─┬─▶ balance ───▶ ElectLeader (preferred, or away from a draining broker)
-//!                         ├─▶ stalls ────▶ the replicas that do not work although their brokers run
-//!                         ├─▶ restoration ▶ SetReassignment, to have the intended replicas, and only ones that work
-//!                         ├─▶ continuous ─▶ Rebalance, SetReplicas: towards the best placement of the `ranking`
-//!                         ├─▶ reassignment ▶ SetReplicas, ElectLeader::To
-//!                         └─▶ unclean ───▶ asks for log ends; ElectCompared after a crash, or RecoverPartition
-//!   membership, tick ─┬──────▶ voters ───▶ learners, voters, Raft leadership
-//!                     └──────▶ succession ▶ hands the controller's work to a fitter voter
+//!   heartbeats, closed streams, probe results ─▶ sessions ──────▶ FenceBroker / UnfenceBroker, probes
+//!   heartbeats that announce a shutdown ───────▶ shutdown ──────▶ ElectLeader::To, FenceBroker, "may shut down"
+//!   delays in heartbeats ──────────────────────▶ slow_brokers ──▶ SetSlow
+//!   fencing, disks in heartbeats, tick ────────▶ broker_states ─▶ SetBrokerState: up, full, away, lost or replaced
+//!   image, tick ─▶ index ─┬─▶ preferred_leaders ─▶ ElectLeader (preferred, or away from a draining broker)
+//!                         ├─▶ stalled_replicas ──▶ the replicas that do not work although their brokers run
+//!                         ├─▶ restoration ───────▶ SetReassignment, to replace missing and failed replicas
+//!                         ├─▶ balancer ──────────▶ Rebalance, SetReplicas: towards the best placement of the `ranking`
+//!                         ├─▶ reassignment ──────▶ SetReplicas, ElectLeader::To
+//!                         └─▶ unclean_election ──▶ asks for log ends; ElectCompared after a crash, or RecoverPartition
+//!   membership, tick ─┬─────▶ voters ────────────▶ learners, voters, Raft leadership
+//!                     └─────▶ handover ──────────▶ hands the controller's work to a fitter voter
 //! ```
 //!
 //! The controller has no state that must survive. Each decision is a command that `apply` checks again, so a
@@ -23,47 +23,47 @@
 //! The amount of work follows what changed: the index classifies the partitions of a delta, and each decision
 //! looks only at its own class, a bounded number at a time.
 
-mod balance;
+pub mod admin_commands;
+mod balancer;
 mod broker_states;
-mod comparison;
-mod continuous;
+mod handover;
 mod index;
-pub mod orders;
+mod log_comparison;
 pub mod placement;
+pub mod plan;
+mod preferred_leaders;
 mod ranking;
 pub mod reassignment;
-pub mod rebalance;
 pub mod restoration;
 mod sessions;
 pub mod shortfall;
 mod shutdown;
-mod slowness;
+mod slow_brokers;
 pub mod space;
-mod stalls;
-mod succession;
+mod stalled_replicas;
 mod table;
-mod unclean;
+mod unclean_election;
 mod voters;
 
+pub use handover::Unfit;
 pub use sessions::{Heartbeat, HeartbeatReply, HeartbeatVerdict, ProbeOutcome, ReportedDisk, StreamId};
-pub use succession::Unfit;
 pub use table::PartitionTable;
-pub use unclean::{LogEnd, LogEndReport, most_complete_replica, unclean_election_command};
+pub use unclean_election::{LogEnd, LogEndReport, most_complete_replica, unclean_election_command};
 pub use voters::Membership;
 
+use balancer::Balancer;
 use broker_states::BrokerStates;
-use continuous::Balancer;
 use index::Index;
-use restoration::{Conditions, Shortage};
+use restoration::{Conditions, SpaceShortage};
 use sessions::Sessions;
-use slowness::SlowWatch;
+use slow_brokers::SlowBrokers;
 use space::LogSizes;
-use stalls::Stalls;
+use stalled_replicas::StalledReplicas;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use strandline_metadata::{BrokerState, Command, Delta, Image};
 use strandline_record::{BrokerId, TopicPartition};
-use unclean::LogEndReports;
+use unclean_election::LogEndReports;
 use voters::Voters;
 
 /// Timing and limits of the controller.
@@ -148,15 +148,15 @@ impl Default for ControllerConfig {
 /// A step that the controller's task must take. The order within a list does not matter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// Propose to Raft. The answer is not needed: the image shows the effect.
+    /// Propose to Raft. The response is not needed: the image shows the effect.
     Propose(Command),
     /// Ask the broker's peer listener whether the broker is alive, with a short deadline (a few hundred
     /// milliseconds), and pass the result to [`Controller::probe_finished`].
     Probe { id: BrokerId, endpoint: Arc<str> },
-    /// Ask the broker for the ends of its logs of these partitions, and pass the answer to
+    /// Ask the broker for the ends of its logs of these partitions, and pass the response to
     /// [`Controller::log_ends`].
     AskLogEnds { id: BrokerId, endpoint: Arc<str>, partitions: Vec<TopicPartition> },
-    /// Ask the broker for the sizes of its logs of these partitions, and pass the answer to
+    /// Ask the broker for the sizes of its logs of these partitions, and pass the response to
     /// [`Controller::log_sizes`] and [`Controller::log_positions`].
     AskLogSizes { id: BrokerId, endpoint: Arc<str>, partitions: Vec<TopicPartition> },
     /// Add this broker to Raft as a learner, which has no vote.
@@ -185,7 +185,7 @@ pub struct Controller {
     me: BrokerId,
     config: ControllerConfig,
     sessions: Sessions,
-    slow: SlowWatch,
+    slow: SlowBrokers,
     index: Index,
     voters: Voters,
     proposals: Proposals,
@@ -193,7 +193,7 @@ pub struct Controller {
     reports: LogEndReports,
     next_balance_ms: u64,
     states: BrokerStates,
-    stalls: Stalls,
+    stalls: StalledReplicas,
     /// See [`Controller::set_replace_after`].
     replace_after_ms: BTreeMap<BrokerId, u64>,
     /// Bytes that new replicas may take up on each broker, as far as it reports them.
@@ -201,7 +201,7 @@ pub struct Controller {
     sizes: LogSizes,
     /// The conditions of the last plan.
     conditions: Conditions,
-    shortage: Option<Shortage>,
+    shortage: Option<SpaceShortage>,
     balancer: Balancer,
     planned_ms: u64,
     next_plan_ms: u64,
@@ -218,14 +218,14 @@ impl Controller {
             me,
             config,
             sessions: Sessions::new(config, image, now_ms),
-            slow: SlowWatch::default(),
+            slow: SlowBrokers::default(),
             index: Index::default(),
             voters: Voters::new(me, config),
             proposals: Proposals::new(config.retry_ms),
             reports: LogEndReports::new(),
             next_balance_ms: now_ms + config.balance_interval_ms,
             states: BrokerStates::default(),
-            stalls: Stalls::default(),
+            stalls: StalledReplicas::default(),
             replace_after_ms: BTreeMap::new(),
             room: BTreeMap::new(),
             sizes: LogSizes::default(),
@@ -275,7 +275,7 @@ impl Controller {
         if verdict == HeartbeatVerdict::Accepted && beat.shutting_down {
             reply.may_shut_down = image.broker(beat.id).is_some_and(|broker| broker.fenced);
             if !reply.may_shut_down {
-                self.hand_over(beat.id, image, now_ms, &mut effects);
+                self.continue_shutdown(beat.id, image, now_ms, &mut effects);
             }
         }
         (reply, effects)
@@ -299,10 +299,12 @@ impl Controller {
         };
     }
 
-    /// Handles the answer to [`Effect::AskLogSizes`].
+    /// Handles the response to [`Effect::AskLogSizes`].
     pub fn log_sizes(&mut self, id: BrokerId, sizes: &[(TopicPartition, u64)], now_ms: u64) {
         self.sizes.reported(id, sizes, now_ms);
-        sizes.iter().for_each(|(tp, bytes)| self.index.size_reported(id, *tp, *bytes));
+        for &(tp, bytes) in sizes {
+            self.index.size_reported(id, tp, bytes);
+        }
         self.balancer.sizes_reported(id);
         self.next_plan_ms = self.next_plan_ms.min(self.planned_ms + self.config.plan_pause_ms);
     }
@@ -354,8 +356,8 @@ impl Controller {
         let mut effects = Vec::new();
         self.move_replicas(image, false, now_ms, &mut effects);
         for id in self.sessions.shutting_down() {
-            if image.broker(id).is_some_and(|broker| !broker.fenced) {
-                self.hand_over(id, image, now_ms, &mut effects);
+            if image.is_alive(id) {
+                self.continue_shutdown(id, image, now_ms, &mut effects);
             }
         }
         effects
@@ -381,7 +383,7 @@ impl Controller {
         self.leave_unready(image, now_ms, &mut effects);
         if now_ms >= self.next_balance_ms {
             self.next_balance_ms = now_ms + self.config.balance_interval_ms;
-            self.balance(image, now_ms, &mut effects);
+            self.elect_preferred_leaders(image, now_ms, &mut effects);
         }
         let lost = self.states.matching(BrokerState::is_given_up);
         self.voters.tick(image, membership, &self.sessions, &lost, now_ms, &mut effects);
@@ -406,12 +408,12 @@ impl Controller {
 
     /// Whether a broker is unfenced, neither draining nor on standby nor slow, not shutting down, and has disk space.
     fn is_able_to_lead(&self, id: BrokerId, image: &Image) -> bool {
-        let willing = image.broker(id).is_some_and(|b| !b.fenced) && !image.refuses_leadership(id);
+        let willing = image.is_alive(id) && !image.refuses_leadership(id);
         willing && !self.sessions.is_shutting_down(id) && self.sessions.disk(id).accepts_records()
     }
 }
 
-/// The subject of a proposal or question, so that it is not repeated at once.
+/// The subject of a proposal or request, so that it is not repeated at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Subject {
     Fence(BrokerId),
@@ -425,9 +427,9 @@ enum Subject {
     /// Replicas of a partition, under one partition epoch.
     Replicas(TopicPartition, strandline_record::PartitionEpoch),
     Reassignment(TopicPartition),
-    /// A question about log ends, which is not a proposal.
+    /// A request for log ends, which is not a proposal.
     LogEnds(BrokerId),
-    /// A question about the sizes of logs.
+    /// A request for the sizes of logs.
     LogSizes(BrokerId),
 }
 

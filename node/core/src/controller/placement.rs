@@ -49,9 +49,8 @@ pub fn place_after(
         return Err(PlacementError::NoLiveBroker);
     }
     let fitness = Fitness::of(image);
-    let mut states = NodeState::of_all(image, &fitness);
     // A node on standby gets its share of preferred leaders, for the time after it.
-    states.iter_mut().for_each(|state| state.may_lead = true);
+    let states = NodeState::letting_all_lead(NodeState::of_all(image, &fitness));
     let mut ranking = Ranking::new(image, states, &fitness.space);
     let allowed =
         image.counted_brokers().filter(|broker| !broker.draining && !image.cordoned.contains(&broker.id));
@@ -74,7 +73,9 @@ pub fn place_after(
             replicas.push(next);
         }
         ranking.change(topic, 0, &[], &replicas);
-        lists.push(ranking.ids(&replicas));
+        let list = ranking.ids(&replicas);
+        assert!(image.is_alive(list[0]), "the preferred leader of the new replicas {list:?} is down");
+        lists.push(list);
     }
     Ok(lists)
 }
@@ -96,10 +97,9 @@ pub fn require_all(
     lists: Vec<Vec<BrokerId>>,
     replication: usize,
 ) -> Result<Vec<Vec<BrokerId>>, PlacementError> {
-    match lists[0].len() {
-        available if available < replication => {
-            Err(PlacementError::NotEnoughBrokers { wanted: replication, available })
-        }
-        _ => Ok(lists),
+    let available = lists[0].len();
+    if available < replication {
+        return Err(PlacementError::NotEnoughBrokers { wanted: replication, available });
     }
+    Ok(lists)
 }

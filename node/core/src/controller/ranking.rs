@@ -1,4 +1,4 @@
-//! The one ranking of placements. Creation (`placement`), restoration (`restoration`) and balancing (`rebalance`) all ask
+//! The one ranking of placements. Creation (`placement`), restoration (`restoration`) and balancing (`plan`) all ask
 //! it which node should get a replica.
 //!
 //! ```text
@@ -10,10 +10,10 @@
 //! ```
 //!
 //! A node's load has two parts, each 1 on an average node: its number of replicas, and its bytes relative to the size of
-//! its disk. [`Ranking::level`] mixes them for one replica: a large replica feels the bytes, and an empty one the number.
+//! its disk. [`Ranking::level`] mixes them for one replica: the larger the replica, the more the bytes count.
 //! A move between two levels lowers the sum of the squares of all loads, so a series of such moves ends.
 //!
-//! What a node costs for a partition's racks does not depend on the other racks, so single moves reach the best
+//! The rack risk of a replica does not depend on the other racks, so single moves reach the best
 //! placement. A node that is on standby, lost or being drained is passed over as a preferred leader, so that the others
 //! share its leaders evenly. Slow nodes and poor disks keep their preferred partitions: leadership already avoids them,
 //! and returns when they recover.
@@ -77,7 +77,7 @@ pub(super) struct NodeState {
     pub lacks_listener: bool,
     /// It is drained of its leaders.
     pub is_on_standby: bool,
-    /// It is neither leaving nor on standby, and lacks no listener. A passing trouble does not change this.
+    /// It is neither leaving nor on standby, and lacks no listener. A temporary fault does not change this.
     pub may_lead: bool,
     /// It is up, is not marked as slow, and has a good disk.
     pub is_well: bool,
@@ -113,6 +113,14 @@ impl NodeState {
         states.collect()
     }
 
+    /// Lets every node lead, so that the first replica of each partition counts as its preferred leader.
+    pub fn letting_all_lead(mut states: Vec<NodeState>) -> Vec<NodeState> {
+        for state in &mut states {
+            state.may_lead = true;
+        }
+        states
+    }
+
     /// Whether balancing may give it replicas.
     pub fn takes_replicas(&self) -> bool {
         self.is_well && !self.is_leaving && !self.is_cordoned && !self.is_full
@@ -146,6 +154,33 @@ pub(super) struct NewReplica<'a> {
     pub leads: bool,
     /// Breaks ties.
     pub seed: u64,
+}
+
+/// The cost of placing a replica on a node. Costs are compared field by field, in this order, and the lowest wins.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PlacementCost {
+    is_down: bool,
+    is_leaving: bool,
+    refuses_records: bool,
+    is_full: bool,
+    /// Some clients could reach none of the replicas so far.
+    all_lack_listener: bool,
+    rack_risk: usize,
+    /// This is the last replica, and all would be on standby.
+    all_on_standby: bool,
+    uses_repair_reserve: bool,
+    uses_spread_reserve: bool,
+    /// Partitions of the topic that the node leads; 0 unless the replica will lead.
+    topic_leads: u32,
+    /// The level in steps of half the [`MARGIN`], so that only a clear difference counts. It is 0 for an empty replica,
+    /// which will grow with its topic: an evenly spread topic is the best guess, also when one node is new and empty.
+    level_step: u64,
+    topic_replicas: u32,
+    /// Partitions of all topics that the node leads; 0 unless the replica will lead.
+    all_leads: usize,
+    /// The exact level. The bits of positive floating-point numbers have the order of the numbers.
+    level_bits: u64,
+    tie_breaker: u64,
 }
 
 /// A partition as the ranking has counted it.
@@ -191,6 +226,7 @@ impl<'a> Ranking<'a> {
         let mut replicas = Vec::new();
         let mut sizes = space.sizes().peekable();
         for (&tp, partition) in image.partitions.iter() {
+            // Both lists are in the order of the partitions. Sizes of deleted partitions are skipped.
             while sizes.next_if(|(sized, _)| *sized < tp).is_some() {}
             let bytes = sizes.next_if(|(sized, _)| *sized == tp).map_or(0, |(_, bytes)| bytes);
             replicas.clear();
@@ -222,11 +258,15 @@ impl<'a> Ranking<'a> {
         let mut racks = BTreeMap::new();
         let mut nodes = Vec::with_capacity(states.len());
         for state in states {
-            let next = racks.len();
-            let rack = state.rack.clone().map(|name| *racks.entry(name).or_insert(next));
+            let mut rack = None;
+            if let Some(name) = &state.rack {
+                let next = racks.len();
+                rack = Some(*racks.entry(name.clone()).or_insert(next));
+            }
             nodes.push(Node { state, rack, load: Load::default(), capacity: u64::MAX, weight: 1.0 });
         }
-        let ids = nodes.iter().map(|node| node.state.id).collect();
+        let ids: Vec<BrokerId> = nodes.iter().map(|node| node.state.id).collect();
+        assert!(ids.is_sorted(), "the nodes of a ranking are ordered by id");
         let counted = nodes.iter().filter(|node| node.state.is_up || !node.state.is_leaving);
         let known: Vec<usize> = counted.clone().filter_map(|node| node.rack).collect();
         let avoids_unknown_racks =
@@ -256,12 +296,7 @@ impl<'a> Ranking<'a> {
         }
     }
 
-    /// Returns the best of `candidates` for a replica: one that is up and has room, in the rack that is safest for the
-    /// partition, with ample room, with the fewest leaders of the topic if the replica will lead, with a clearly lower level, with the smallest
-    /// share of the topic, and with the lowest level.
-    ///
-    /// An empty replica skips the clearly lower level. It will grow with its topic, so a topic that is spread evenly
-    /// is the best guess, also when one node is new and empty.
+    /// Returns the candidate with the lowest [`PlacementCost`] that has no replica of the partition yet.
     pub fn best(
         &mut self,
         replica: NewReplica<'_>,
@@ -275,28 +310,28 @@ impl<'a> Ranking<'a> {
         candidates.filter(|index| !replica.others.contains(index)).min_by_key(|&index| {
             let node = &self.nodes[index];
             let level = self.level(index, replica.bytes, Direction::Arrives);
-            let step = if replica.bytes == 0 { 0 } else { (level / (MARGIN / 2.0)) as u64 };
-            let topic_leads = if replica.leads { shares[index].leads } else { 0 };
-            let all_leads = if replica.leads { node.load.leads } else { 0 };
-            (
-                (!node.state.is_up, node.state.is_leaving, node.state.refuses_records, node.state.is_full),
-                needs_listener && node.state.lacks_listener,
-                self.rack_risk(node.rack, replica.others, replica.replicas),
-                must_lead && node.state.is_on_standby,
-                !self.keeps_reserve(index, replica.bytes, REPAIR_RESERVE),
-                !self.keeps_reserve(index, replica.bytes, SPREAD_RESERVE),
-                topic_leads,
-                step,
-                shares[index].replicas,
-                // The bits of a positive number have its order.
-                (all_leads, level.to_bits()),
-                mix(replica.seed ^ mix(node.state.id.get())),
-            )
+            PlacementCost {
+                is_down: !node.state.is_up,
+                is_leaving: node.state.is_leaving,
+                refuses_records: node.state.refuses_records,
+                is_full: node.state.is_full,
+                all_lack_listener: needs_listener && node.state.lacks_listener,
+                rack_risk: self.rack_risk(node.rack, replica.others, replica.replicas),
+                all_on_standby: must_lead && node.state.is_on_standby,
+                uses_repair_reserve: !self.keeps_reserve(index, replica.bytes, REPAIR_RESERVE),
+                uses_spread_reserve: !self.keeps_reserve(index, replica.bytes, SPREAD_RESERVE),
+                topic_leads: if replica.leads { shares[index].leads } else { 0 },
+                level_step: if replica.bytes == 0 { 0 } else { (level / (MARGIN / 2.0)) as u64 },
+                topic_replicas: shares[index].replicas,
+                all_leads: if replica.leads { node.load.leads } else { 0 },
+                level_bits: level.to_bits(),
+                tie_breaker: mix(replica.seed ^ mix(node.state.id.get())),
+            }
         })
     }
 
-    /// Returns the one of `candidates` that a partition with these replicas misses least: in the rack that is least safe
-    /// for it, and with the highest level.
+    /// Returns the candidate whose replica is the least useful of `replicas`: the one with the highest rack risk, and then
+    /// with the highest level.
     pub fn worst(
         &self,
         replicas: &[NodeIndex],
@@ -308,7 +343,7 @@ impl<'a> Ranking<'a> {
         })
     }
 
-    /// The load that a replica of this size feels on a node, halfway through its arrival or departure.
+    /// A node's load, weighted for a replica of this size, halfway through the replica's arrival or departure.
     pub fn level(&self, index: NodeIndex, bytes: u64, direction: Direction) -> f64 {
         let one = 1.0 / self.usual_replicas;
         let size = bytes as f64 / self.usual_bytes;
@@ -323,9 +358,9 @@ impl<'a> Ranking<'a> {
     }
 
     /// The difference between the levels of two nodes, for replicas of any size.
-    pub fn slope(&self, from: NodeIndex, to: NodeIndex) -> Slope {
+    pub fn level_difference(&self, from: NodeIndex, to: NodeIndex) -> LevelDifference {
         let one = 1.0 / self.usual_replicas;
-        Slope {
+        LevelDifference {
             of_replicas: self.replica_load(from) - self.replica_load(to) - one,
             of_bytes: self.byte_load(from) - self.byte_load(to),
             loss_per_byte: (0.5 / self.nodes[from].weight + 0.5 / self.nodes[to].weight) / self.usual_bytes,
@@ -364,11 +399,14 @@ impl<'a> Ranking<'a> {
         others: impl Iterator<Item = &'b NodeIndex>,
         replicas: usize,
     ) -> usize {
-        if rack.is_none() && !self.avoids_unknown_racks {
-            return 0;
+        if rack.is_some() {
+            let mates = others.filter(|other| self.nodes[**other].rack == rack).count();
+            rack_risk(Some(mates), replicas)
+        } else if self.avoids_unknown_racks {
+            rack_risk(None, replicas)
+        } else {
+            0
         }
-        let mates = others.filter(|other| self.nodes[**other].rack == rack).count();
-        rack_risk(rack.map(|_| mates), replicas)
     }
 
     /// The [`rack_risk`] of one of a partition's `replicas`.
@@ -432,7 +470,9 @@ impl<'a> Ranking<'a> {
             if let Some(leader) = self.leader(replicas.clone()) {
                 shares[leader].leads += 1;
             }
-            replicas.for_each(|index| shares[index].replicas += 1);
+            for index in replicas {
+                shares[index].replicas += 1;
+            }
         }
         shares
     }
@@ -476,16 +516,16 @@ impl<'a> Ranking<'a> {
 /// The [`Ranking::level`] of a node that gives a replica, less that of the node that takes it. A plan computes it once for
 /// two nodes, and tries thousands of sizes.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Slope {
+pub(super) struct LevelDifference {
     of_replicas: f64,
     of_bytes: f64,
     /// The part of `of_bytes` that each byte has evened out halfway through its move.
     loss_per_byte: f64,
-    /// The size of a replica that feels both parts alike.
+    /// The size of a replica for which both parts weigh the same.
     count_bytes: f64,
 }
 
-impl Slope {
+impl LevelDifference {
     /// By how much a replica of this size lowers its level when it moves.
     pub fn gain(&self, bytes: u64) -> f64 {
         let bytes = bytes as f64;
@@ -493,7 +533,7 @@ impl Slope {
         (self.count_bytes * self.of_replicas + bytes * of_bytes) / (self.count_bytes + bytes)
     }
 
-    /// A limit of [`Slope::gain`] for replicas of any size.
+    /// A limit of [`LevelDifference::gain`] for replicas of any size.
     pub fn most_gain(&self) -> f64 {
         self.of_replicas.max(self.of_bytes)
     }

@@ -20,20 +20,12 @@
 
 use super::ranking::target_replicas;
 use super::restoration::{Fitness, Placer};
-use super::stalls::Stalls;
+use super::stalled_replicas::StalledReplicas;
 use super::{Controller, Effect, Subject, propose_all};
 use std::collections::BTreeSet;
 use strandline_metadata::version::{NEW_REPLICAS_SINCE, ORDERED_REASSIGNMENTS_SINCE};
 use strandline_metadata::{Command, Election, Image, Partition, TopicSettings};
 use strandline_record::{BrokerId, TopicPartition};
-
-/// The next step of a reassignment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
-    Propose(Command),
-    /// Wait until the target replicas are in the ISR, or until there is a leader.
-    Wait,
-}
 
 /// Progress of draining one broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -61,22 +53,29 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
     let mut progress = DrainProgress::default();
     let mut placer = Placer::new(image, fitness);
     // Nothing is stuck on a broker that may keep its replicas.
-    let drains = image.broker(id).is_some_and(|broker| broker.draining);
+    let drains = image.is_draining(id);
     let is_down = image.broker(id).is_some_and(|broker| broker.fenced);
     for (&tp, partition) in image.partitions.iter() {
         progress.leads += usize::from(partition.leader == Some(id));
-        if partition.replicas.contains(&id) || target_replicas(partition).contains(&id) {
-            progress.replicas_left += 1;
+        let held = target_replicas(partition);
+        if !partition.replicas.contains(&id) && !held.contains(&id) {
+            continue;
+        }
+        progress.replicas_left += 1;
+        if partition.leader.is_none() {
             let mut others = partition.isr.iter().chain(&partition.elr).filter(|other| **other != id);
-            let is_awaited = others.all(|other| is_down && image.needs_comparison(tp, *other));
-            progress.orphaned += usize::from(partition.leader.is_none() && is_awaited);
-            let planned = placer.target(tp, partition);
-            let target = planned.as_deref().unwrap_or(target_replicas(partition));
-            let stays = partition.leader.is_some() && target.contains(&id);
-            progress.stuck += usize::from(drains && stays);
-            let others: Vec<BrokerId> =
-                target_replicas(partition).iter().copied().filter(|other| *other != id).collect();
-            progress.without_room += usize::from(drains && stays && placer.lacks_room(tp, &others));
+            if others.all(|other| is_down && image.needs_comparison(tp, *other)) {
+                progress.orphaned += 1;
+            }
+            continue;
+        }
+        let planned = placer.target(tp, partition);
+        if drains && planned.as_deref().unwrap_or(held).contains(&id) {
+            progress.stuck += 1;
+            let others: Vec<BrokerId> = held.iter().copied().filter(|other| *other != id).collect();
+            if placer.lacks_room(tp, &others) {
+                progress.without_room += 1;
+            }
         }
     }
     progress
@@ -85,43 +84,43 @@ pub fn drain_progress_on(image: &Image, fitness: &Fitness, id: BrokerId) -> Drai
 /// Returns the command by which a person moves a partition. Its number of replicas becomes the intended one from metadata
 /// version 3 on.
 pub fn order(image: &Image, tp: TopicPartition, target: Vec<BrokerId>) -> Command {
-    match image.metadata_version >= ORDERED_REASSIGNMENTS_SINCE {
-        true => Command::OrderReassignment { tp, target: Some(target) },
-        false => Command::SetReassignment { tp, target: Some(target) },
+    if image.metadata_version >= ORDERED_REASSIGNMENTS_SINCE {
+        Command::OrderReassignment { tp, target: Some(target) }
+    } else {
+        Command::SetReassignment { tp, target: Some(target) }
     }
 }
 
 /// Returns the command that cancels a partition's reassignment. If it has begun, this is a reassignment back to the
 /// replicas before it.
 pub fn cancel(image: &Image, tp: TopicPartition, partition: &Partition) -> Command {
-    let before: Vec<BrokerId> = match image.metadata_version >= NEW_REPLICAS_SINCE {
-        true => {
-            let new: BTreeSet<BrokerId> = image.new_replicas(tp).collect();
-            partition.replicas.iter().copied().filter(|id| !new.contains(id)).collect()
-        }
-        false => replicas_before(image, partition),
+    let before: Vec<BrokerId> = if image.metadata_version >= NEW_REPLICAS_SINCE {
+        partition.replicas.iter().copied().filter(|id| !image.is_new_replica(tp, *id)).collect()
+    } else {
+        replicas_before(image, partition)
     };
-    let changes = !before.is_empty() && before != partition.replicas;
-    Command::SetReassignment { tp, target: changes.then_some(before) }
+    let target = if before.is_empty() || before == partition.replicas { None } else { Some(before) };
+    Command::SetReassignment { tp, target }
 }
 
 /// Returns the replicas before the reassignment, as far as the list shows them: new replicas are in the target, and
 /// were added at the end.
 fn replicas_before(image: &Image, partition: &Partition) -> Vec<BrokerId> {
     let replicas = &partition.replicas;
-    let Some(target) = partition.reassignment.as_ref().filter(|_| has_begun(partition)) else {
+    if !has_begun(partition) {
         return replicas.clone();
-    };
+    }
+    let target = target_replicas(partition);
     let old = replicas.iter().rposition(|id| !target.contains(id)).map_or(0, |last| last + 1);
     let (before, new) = replicas.split_at(old.max(target.len()).min(replicas.len()));
     // If every broker has a replica, no other can take over from one that leaves: the list only becomes shorter, in
     // the same order. A reassignment to the last free broker can look the same, but then that one copies.
     let in_order = replicas.iter().filter(|id| target.contains(id)).eq(target);
-    let copies = new.iter().any(|id| !partition.isr.contains(id) && is_alive(image, *id));
-    match replicas.len() == image.brokers.size() && in_order && !copies {
-        true => replicas.clone(),
-        false => before.to_vec(),
+    let copies = new.iter().any(|id| !partition.isr.contains(id) && image.is_alive(*id));
+    if replicas.len() == image.brokers.size() && in_order && !copies {
+        return replicas.clone();
     }
+    before.to_vec()
 }
 
 impl Controller {
@@ -144,7 +143,7 @@ impl Controller {
                 }
                 copying += 1;
             }
-            let Step::Propose(command) = self.next_step(image, tp, partition) else { continue };
+            let Some(command) = self.next_step(image, tp, partition) else { continue };
             if self.proposals.is_due(Subject::Replicas(tp, partition.partition_epoch), now_ms) {
                 commands.push(command);
             }
@@ -155,45 +154,45 @@ impl Controller {
         propose_all(commands, effects);
     }
 
-    fn next_step(&self, image: &Image, tp: TopicPartition, partition: &Partition) -> Step {
-        let Some(target) = &partition.reassignment else { return Step::Wait };
-        let set_replicas = |replicas: Vec<BrokerId>| {
-            let partition_epoch = partition.partition_epoch;
-            Step::Propose(Command::SetReplicas { tp, partition_epoch, replicas })
-        };
+    /// Returns the next command of a reassignment; `None` while it waits for replicas to be in sync, or for a leader.
+    fn next_step(&self, image: &Image, tp: TopicPartition, partition: &Partition) -> Option<Command> {
+        let target = partition.reassignment.as_ref()?;
+        let partition_epoch = partition.partition_epoch;
         let abandoned = abandoned_copies(image, tp, partition);
         if !abandoned.is_empty() {
-            let kept = partition.replicas.iter().copied().filter(|id| !abandoned.contains(id));
-            return set_replicas(kept.collect());
+            assert!(
+                abandoned.iter().all(|id| !partition.isr.contains(id)),
+                "{tp}: an unfinished copy among {abandoned:?} is in the ISR"
+            );
+            let replicas = partition.replicas.iter().copied().filter(|id| !abandoned.contains(id)).collect();
+            return Some(Command::SetReplicas { tp, partition_epoch, replicas });
         }
-        let missing: Vec<BrokerId> =
-            target.iter().copied().filter(|id| !partition.replicas.contains(id)).collect();
-        if !missing.is_empty() {
-            return set_replicas(partition.replicas.iter().copied().chain(missing).collect());
+        if !has_begun(partition) {
+            let mut replicas = partition.replicas.clone();
+            replicas.extend(target.iter().copied().filter(|id| !partition.replicas.contains(id)));
+            return Some(Command::SetReplicas { tp, partition_epoch, replicas });
         }
         // A list that loses nothing but copies that have never been in sync can change at once.
-        let is_new = |id: &BrokerId| image.new_replicas(tp).any(|new| new == *id);
-        let keeps_all = partition.replicas.iter().all(|id| target.contains(id) || is_new(id));
-        if image.metadata_version >= NEW_REPLICAS_SINCE && keeps_all && !target.iter().any(is_new) {
-            return set_replicas(target.clone());
+        let keeps_all =
+            partition.replicas.iter().all(|id| target.contains(id) || image.is_new_replica(tp, *id));
+        let has_copies = target.iter().any(|id| image.is_new_replica(tp, *id));
+        if image.metadata_version >= NEW_REPLICAS_SINCE && keeps_all && !has_copies {
+            return Some(Command::SetReplicas { tp, partition_epoch, replicas: target.clone() });
         }
-        let ready = is_in_sync(image, tp, partition, target);
-        let (true, Some(leader)) = (ready, partition.leader) else { return Step::Wait };
+        if !is_in_sync(image, tp, partition, target) {
+            return None;
+        }
+        let leader = partition.leader?;
+        let in_sync = target.iter().copied().filter(|id| partition.isr.contains(id));
         // Drained brokers take no leadership from a replica that stays, but are elected when it is removed.
-        let is_drained =
-            |id: &BrokerId| image.standby.contains(id) || image.broker(*id).is_some_and(|it| it.draining);
-        let has_successor = target.iter().any(|id| partition.isr.contains(id) && !is_drained(id));
+        let has_successor = in_sync.clone().any(|id| !image.standby.contains(&id) && !image.is_draining(id));
         if !target.contains(&leader) && has_successor {
-            let able = target
-                .iter()
-                .filter(|id| partition.isr.contains(id))
-                .filter(|&&id| self.is_able_to_lead(id, image) && !self.is_unready(id, tp, image));
-            return match able.min_by_key(|&&id| !self.may_lead(id, image)) {
-                Some(&to) => Step::Propose(Command::ElectLeader { tp, kind: Election::To(to) }),
-                None => Step::Wait,
-            };
+            let able =
+                in_sync.filter(|id| self.is_able_to_lead(*id, image) && !self.is_unready(*id, tp, image));
+            let to = able.min_by_key(|id| !self.may_lead(*id, image))?;
+            return Some(Command::ElectLeader { tp, kind: Election::To(to) });
         }
-        set_replicas(target.clone())
+        Some(Command::SetReplicas { tp, partition_epoch, replicas: target.clone() })
     }
 }
 
@@ -220,8 +219,9 @@ fn is_in_sync(image: &Image, tp: TopicPartition, partition: &Partition, target: 
     let loses_nothing = is_copied && in_sync == partition.isr.len();
     // New replicas are at the end.
     let new = partition.replicas.get(target.len()..).unwrap_or_default();
-    let waits = |id: &BrokerId| !partition.isr.contains(id) && (new.contains(id) || is_alive(image, *id));
-    let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id)) && !target.iter().any(waits);
+    let waits =
+        target.iter().any(|id| !partition.isr.contains(id) && (new.contains(id) || image.is_alive(*id)));
+    let replaces = !new.is_empty() && new.iter().all(|id| target.contains(id)) && !waits;
     let Some(topic) = image.topics.get(&tp.topic) else { return false };
     let needed = TopicSettings::from_configs(&image.agreed_configs(topic), target.len()).min_insync_replicas;
     (replaces || loses_nothing) && in_sync >= needed.min(target.len())
@@ -234,11 +234,11 @@ pub fn awaited(image: &Image, tp: TopicPartition) -> Vec<BrokerId> {
     if copies(image, tp) || is_in_sync(image, tp, partition, target) {
         return vec![];
     }
-    target.iter().copied().filter(|id| !is_alive(image, *id)).collect()
+    target.iter().copied().filter(|id| !image.is_alive(*id)).collect()
 }
 
 /// Number of partitions that copy data now.
-fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>, stalls: &Stalls) -> usize {
+fn copying(image: &Image, reassigning: &BTreeSet<TopicPartition>, stalls: &StalledReplicas) -> usize {
     let added = image.new_replicas.keys().filter(|tp| !reassigning.contains(*tp));
     reassigning.iter().chain(added).filter(|tp| stalls.is_copying(image, **tp)).count()
 }
@@ -250,26 +250,22 @@ pub fn copies(image: &Image, tp: TopicPartition) -> bool {
         return false;
     };
     if image.metadata_version >= NEW_REPLICAS_SINCE {
-        return image.new_replicas(tp).any(|id| is_alive(image, id));
+        return image.new_replicas(tp).any(|id| image.is_alive(id));
     }
     // Earlier versions do not record which replicas are new.
-    let target = partition.reassignment.iter().filter(|_| has_begun(partition)).flatten();
-    target.copied().any(|id| !partition.isr.contains(&id) && is_alive(image, id))
+    has_begun(partition)
+        && target_replicas(partition).iter().any(|id| !partition.isr.contains(id) && image.is_alive(*id))
 }
 
 /// Whether a reassignment that has not begun would copy something if it did.
 pub(super) fn could_copy(image: &Image, partition: &Partition) -> bool {
     let target = partition.reassignment.iter().flatten();
     let mut new = target.copied().filter(|id| !partition.replicas.contains(id));
-    partition.leader.is_some() && new.any(|id| is_alive(image, id))
-}
-
-fn is_alive(image: &Image, id: BrokerId) -> bool {
-    image.broker(id).is_some_and(|broker| !broker.fenced)
+    partition.leader.is_some() && new.any(|id| image.is_alive(id))
 }
 
 /// Whether the replica list has been grown.
 pub(super) fn has_begun(partition: &Partition) -> bool {
-    let held = |target: &Vec<BrokerId>| target.iter().all(|id| partition.replicas.contains(id));
-    partition.reassignment.as_ref().is_some_and(held)
+    let Some(target) = &partition.reassignment else { return false };
+    target.iter().all(|id| partition.replicas.contains(id))
 }

@@ -22,7 +22,7 @@
 use super::ranking::{NewReplica, NodeIndex, NodeState, Ranking, target_replicas};
 use super::reassignment::has_begun;
 use super::space::Space;
-use super::{Controller, Effect, Subject, orders};
+use super::{Controller, Effect, Subject, admin_commands};
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::balancing::Balancing;
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
@@ -91,20 +91,25 @@ pub(super) struct Conditions {
 
 /// Some replica is missing because no disk had room for it.
 #[derive(Clone, Debug)]
-pub(super) struct Shortage {
+pub(super) struct SpaceShortage {
     since_ms: u64,
     /// The least room that each disk has had since.
     room: BTreeMap<BrokerId, u64>,
 }
 
-impl Shortage {
+impl SpaceShortage {
+    /// Records the room on the disks, and returns whether it has grown enough for another attempt.
     fn may_have_ended(&mut self, space: &Space, now_ms: u64) -> bool {
         let is_old = now_ms >= self.since_ms + ROOM_RETRY_MS;
-        self.room.iter_mut().any(|(id, least)| {
+        for (id, least) in &mut self.room {
             let room = space.room(*id).unwrap_or(u64::MAX);
             *least = room.min(*least);
-            room - *least > if is_old { 0 } else { *least / ROOM_GROWTH_SHARE }
-        })
+            let needed_growth = if is_old { 0 } else { *least / ROOM_GROWTH_SHARE };
+            if room - *least > needed_growth {
+                return true;
+            }
+        }
+        false
     }
 }
 
@@ -120,13 +125,16 @@ impl Controller {
         let failed = self.stalls.failed();
         let mut silent = self.states.matching(BrokerState::is_fenced);
         silent.retain(|id| self.states.outage_ms(*id, now_ms) >= self.config.abandon_copy_after_ms);
-        let poor = self.sessions.with_poor_disk();
-        // Of two troubles, a disk reports the worse one.
-        let has_no_room =
-            |id: &BrokerId| self.sessions.disk(*id).ends_copies() || self.room.get(id) == Some(&0);
-        let full = poor.iter().copied().filter(has_no_room).collect();
-        let slow = image.slow.keys().copied().filter(|id| image.is_relieved(*id));
-        let unfit = silent.iter().copied().chain(poor).chain(slow).collect();
+        let mut unfit = silent.clone();
+        unfit.extend(image.slow.keys().copied().filter(|id| image.is_relieved(*id)));
+        let mut full = BTreeSet::new();
+        for id in self.sessions.with_poor_disk() {
+            unfit.insert(id);
+            // A disk with two faults reports only the worse one.
+            if self.sessions.disk(id).ends_copies() || self.room.get(&id) == Some(&0) {
+                full.insert(id);
+            }
+        }
         let moving = self.index.reassigning.iter().chain(image.new_replicas.keys()).copied();
         let moving: BTreeSet<TopicPartition> = moving.collect();
         let space = Space::new(image, self.room.clone(), self.sizes.logs(), moving);
@@ -159,13 +167,17 @@ impl Controller {
             self.conditions = conditions;
             self.balancer.start_over(now_ms.saturating_add(self.config.balance_delay_ms));
         }
-        if has_changed || self.shortage.as_mut().is_some_and(|it| it.may_have_ended(&fitness.space, now_ms)) {
+        let has_more_room = match &mut self.shortage {
+            Some(shortage) => shortage.may_have_ended(&fitness.space, now_ms),
+            None => false,
+        };
+        if has_changed || has_more_room {
             self.shortage = None;
             self.index.retry_restorations();
         }
         self.restore(image, &fitness, self.config.max_moves.saturating_sub(copying), now_ms, commands);
         self.ask_sizes(image, now_ms, effects);
-        self.follow_ranking(image, &fitness, copying, now_ms, commands, effects);
+        self.balance_replicas(image, &fitness, copying, now_ms, commands, effects);
     }
 
     /// Asks for the sizes of partitions that will be copied, or have a replica out of sync.
@@ -177,7 +189,7 @@ impl Controller {
             let is_moving = reassigning.contains(tp) || image.new_replicas.contains_key(tp);
             is_moving || awaiting.contains(tp) || lagging.contains(tp)
         });
-        for (id, partitions) in self.sizes.questions(image, now_ms) {
+        for (id, partitions) in self.sizes.due_requests(image, now_ms) {
             let Some(broker) = image.broker(id).filter(|broker| !broker.fenced) else { continue };
             if self.proposals.is_due(Subject::LogSizes(id), now_ms) {
                 self.stalls.asked(id, &partitions);
@@ -200,17 +212,18 @@ impl Controller {
         if awaiting.is_empty() {
             return;
         }
-        let nodes = all_leading(self.conditions.nodes.clone());
+        // The broker that replaces a first replica will lead, and not the second replica.
+        let nodes = NodeState::letting_all_lead(self.conditions.nodes.clone());
         let ranking = Ranking::with_loads(image, nodes, &fitness.space, &self.index.loads);
         let mut placer = Placer::with_ranking(image, fitness, ranking);
         let mut settled = Vec::new();
         let mut planned = 0;
         let mut unknown = 0;
         // A new controller learns the room on each disk from its first heartbeat.
-        let mut is_counted = !self.sessions.awaits_first_heartbeat(image, now_ms);
+        let mut is_room_known = !self.sessions.awaits_first_heartbeat(image, now_ms);
         // Space that copies still need is not free for others, so it must be known first.
         for &tp in image.new_replicas.keys() {
-            is_counted &= self.sizes.is_known(tp, now_ms);
+            is_room_known &= self.sizes.is_known(tp, now_ms);
         }
         // A move that has begun has its slot already, and keeps it when it gets another target.
         let begun =
@@ -225,7 +238,7 @@ impl Controller {
             }
             if image.is_ordered(tp) && image.new_replicas(tp).any(|id| fitness.full.contains(&id)) {
                 if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
-                    commands.extend(orders::cancel(image, tp, partition));
+                    commands.extend(admin_commands::cancel(image, tp, partition));
                 }
                 continue;
             }
@@ -234,7 +247,7 @@ impl Controller {
                 continue;
             };
             let copies = target.iter().any(|id| !partition.replicas.contains(id));
-            if copies && !(self.sizes.is_known(tp, now_ms) && is_counted) {
+            if copies && !(self.sizes.is_known(tp, now_ms) && is_room_known) {
                 unknown += 1;
                 if unknown == SIZES_AHEAD {
                     break;
@@ -249,18 +262,12 @@ impl Controller {
         }
         if placer.has_lacked_room && self.shortage.is_none() {
             let room = self.room.keys().filter_map(|id| Some((*id, fitness.space.room(*id)?))).collect();
-            self.shortage = Some(Shortage { since_ms: now_ms, room });
+            self.shortage = Some(SpaceShortage { since_ms: now_ms, room });
         }
         for tp in settled {
             self.index.awaiting_restoration.remove(&tp);
         }
     }
-}
-
-/// Lets each first replica count as the leader: the broker that replaces it will lead, and not the second replica.
-fn all_leading(mut nodes: Vec<NodeState>) -> Vec<NodeState> {
-    nodes.iter_mut().for_each(|node| node.may_lead = true);
-    nodes
 }
 
 /// Finds brokers that take over single replicas.
@@ -279,7 +286,8 @@ pub struct Placer<'a> {
 
 impl<'a> Placer<'a> {
     pub fn new(image: &'a Image, fitness: &'a Fitness) -> Self {
-        let ranking = Ranking::new(image, all_leading(NodeState::of_all(image, fitness)), &fitness.space);
+        let nodes = NodeState::letting_all_lead(NodeState::of_all(image, fitness));
+        let ranking = Ranking::new(image, nodes, &fitness.space);
         Placer::with_ranking(image, fitness, ranking)
     }
 
@@ -299,7 +307,7 @@ impl<'a> Placer<'a> {
 
     /// The broker that should get a replica of a partition that has `staying` and should have `wanted`; `None` if no broker
     /// can take one. The replica `leads` if it will be the first in the list.
-    fn next(
+    fn choose_broker(
         &mut self,
         tp: TopicPartition,
         staying: &[BrokerId],
@@ -314,24 +322,27 @@ impl<'a> Placer<'a> {
         });
         let able = free.len();
         free.retain(|index| self.space.fits(tp, nodes[*index].state.id));
-        let risk = |index: &NodeIndex| self.ranking.rack_risk(nodes[*index].rack, &others, wanted);
-        let Some(least_risk) = free.iter().map(risk).min() else {
+        let risks = free.iter().map(|index| self.ranking.rack_risk(nodes[*index].rack, &others, wanted));
+        let Some(least_risk) = risks.min() else {
             self.has_lacked_room |= able > 0;
             return None;
         };
         // When a move is given up, the replica that was to leave needs no copy.
         let partition = self.image.partition(tp)?;
-        let safest = free.iter().filter(|index| risk(index) == least_risk);
-        if let Some(present) =
-            safest.map(|index| nodes[*index].state.id).find(|id| partition.isr.contains(id))
-        {
-            return Some(present);
+        for &index in &free {
+            let node = &nodes[index];
+            let is_safest = self.ranking.rack_risk(node.rack, &others, wanted) == least_risk;
+            if is_safest && partition.isr.contains(&node.state.id) {
+                return Some(node.state.id);
+            }
         }
         let bytes = self.space.size(tp);
         let replica =
             NewReplica { topic: tp.topic, bytes, others: &others, replicas: wanted, leads, seed: 0 };
         let best = self.ranking.best(replica, free.into_iter())?;
-        Some(self.ranking.nodes()[best].state.id)
+        let id = self.ranking.nodes()[best].state.id;
+        assert!(self.space.fits(tp, id), "{tp}: a new replica does not fit on broker {id}");
+        Some(id)
     }
 
     /// Whether a broker could take another replica of this partition if its disk had room.
@@ -339,12 +350,14 @@ impl<'a> Placer<'a> {
         let mut takers =
             self.image.brokers.keys().filter(|id| self.image.takes_replicas(**id) && !holders.contains(id));
         let is_any_full = takers.any(|id| self.fitness.full.contains(id) || !self.space.fits(tp, *id));
-        is_any_full && self.next(tp, holders, holders.len() + 1, false).is_none()
+        is_any_full && self.choose_broker(tp, holders, holders.len() + 1, false).is_none()
     }
 
     /// Counts a planned change from `held` to `target`.
     fn add_load(&mut self, tp: TopicPartition, held: &[BrokerId], target: &[BrokerId]) {
-        target.iter().filter(|id| !held.contains(id)).for_each(|id| self.space.take(tp, *id));
+        for &id in target.iter().filter(|id| !held.contains(id)) {
+            self.space.take(tp, id);
+        }
         let before = self.ranking.indexes(held);
         let after = self.ranking.indexes(target);
         self.ranking.change(tp.topic, self.space.size(tp), &before, &after);
@@ -369,7 +382,7 @@ impl<'a> Placer<'a> {
         // Without a leader there is nothing to copy from, perhaps for ever.
         while members.len() < wanted
             && partition.leader.is_some()
-            && let Some(new) = self.next(tp, &members, wanted, leads)
+            && let Some(new) = self.choose_broker(tp, &members, wanted, leads)
         {
             members.push(new);
             leads = false;
@@ -384,8 +397,12 @@ impl<'a> Placer<'a> {
                 members.push(id);
             }
         }
+        assert!(members.len() <= wanted, "{tp}: {members:?} are more than the intended {wanted} replicas");
         let target = in_order_of(held, &members);
-        (target != held && !target.is_empty()).then_some(target)
+        if target == held || target.is_empty() {
+            return None;
+        }
+        Some(target)
     }
 
     /// Whether replicas can be restored, and not only drained.
@@ -397,9 +414,13 @@ impl<'a> Placer<'a> {
         self.image.broker(id).is_none_or(|broker| broker.draining)
     }
 
+    fn is_leaving(&self, id: BrokerId) -> bool {
+        self.is_draining(id) || self.fitness.lost.contains(&id)
+    }
+
     /// Whether a replica has not been in sync yet, or has not even been added.
     fn is_new(&self, tp: TopicPartition, partition: &Partition, id: BrokerId) -> bool {
-        !partition.replicas.contains(&id) || self.image.new_replicas(tp).any(|new| new == id)
+        !partition.replicas.contains(&id) || self.image.is_new_replica(tp, id)
     }
 
     /// Whether another broker should take this replica over.
@@ -416,17 +437,16 @@ impl<'a> Placer<'a> {
     /// Returns the replicas that are better than none, the most useful first. A copy that cannot end is not among them.
     fn fallbacks(&self, tp: TopicPartition, partition: &Partition) -> Vec<BrokerId> {
         let held = target_replicas(partition);
-        let is_leaving = |id: &BrokerId| self.is_draining(*id) || self.fitness.lost.contains(id);
         let mut fallbacks = held.to_vec();
         fallbacks.extend(partition.replicas.iter().filter(|id| !held.contains(id)));
         fallbacks.retain(|id| {
-            let cannot_end = is_leaving(id) || self.fitness.full.contains(id);
+            let cannot_end = self.is_leaving(*id) || self.fitness.full.contains(id);
             !(cannot_end && self.is_new(tp, partition, *id))
         });
         fallbacks.sort_by_key(|id| {
             let works = partition.isr.contains(id) && !self.fitness.refusing.contains(id);
             let has_stalled = self.fitness.stalled.contains(&(tp, *id));
-            (is_leaving(id) || has_stalled, !works, self.is_draining(*id))
+            (self.is_leaving(*id) || has_stalled, !works, self.is_draining(*id))
         });
         fallbacks
     }
@@ -464,13 +484,15 @@ impl<'a> Placer<'a> {
         let replicas = self.ranking.indexes(staying);
         let mut values = Vec::new();
         for (&id, &index) in staying.iter().zip(&replicas) {
+            let is_in_sync = partition.isr.contains(&id);
+            let leads = partition.leader == Some(id);
             let is_fit = self.candidates.contains(&index);
-            values.push(((partition.isr.contains(&id), partition.leader == Some(id), is_fit), index));
+            values.push(((is_in_sync, leads, is_fit), index));
         }
         let least = values.iter().map(|(value, _)| *value).min();
         let candidates = values.iter().filter(|(value, _)| Some(*value) == least).map(|(_, index)| *index);
         let worst = self.ranking.worst(&replicas, self.space.size(tp), candidates);
-        self.ranking.nodes()[worst.expect("the list is longer than a number")].state.id
+        self.ranking.nodes()[worst.expect("a list with too many replicas is not empty")].state.id
     }
 }
 
@@ -525,14 +547,15 @@ pub fn plan_drain(image: &Image, fitness: &Fitness, id: BrokerId) -> DrainPlan {
         if !held.contains(&id) && !partition.replicas.contains(&id) {
             continue;
         }
-        match placer.target(tp, partition).filter(|target| !target.contains(&id)) {
-            Some(target) => {
-                placer.add_load(tp, held, &target);
-                plan.moves.push((tp, target));
-            }
-            None => {
-                let others: Vec<BrokerId> = held.iter().copied().filter(|other| *other != id).collect();
-                plan.without_room += usize::from(held.contains(&id) && placer.lacks_room(tp, &others));
+        if let Some(target) = placer.target(tp, partition)
+            && !target.contains(&id)
+        {
+            placer.add_load(tp, held, &target);
+            plan.moves.push((tp, target));
+        } else if held.contains(&id) {
+            let others: Vec<BrokerId> = held.iter().copied().filter(|other| *other != id).collect();
+            if placer.lacks_room(tp, &others) {
+                plan.without_room += 1;
             }
         }
     }

@@ -13,16 +13,17 @@
 //! A heartbeat shows only that a broker can send. A broker that receives nothing could not do its work: it would lead
 //! partitions without followers, and never hear that others lead them. So a broker is also fenced if its metadata has
 //! stood still for a session timeout although there is newer, and a fenced broker is unfenced only when it knows of its
-//! fencing. Whether the silence is the controller's own fault decides `succession`.
+//! fencing. `handover` decides whether the silence is the controller's own fault.
 //!
 //! A probe that finds *another* incarnation (restarted, not registered yet) proves that the old one is dead,
 //! so it is fenced. A new controller gives every broker a full session timeout, but probes brokers that do
 //! not open a stream: a refused connection proves that there is no process, so a broker that dies together
-//! with the old controller does not cost a session timeout. A probe without an answer proves less, and does
+//! with the old controller does not cost a session timeout. A probe without a response proves less, and does
 //! not count during that time. Only a broker that has stopped responding to pings gets less time.
 
 use super::{Controller, ControllerConfig, Effect, Proposals, Subject};
 use crate::disk::DiskHealth;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_metadata::{Broker, Command, Image};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
@@ -69,11 +70,11 @@ pub enum HeartbeatVerdict {
 /// Result of asking a broker's peer listener whether the broker is alive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeOutcome {
-    /// A process answered, with the broker epoch of its registration if it has one.
+    /// A process responded, with the broker epoch of its registration if it has one.
     Alive { epoch: Option<BrokerEpoch> },
     /// There is no process: the connection was refused or reset.
     Refused,
-    /// No answer within the deadline.
+    /// No response within the deadline.
     Unreachable,
 }
 
@@ -85,7 +86,7 @@ struct Session {
     /// Raft index of the broker's image.
     metadata_index: u64,
     /// When the broker first reported that index although there was a newer one.
-    stands_since_ms: Option<u64>,
+    stuck_since_ms: Option<u64>,
     /// State of the probes while the stream is closed.
     probing: Option<ProbeState>,
     /// This controller has not heard from the broker yet.
@@ -128,7 +129,7 @@ pub(super) struct Sessions {
     sessions: BTreeMap<BrokerId, Session>,
     /// The latest open stream of each broker.
     streams: BTreeMap<BrokerId, StreamId>,
-    /// Since when half of the brokers have sent no heartbeat although Raft reaches them (`succession`).
+    /// Since when half of the brokers have sent no heartbeat although Raft reaches them (`handover`).
     pub half_missed_since_ms: Option<u64>,
     /// Extra time for finding a new controller and for applying metadata, while the network or the disks are slow.
     pub grace_ms: u64,
@@ -157,20 +158,18 @@ impl Sessions {
         self.lacking_records.retain(|&id, _| image.broker(id).is_some());
         self.sessions.retain(|&id, session| image.broker(id).is_some_and(|b| b.epoch <= session.epoch));
         for (&id, broker) in image.brokers.iter().filter(|(_, broker)| !broker.fenced) {
-            let config = self.config;
-            let comes = self.streams.contains_key(&id);
-            self.sessions.entry(id).or_insert_with(|| {
-                let next_ms = now_ms + config.first_probe_after_ms;
-                Session {
-                    epoch: broker.epoch,
-                    last_heard_ms: now_ms,
-                    metadata_index: image.index,
-                    stands_since_ms: None,
-                    probing: (!comes).then_some(ProbeState { failed: 0, next_ms }),
-                    never_heard: true,
-                    shutting_down: false,
-                    disk_full: false,
-                }
+            let Entry::Vacant(vacant) = self.sessions.entry(id) else { continue };
+            let next_ms = now_ms + self.config.first_probe_after_ms;
+            let has_stream = self.streams.contains_key(&id);
+            vacant.insert(Session {
+                epoch: broker.epoch,
+                last_heard_ms: now_ms,
+                metadata_index: image.index,
+                stuck_since_ms: None,
+                probing: if has_stream { None } else { Some(ProbeState { failed: 0, next_ms }) },
+                never_heard: true,
+                shutting_down: false,
+                disk_full: false,
             });
         }
     }
@@ -187,7 +186,7 @@ impl Sessions {
     pub fn skip_pause(&mut self, paused_ms: u64, now_ms: u64) {
         for session in self.sessions.values_mut() {
             session.last_heard_ms = now_ms.min(session.last_heard_ms + paused_ms);
-            session.stands_since_ms = session.stands_since_ms.map(|since| now_ms.min(since + paused_ms));
+            session.stuck_since_ms = session.stuck_since_ms.map(|since| now_ms.min(since + paused_ms));
         }
     }
 
@@ -209,18 +208,23 @@ impl Sessions {
             _ if image.index < beat.epoch.get() => return (HeartbeatVerdict::NotYet, vec![]),
             _ => return (HeartbeatVerdict::Stale, vec![]), // The broker was unregistered.
         };
-        let known = self.sessions.get(&beat.id);
-        let unmoved =
-            known.filter(|known| known.epoch == beat.epoch && beat.metadata_index <= known.metadata_index);
-        let stands_since_ms = (beat.metadata_index < image.index)
-            .then(|| unmoved.and_then(|known| known.stands_since_ms).unwrap_or(now_ms));
+        let stuck_since_ms = if beat.metadata_index >= image.index {
+            None
+        } else if let Some(known) = self.sessions.get(&beat.id)
+            && known.epoch == beat.epoch
+            && beat.metadata_index <= known.metadata_index
+        {
+            known.stuck_since_ms.or(Some(now_ms))
+        } else {
+            Some(now_ms)
+        };
         self.sessions.insert(
             beat.id,
             Session {
                 epoch: beat.epoch,
                 last_heard_ms: now_ms,
                 metadata_index: beat.metadata_index,
-                stands_since_ms,
+                stuck_since_ms,
                 probing: None,
                 never_heard: false,
                 shutting_down: beat.shutting_down,
@@ -323,11 +327,11 @@ impl Sessions {
             let is_stalled = self.disks.get(&id).is_some_and(|disk| disk.health == DiskHealth::Stalled);
             let patience_ms = if is_stalled { timeout_ms / 10 } else { timeout_ms };
             // Only heartbeats tell: the metadata may have moved since the last one.
-            let stands = session
-                .stands_since_ms
+            let is_stuck = session
+                .stuck_since_ms
                 .is_some_and(|since| session.last_heard_ms >= since + patience_ms + self.grace_ms);
             let timeout_ms = timeout_ms + if session.never_heard { self.grace_ms } else { 0 };
-            if stands || now_ms.saturating_sub(session.last_heard_ms) >= timeout_ms {
+            if is_stuck || now_ms.saturating_sub(session.last_heard_ms) >= timeout_ms {
                 if !is_deaf {
                     effects.extend(fence(broker, proposals, now_ms));
                 }
@@ -380,7 +384,7 @@ impl Sessions {
     pub fn reported_disk(&self, id: BrokerId) -> Option<DiskHealth> {
         let has_reported =
             self.disks.contains_key(&id) || self.sessions.get(&id).is_some_and(|it| !it.never_heard);
-        has_reported.then(|| self.disk(id))
+        if has_reported { Some(self.disk(id)) } else { None }
     }
 
     /// Whether a broker has reported a disk that is neither failing nor full nor stalled.
@@ -424,7 +428,7 @@ impl Controller {
     pub fn restart_sessions(&mut self, now_ms: u64) {
         for session in self.sessions.sessions.values_mut() {
             session.last_heard_ms = now_ms;
-            session.stands_since_ms = None;
+            session.stuck_since_ms = None;
             session.never_heard = true;
         }
     }

@@ -67,25 +67,25 @@ pub fn shortfalls(
     balancing: Balancing,
     suspended: &BTreeSet<BrokerId>,
 ) -> Vec<Shortfall> {
-    let mut survey = Survey::new(image, balancing, suspended);
-    survey.examine_voters(voters);
+    let mut search = ShortfallSearch::new(image, balancing, suspended);
+    search.examine_voters(voters);
     for (&tp, partition) in image.partitions.iter() {
         let Some(leader) = partition.leader else {
-            survey.examine_leaderless(tp, partition);
+            search.examine_leaderless(tp, partition);
             continue;
         };
-        survey.examine_leader(tp, partition, leader);
-        survey.examine_replicas(tp, partition);
-        survey.examine_racks(tp, partition);
+        search.examine_leader(tp, partition, leader);
+        search.examine_replicas(tp, partition);
+        search.examine_racks(tp, partition);
     }
-    survey.found.0.into_values().collect()
+    search.found.0.into_values().collect()
 }
 
 /// The shortfalls that have been found.
 #[derive(Default)]
-struct Found(BTreeMap<Reason, Shortfall>);
+struct Shortfalls(BTreeMap<Reason, Shortfall>);
 
-impl Found {
+impl Shortfalls {
     fn entry(&mut self, reason: Reason, node: Option<BrokerId>) -> &mut Shortfall {
         let empty =
             Shortfall { reason, nodes: BTreeSet::new(), partitions: Vec::new(), concerns_voters: false };
@@ -102,7 +102,7 @@ impl Found {
     }
 }
 
-struct Survey<'a> {
+struct ShortfallSearch<'a> {
     image: &'a Image,
     balancing: Balancing,
     ranking: Ranking<'a>,
@@ -111,23 +111,25 @@ struct Survey<'a> {
     /// The nodes that have room, but are not allowed to take replicas.
     barred: Vec<(NodeIndex, Reason)>,
     /// The nodes that take replicas, by rack.
-    takers: BTreeMap<Option<usize>, Vec<NodeIndex>>,
+    targets: BTreeMap<Option<usize>, Vec<NodeIndex>>,
     has_racks: bool,
-    found: Found,
+    found: Shortfalls,
 }
 
-impl<'a> Survey<'a> {
+impl<'a> ShortfallSearch<'a> {
     fn new(image: &'a Image, balancing: Balancing, suspended: &BTreeSet<BrokerId>) -> Self {
         let ranking = Ranking::without_loads(image, NodeState::of_all(image, &Fitness::of(image)));
         let mut awaited = BTreeMap::new();
         let mut barred = Vec::new();
-        let mut takers = BTreeMap::<_, Vec<NodeIndex>>::new();
+        let mut targets = BTreeMap::<_, Vec<NodeIndex>>::new();
         for (index, (node, broker)) in ranking.nodes().iter().zip(image.brokers.values()).enumerate() {
             match image.broker_state(broker.id) {
                 BrokerState::Up if broker.draining => barred.push((index, Reason::Drained)),
                 BrokerState::Up if node.state.is_cordoned => barred.push((index, Reason::Cordoned)),
-                BrokerState::Up => takers.entry(node.rack).or_default().push(index),
-                BrokerState::Awaited => drop(awaited.insert(broker.id, Reason::MassFailure)),
+                BrokerState::Up => targets.entry(node.rack).or_default().push(index),
+                BrokerState::Awaited => {
+                    awaited.insert(broker.id, Reason::MassFailure);
+                }
                 BrokerState::Away if suspended.contains(&broker.id) => {
                     awaited.insert(broker.id, Reason::Suspended);
                 }
@@ -135,7 +137,16 @@ impl<'a> Survey<'a> {
             }
         }
         let has_racks = image.counted_brokers().any(|broker| broker.rack.is_some());
-        Survey { image, balancing, ranking, awaited, barred, takers, has_racks, found: Found::default() }
+        ShortfallSearch {
+            image,
+            balancing,
+            ranking,
+            awaited,
+            barred,
+            targets,
+            has_racks,
+            found: Shortfalls::default(),
+        }
     }
 
     fn examine_voters(&mut self, voters: &BTreeSet<BrokerId>) {
@@ -148,16 +159,15 @@ impl<'a> Survey<'a> {
     }
 
     fn examine_leaderless(&mut self, tp: TopicPartition, partition: &Partition) {
-        let is_down = |id: &&BrokerId| self.image.broker_state(**id).is_fenced();
-        let candidates: Vec<&BrokerId> = partition.elr.iter().filter(is_down).collect();
-        // Members that run have crashed, and wait for another replica to compare their logs with.
-        let awaited = if candidates.is_empty() {
-            partition.replicas.iter().filter(is_down).collect()
-        } else {
-            candidates
-        };
+        let mut awaited: Vec<BrokerId> = partition.elr.iter().copied().collect();
+        if !awaited.iter().any(|id| self.image.broker_state(*id).is_fenced()) {
+            // Members that run have crashed, and wait for another replica to compare their logs with.
+            awaited.clone_from(&partition.replicas);
+        }
         for id in awaited {
-            self.found.add(Reason::RecordsAway, Some(*id), tp);
+            if self.image.broker_state(id).is_fenced() {
+                self.found.add(Reason::RecordsAway, Some(id), tp);
+            }
         }
     }
 
@@ -167,8 +177,7 @@ impl<'a> Survey<'a> {
             return;
         }
         for &id in partition.isr.iter().filter(|id| self.image.broker_state(**id) < BrokerState::Full) {
-            if self.image.standby.contains(&id) || self.image.broker(id).is_some_and(|broker| broker.draining)
-            {
+            if self.image.standby.contains(&id) || self.image.is_draining(id) {
                 self.found.add(Reason::Drained, Some(id), tp);
             }
         }
@@ -191,8 +200,8 @@ impl<'a> Survey<'a> {
         if lasting >= self.image.intended_replicas(tp) {
             return;
         }
-        let mut takers = self.takers.values().flatten().map(|index| self.ranking.nodes()[*index].state.id);
-        if takers.any(|id| !partition.replicas.contains(&id)) {
+        let mut targets = self.targets.values().flatten().map(|index| self.ranking.nodes()[*index].state.id);
+        if targets.any(|id| !partition.replicas.contains(&id)) {
             return;
         }
         for &(index, reason) in &self.barred {
@@ -213,12 +222,12 @@ impl<'a> Survey<'a> {
         for index in replicas.iter().filter(|index| nodes[**index].rack.is_none()) {
             self.found.add(Reason::RacksUnknown, Some(nodes[*index].state.id), tp);
         }
-        let is_safer =
-            |rack: Option<usize>| replicas.iter().any(|from| self.ranking.is_safer(&replicas, *from, rack));
-        let mut safer = self.takers.iter().filter(|(rack, _)| is_safer(**rack)).flat_map(|(_, nodes)| nodes);
-        if !safer.any(|index| !replicas.contains(index)) {
+        let has_safer_node = self.targets.iter().any(|(rack, in_rack)| {
+            self.is_safer(&replicas, *rack) && in_rack.iter().any(|index| !replicas.contains(index))
+        });
+        if !has_safer_node {
             for &(index, reason) in &self.barred {
-                if !replicas.contains(&index) && is_safer(nodes[index].rack) {
+                if !replicas.contains(&index) && self.is_safer(&replicas, nodes[index].rack) {
                     self.found.add(reason, Some(nodes[index].state.id), tp);
                 }
             }
@@ -231,5 +240,10 @@ impl<'a> Survey<'a> {
                 self.found.add(*reason, Some(*id), tp);
             }
         }
+    }
+
+    /// Whether `replicas` are spread over the racks better when one of them goes to `rack`.
+    fn is_safer(&self, replicas: &[NodeIndex], rack: Option<usize>) -> bool {
+        replicas.iter().any(|from| self.ranking.is_safer(replicas, *from, rack))
     }
 }

@@ -17,7 +17,13 @@ use strandline_record::{BrokerId, TopicPartition};
 
 impl Controller {
     /// Continues the controlled shutdown of broker `id`: moves leadership, then fences the broker.
-    pub(super) fn hand_over(&mut self, id: BrokerId, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn continue_shutdown(
+        &mut self,
+        id: BrokerId,
+        image: &Image,
+        now_ms: u64,
+        effects: &mut Vec<Effect>,
+    ) {
         let can_move = self.move_leadership(id, None, image, now_ms, effects);
         let broker = image.broker(id).filter(|broker| !broker.fenced);
         if let Some(broker) = broker
@@ -36,16 +42,20 @@ impl Controller {
     }
 
     /// Whether `leader` is slow but accepts the records of this partition, which `to` would refuse.
-    pub(super) fn is_better_slow(
+    pub(super) fn slow_leader_is_better(
         &self,
         leader: BrokerId,
         to: BrokerId,
         tp: TopicPartition,
         image: &Image,
     ) -> bool {
-        let accepts =
-            |id: BrokerId| self.sessions.disk(id).accepts_records() && !self.is_unready(id, tp, image);
-        image.is_relieved(leader) && accepts(leader) && !accepts(to)
+        image.is_relieved(leader)
+            && self.accepts_records(leader, tp, image)
+            && !self.accepts_records(to, tp, image)
+    }
+
+    fn accepts_records(&self, id: BrokerId, tp: TopicPartition, image: &Image) -> bool {
+        self.sessions.disk(id).accepts_records() && !self.is_unready(id, tp, image)
     }
 
     /// Moves leadership away from brokers with a poor disk, where one with a better disk is in sync.
@@ -85,14 +95,10 @@ impl Controller {
                 if !self.is_unready(id, tp, image) || commands.len() == self.config.hand_over_batch {
                     continue;
                 }
-                let can_lead = |to: &BrokerId| {
-                    !self.is_unready(*to, tp, image)
-                        && partition.isr.contains(to)
-                        && self.may_lead(*to, image)
-                };
-                let able = partition.replicas.iter().copied().filter(can_lead);
-                let successor = able.min_by_key(|to| self.sessions.disk(*to));
-                if let Some(to) = successor.filter(|_| self.proposals.is_due(Subject::Leader(tp), now_ms)) {
+                let in_sync = partition.replicas.iter().copied().filter(|to| partition.isr.contains(to));
+                let able = in_sync.filter(|to| !self.is_unready(*to, tp, image) && self.may_lead(*to, image));
+                let Some(to) = able.min_by_key(|to| self.sessions.disk(*to)) else { continue };
+                if self.proposals.is_due(Subject::Leader(tp), now_ms) {
                     commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
                 }
             }
@@ -110,30 +116,14 @@ impl Controller {
         now_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        // A successor that only some clients reach is better than a leader that serves none.
-        let serves_nobody = !self.sessions.disk(id).accepts_records();
         let mut can_move = false;
         let mut commands = vec![];
         for tp in self.index.led_by(id) {
             let Some(partition) = image.partition(tp) else { continue };
-            let can_lead = |to: &&BrokerId| {
-                // A leader that accepts records on a poor disk is better than one that refuses them.
-                let better = worse_than.is_none_or(|health| {
-                    let refuses = health.accepts_records() && self.is_unready(**to, tp, image);
-                    self.sessions.disk(**to) < health && !refuses
-                });
-                let better = better && !self.is_better_slow(id, **to, tp, image);
-                let is_fit = if serves_nobody {
-                    self.is_able_to_lead(**to, image)
-                } else {
-                    self.may_lead(**to, image)
-                };
-                **to != id && better && partition.isr.contains(to) && is_fit
-            };
+            let in_sync = partition.replicas.iter().copied().filter(|to| partition.isr.contains(to));
+            let able = in_sync.filter(|to| self.may_take_over(id, *to, worse_than, tp, image));
             // Of equal brokers the first in assignment order.
-            let rank = |to: &&BrokerId| self.rank_as_successor(**to, tp, image);
-            let best = partition.replicas.iter().filter(can_lead).min_by_key(rank);
-            let Some(&to) = best else { continue };
+            let Some(to) = able.min_by_key(|to| self.rank_as_successor(*to, tp, image)) else { continue };
             can_move = true;
             if commands.len() == self.config.hand_over_batch {
                 break;
@@ -144,5 +134,32 @@ impl Controller {
         }
         propose_all(commands, effects);
         can_move
+    }
+
+    /// Whether the in-sync replica on `to` may take a partition over from `leader`.
+    fn may_take_over(
+        &self,
+        leader: BrokerId,
+        to: BrokerId,
+        worse_than: Option<DiskHealth>,
+        tp: TopicPartition,
+        image: &Image,
+    ) -> bool {
+        if to == leader || self.slow_leader_is_better(leader, to, tp, image) {
+            return false;
+        }
+        if let Some(health) = worse_than {
+            // A leader that accepts records on a poor disk is better than one that refuses them.
+            let refuses = health.accepts_records() && self.is_unready(to, tp, image);
+            if refuses || self.sessions.disk(to) >= health {
+                return false;
+            }
+        }
+        if self.sessions.disk(leader).accepts_records() {
+            self.may_lead(to, image)
+        } else {
+            // A successor that only some clients reach is better than a leader that serves none.
+            self.is_able_to_lead(to, image)
+        }
     }
 }

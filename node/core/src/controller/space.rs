@@ -24,8 +24,8 @@ pub struct Space {
 }
 
 impl Space {
-    /// Takes the room that disks have now (`DiskMonitor::room_bytes`) and the sizes of single logs. What the copies
-    /// to new replicas still lack is taken off; `moving` names the partitions that may have any.
+    /// Takes the room that disks have now (`DiskMonitor::room_bytes`) and the sizes of single logs. The bytes that
+    /// new replicas still have to copy are subtracted; `moving` names the partitions that may have any.
     pub fn new(
         image: &Image,
         mut room: BTreeMap<BrokerId, u64>,
@@ -89,7 +89,7 @@ impl Space {
 pub(super) const FRESH_MS: u64 = 30_000;
 /// Time after which a partition whose size nobody reports is copied all the same: brokers of earlier releases report
 /// none.
-const PATIENCE_MS: u64 = 5_000;
+const TIMEOUT_MS: u64 = 5_000;
 /// Most partitions about which one broker is asked at a time.
 const ASKED_AT_ONCE: usize = 500;
 
@@ -97,31 +97,31 @@ const ASKED_AT_ONCE: usize = 500;
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogSizes {
     logs: BTreeMap<(TopicPartition, BrokerId), u64>,
-    asked: BTreeMap<TopicPartition, Inquiry>,
+    asked: BTreeMap<TopicPartition, SizeRequest>,
 }
 
-/// The state of the questions about one partition.
+/// The state of the requests about one partition.
 #[derive(Clone, Debug, Default)]
-struct Inquiry {
-    /// Time at which the last answer arrived, or reached the plan that waited for it.
+struct SizeRequest {
+    /// Time at which the last response arrived, or reached the plan that waited for it.
     arrived_ms: Option<u64>,
-    /// Time since which a plan has waited for the next answer.
+    /// Time since which a plan has waited for the next response.
     awaited_since_ms: Option<u64>,
 }
 
-impl Inquiry {
+impl SizeRequest {
     fn is_fresh(&self, now_ms: u64) -> bool {
         self.arrived_ms.is_some_and(|arrived_ms| now_ms < arrived_ms + FRESH_MS)
     }
 }
 
 impl LogSizes {
-    /// Takes in a broker's answer.
+    /// Takes in a broker's response.
     pub fn reported(&mut self, id: BrokerId, sizes: &[(TopicPartition, u64)], now_ms: u64) {
         for &(tp, bytes) in sizes {
-            // An answer may arrive after the partition has been forgotten.
-            if let Some(inquiry) = self.asked.get_mut(&tp) {
-                inquiry.arrived_ms = Some(now_ms);
+            // A response may arrive after the partition has been forgotten.
+            if let Some(request) = self.asked.get_mut(&tp) {
+                request.arrived_ms = Some(now_ms);
                 self.logs.insert((tp, id), bytes);
             }
         }
@@ -129,38 +129,38 @@ impl LogSizes {
 
     /// Whether a plan may count on the size of this partition. If not, it is noted as asked for.
     pub fn is_known(&mut self, tp: TopicPartition, now_ms: u64) -> bool {
-        let inquiry = self.asked.entry(tp).or_default();
-        if inquiry.awaited_since_ms.is_some() && inquiry.arrived_ms >= inquiry.awaited_since_ms {
-            // The awaited answer is used however late the next plan comes. Otherwise a slow controller would only ask.
-            *inquiry = Inquiry { arrived_ms: Some(now_ms), awaited_since_ms: None };
+        let request = self.asked.entry(tp).or_default();
+        if request.awaited_since_ms.is_some() && request.arrived_ms >= request.awaited_since_ms {
+            // The awaited response is used however late the next plan comes. Otherwise a slow controller would only ask.
+            *request = SizeRequest { arrived_ms: Some(now_ms), awaited_since_ms: None };
         }
-        if inquiry.is_fresh(now_ms) {
+        if request.is_fresh(now_ms) {
             return true;
         }
         // With an old size, the bytes that a copy has written since would be taken off the disk's room twice. So it is
-        // used only if the brokers have had time to answer.
-        let since_ms = *inquiry.awaited_since_ms.get_or_insert(now_ms);
-        now_ms >= since_ms + PATIENCE_MS
+        // used only if the brokers have had time to respond.
+        let since_ms = *request.awaited_since_ms.get_or_insert(now_ms);
+        now_ms >= since_ms + TIMEOUT_MS
     }
 
-    /// Returns the questions that are due: the brokers with the logs of all partitions that were asked for and whose
+    /// Returns the requests that are due: the brokers with the logs of all partitions that were asked for and whose
     /// sizes are missing or old.
-    pub fn questions(&self, image: &Image, now_ms: u64) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
-        let mut questions = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
-        for (&tp, inquiry) in &self.asked {
-            if inquiry.is_fresh(now_ms) {
+    pub fn due_requests(&self, image: &Image, now_ms: u64) -> BTreeMap<BrokerId, Vec<TopicPartition>> {
+        let mut requests = BTreeMap::<BrokerId, Vec<TopicPartition>>::new();
+        for (&tp, request) in &self.asked {
+            if request.is_fresh(now_ms) {
                 continue;
             }
             let Some(partition) = image.partition(tp) else { continue };
             let behind = partition.replicas.iter().copied().filter(|id| !partition.isr.contains(id));
             for id in behind.chain(partition.leader) {
-                let asked = questions.entry(id).or_default();
+                let asked = requests.entry(id).or_default();
                 if asked.len() < ASKED_AT_ONCE {
                     asked.push(tp);
                 }
             }
         }
-        questions
+        requests
     }
 
     /// Forgets partitions for which no plan has asked lately.

@@ -17,7 +17,7 @@ use super::sessions::Sessions;
 use super::{ControllerConfig, Effect};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use strandline_metadata::{Broker, Image};
+use strandline_metadata::Image;
 use strandline_record::BrokerId;
 
 /// The fewest voters that survive the loss of one.
@@ -132,11 +132,10 @@ impl Voters {
         }
         // A node that restarted at another address registers through the leader, but no member can reach it
         // before Raft knows the new address.
-        let moved = |broker: &&Arc<Broker>| {
-            membership.addresses.get(&broker.id).is_some_and(|known| *known != broker.endpoints.peer)
-        };
-        if let Some(broker) = image.brokers.values().find(moved) {
-            return Some(Effect::MoveMember { id: broker.id, endpoint: broker.endpoints.peer.clone() });
+        for broker in image.brokers.values() {
+            if membership.addresses.get(&broker.id).is_some_and(|known| *known != broker.endpoints.peer) {
+                return Some(Effect::MoveMember { id: broker.id, endpoint: broker.endpoints.peer.clone() });
+            }
         }
         let mut wanted = self.desired_voters(image, membership, sessions, lost, now_ms);
         if wanted.is_disjoint(voters) && wanted.is_subset(&membership.reached) {
@@ -146,31 +145,28 @@ impl Voters {
         let leaves = !wanted.contains(&self.me) || sessions.is_shutting_down(self.me);
         if leaves && voters.contains(&self.me) {
             // A leader does not remove its own vote: it transfers leadership, and the next leader removes it.
-            let alive = |id: &&BrokerId| image.broker(**id).is_some_and(|b| !b.fenced);
-            let fit = |id: &&BrokerId| {
-                **id != self.me && caught_up.contains(*id) && !sessions.is_shutting_down(**id)
-            };
-            let staying = voters.iter().filter(|id| wanted.contains(id));
-            if let Some(&to) = staying.filter(alive).filter(fit).min_by_key(|id| sessions.disk(**id)) {
+            let staying = voters.intersection(&wanted).copied().filter(|id| *id != self.me);
+            let fit = staying.filter(|id| {
+                image.is_alive(*id) && caught_up.contains(id) && !sessions.is_shutting_down(*id)
+            });
+            if let Some(to) = fit.min_by_key(|id| sessions.disk(*id)) {
                 return Some(Effect::TransferLeadership { to });
             }
         }
         if (wanted != *voters || membership.joint) && wanted.contains(&self.me) {
             return Some(Effect::ChangeVoters(wanted));
         }
-        let gone = |id: &&BrokerId| self.is_gone(**id, now_ms);
-        learners.iter().find(gone).map(|&id| Effect::RemoveLearner(id))
+        let gone = learners.iter().copied().find(|id| self.is_gone(*id, now_ms))?;
+        Some(Effect::RemoveLearner(gone))
     }
 
     /// Whether this member's broker was removed, or none has registered under its id for so long that none is
     /// expected.
     fn is_gone(&self, id: BrokerId, now_ms: u64) -> bool {
-        let long = |&since: &u64| {
-            self.registered.contains(&id)
-                || self.removed_by_admin.contains(&id)
-                || now_ms.saturating_sub(since) >= self.config.forget_member_after_ms
-        };
-        self.unknown.get(&id).is_some_and(long)
+        let Some(&since_ms) = self.unknown.get(&id) else { return false };
+        self.registered.contains(&id)
+            || self.removed_by_admin.contains(&id)
+            || now_ms.saturating_sub(since_ms) >= self.config.forget_member_after_ms
     }
 
     /// Returns the voters that the cluster should have. `lost` are the brokers whose replicas are replaced.
@@ -183,16 +179,18 @@ impl Voters {
         now_ms: u64,
     ) -> BTreeSet<BrokerId> {
         // A lost voter counts where no other broker is left, because it may return.
-        let is_wanted = |id: BrokerId| !lost.contains(&id) || membership.voters.contains(&id);
-        let mut lasting =
-            image.brokers.values().filter(|broker| !broker.draining && is_wanted(broker.id)).count();
+        let staying = image.brokers.values().filter(|broker| !broker.draining).map(|broker| broker.id);
+        let mut lasting = staying.filter(|id| !lost.contains(id) || membership.voters.contains(id)).count();
         let mut candidates = Vec::new();
         for &id in membership.voters.union(&membership.learners) {
             let broker = image.broker(id);
             let is_voter = membership.voters.contains(&id);
             let is_up = broker.is_some_and(|broker| !broker.fenced);
             let is_reached = membership.reached.contains(&id);
-            let is_leaving = broker.map_or_else(|| self.is_gone(id, now_ms), |broker| broker.draining);
+            let is_leaving = match broker {
+                Some(broker) => broker.draining,
+                None => self.is_gone(id, now_ms),
+            };
             let may_vote = is_voter || is_up && !is_leaving && membership.caught_up.contains(&id);
             if !may_vote {
                 continue;
@@ -214,6 +212,7 @@ impl Voters {
             candidates.push(Candidate { id, rack, suitability, is_voter, is_leader, is_up, is_reached });
         }
         let chosen = best_voters(&candidates, lasting);
+        assert!(matches!(chosen.len(), 0..=FEW_VOTERS | MAX_VOTERS), "{} voters were chosen", chosen.len());
         // With a drained voter and a dead one, the smaller set would stop the cluster.
         let has_majority = chosen.iter().filter(|voter| voter.is_reached).count() * 2 > chosen.len();
         if chosen.len() < membership.voters.len() && !has_majority {
@@ -250,7 +249,8 @@ struct Candidate<'a> {
 impl Candidate<'_> {
     /// Number of `members` in this candidate's rack; `None` if it has none.
     fn rack_members(&self, members: &[Candidate<'_>]) -> Option<usize> {
-        self.rack.map(|_| members.iter().filter(|member| member.rack == self.rack).count())
+        let rack = self.rack?;
+        Some(members.iter().filter(|member| member.rack == Some(rack)).count())
     }
 }
 
@@ -305,7 +305,7 @@ pub(super) fn missed_for_drains(image: &Image, voters: &BTreeSet<BrokerId>) -> V
     if possible <= Tolerance::of(&candidates) {
         return Vec::new();
     }
-    best.retain(|candidate| image.broker(candidate.id).is_some_and(|broker| broker.draining));
+    best.retain(|candidate| image.is_draining(candidate.id));
     best.iter().map(|candidate| candidate.id).collect()
 }
 

@@ -1,12 +1,12 @@
 //! The controller, driven by a cluster whose metadata is agreed on at once.
 
+mod balancer;
 mod comparison;
-mod continuous;
 mod leadership;
 mod listeners;
 mod placement;
+mod plan;
 mod reassignment;
-mod rebalance;
 mod restoration;
 mod shortfall;
 mod slowness;

@@ -4,7 +4,7 @@ use super::{Led, led, to};
 use crate::common::{Cluster, TOPIC, id, ids, tp};
 use strandline_core::controller::ControllerConfig;
 use strandline_core::controller::placement::place;
-use strandline_core::controller::rebalance::PlannedMove;
+use strandline_core::controller::plan::PlannedMove;
 use strandline_core::controller::restoration::{Fitness, loses_replicas, plan, removal_commands};
 use strandline_metadata::balancing::PlacementRule;
 use strandline_metadata::slow::{SlowCause, SlowChange, Slowness};

@@ -4,7 +4,7 @@ use super::Cluster;
 use std::collections::{BTreeMap, BTreeSet};
 use strandline_core::controller::restoration::{self, Fitness};
 use strandline_core::controller::space::Space;
-use strandline_core::controller::{orders, placement, reassignment};
+use strandline_core::controller::{admin_commands, placement, reassignment};
 use strandline_metadata::configs::MIN_INSYNC_REPLICAS;
 use strandline_metadata::{Command, Delta, Partition, machine};
 use strandline_record::{BrokerId, TopicId, TopicPartition};
@@ -101,7 +101,7 @@ impl Cluster {
         followers.retain(|id| self.nodes[id].is_up() && self.nodes[id].has_healthy_disk());
         followers.retain(|id| !self.nodes[id].has_foreign_files && self.disks.can_write(tp, *id));
         let to = *followers.get(seed % followers.len().max(1))?;
-        if !self.order(&Command::Batch(orders::choose_leader(&self.image, tp, to))) {
+        if !self.order(&Command::Batch(admin_commands::choose_leader(&self.image, tp, to))) {
             return None;
         }
         self.orders.pinned.insert(tp);

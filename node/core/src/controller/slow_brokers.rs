@@ -45,7 +45,7 @@ const COMPARE_MS: u64 = 200;
 
 /// The brokers' latest reports, and how long marked ones have been well.
 #[derive(Clone, Debug, Default)]
-pub(super) struct SlowWatch {
+pub(super) struct SlowBrokers {
     /// Each with the time of its arrival.
     reports: BTreeMap<BrokerId, (DelayReport, u64)>,
     well_since_ms: BTreeMap<BrokerId, u64>,
@@ -56,14 +56,12 @@ pub(super) struct SlowWatch {
     next_ms: u64,
 }
 
-impl SlowWatch {
+impl SlowBrokers {
     /// Notes the states in the image, and forgets what is too old.
     fn update(&mut self, image: &Image, timeout_ms: u64, now_ms: u64) {
         self.marked_ms.retain(|_, at_ms| now_ms < *at_ms + STALE_MS);
         self.marked_ms.extend(image.slow.keys().filter(|id| image.is_slow(**id)).map(|id| (*id, now_ms)));
-        self.reports.retain(|id, (_, at_ms)| {
-            now_ms < *at_ms + timeout_ms && image.broker(*id).is_some_and(|broker| !broker.fenced)
-        });
+        self.reports.retain(|id, (_, at_ms)| now_ms < *at_ms + timeout_ms && image.is_alive(*id));
         self.changes
             .retain(|id, (index, _)| image.slow.get(id).is_some_and(|slow| slow.changed_at == *index));
         self.well_since_ms.retain(|id, _| self.reports.contains_key(id) && self.changes.contains_key(id));
@@ -187,15 +185,18 @@ impl Controller {
         if image.metadata_version < OVERLOAD_SINCE {
             return None;
         }
-        self.slow.changed(FOLLOW_MS, now_ms).filter(|id| self.slow.has_report(*id)).find_map(|id| {
-            let before = image.relief(id)?;
+        for id in self.slow.changed(FOLLOW_MS, now_ms).filter(|id| self.slow.has_report(*id)) {
+            let Some(before) = image.relief(id) else { continue };
             let limit_ms = self.slow.worst(id).lasting_ms.saturating_mul(MARK_FACTOR);
             let others =
                 self.unmarked().filter(|it| !image.is_relieved(*it) && image.overload(*it).is_none());
-            let moved_ms =
-                others.filter_map(|other| self.trouble(other, limit_ms)).map(|it| it.delay_ms).max()?;
-            Some((id, SlowChange::Overload(Slowness { delay_ms: before.delay_ms.max(moved_ms), ..before })))
-        })
+            let troubles = others.filter_map(|other| self.trouble(other, limit_ms));
+            if let Some(moved_ms) = troubles.map(|it| it.delay_ms).max() {
+                let delay_ms = before.delay_ms.max(moved_ms);
+                return Some((id, SlowChange::Overload(Slowness { delay_ms, ..before })));
+            }
+        }
+        None
     }
 
     /// The brokers that report, and were not marked within [`STALE_MS`].
@@ -212,7 +213,10 @@ impl Controller {
         is_settling: bool,
         now_ms: u64,
     ) -> Option<SlowChange> {
-        let known = image.slow.get(&id).filter(|_| self.slow.has_report(id))?;
+        if !self.slow.has_report(id) {
+            return None;
+        }
+        let known = image.slow.get(&id)?;
         // Of two brokers, each sees the other's slow network as its own.
         let limit_ms = if self.slow.reports.len() > 2 { usual_ms.saturating_mul(STAY_FACTOR) } else { 0 };
         let is_delayed = match known.state {
@@ -235,7 +239,7 @@ impl Controller {
             SlowState::Overloaded(_) => (OVERLOAD_CALM_MS, SlowChange::Return),
             SlowState::Returned => (FORGET_MS, SlowChange::Forget),
         };
-        (well_ms >= due_ms).then_some(change)
+        if well_ms >= due_ms { Some(change) } else { None }
     }
 
     /// A reason to mark or to demote a broker.
@@ -248,7 +252,7 @@ impl Controller {
         let cause = SlowCause::Disk;
         let delay = self.slow.delay(id, cause)?;
         let is_slow = delay.lasting_ms >= limit_ms.max(self.config.slow_disk_ms);
-        is_slow.then_some(Slowness { cause, delay_ms: delay.rising_ms })
+        if is_slow { Some(Slowness { cause, delay_ms: delay.rising_ms }) } else { None }
     }
 
     /// The reason why a broker is slow, if one of its delays has lasted at `limit_ms` and at the configured limit.
@@ -262,6 +266,6 @@ impl Controller {
         // An effect may begin to last a moment before its cause.
         let (cause, delay) = delays.into_iter().find(|(_, delay)| delay.rising_ms >= lasting_ms / 3)?;
         let is_tolerated = cause == SlowCause::Disk && lasting_ms < self.config.slow_disk_ms;
-        (!is_tolerated).then_some(Slowness { cause, delay_ms: delay.rising_ms })
+        if is_tolerated { None } else { Some(Slowness { cause, delay_ms: delay.rising_ms }) }
     }
 }

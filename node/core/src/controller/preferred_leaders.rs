@@ -1,4 +1,4 @@
-//! Leadership balancing: moves leadership back to preferred replicas once they have been able to lead for a
+//! Preferred leader election: moves leadership back to preferred replicas once they have been able to lead for a
 //! while, and away from draining brokers. The number of moves at a time is bounded, so that clients are not
 //! all redirected at once.
 
@@ -9,7 +9,7 @@ use strandline_metadata::{Command, Election, Image};
 use strandline_record::{BrokerId, TopicPartition};
 
 impl Controller {
-    pub(super) fn balance(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
+    pub(super) fn elect_preferred_leaders(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
         let mut commands = vec![];
         let is_any_urgent = image.brokers.keys().any(|id| image.gives_up_leadership(*id));
         for (&tp, &since_ms) in &self.index.misplaced_leaders {
@@ -28,12 +28,16 @@ impl Controller {
             }
             // Leadership on a broker that gives it up is moved at once: waiting would not make anything more stable.
             let leader_drains = image.gives_up_leadership(leader);
-            let to = match leader_drains {
+            let to = if leader_drains {
                 // Any other replica in sync will do, so one that may not lead does not hold the drain up.
-                true => self.best_successor(leader, tp, image),
-                false => better_leader(image, partition).filter(|&to| self.may_lead(to, image)),
+                self.best_successor(leader, tp, image)
+            } else {
+                better_leader(image, partition).filter(|&to| self.may_lead(to, image))
             };
-            let Some(to) = to.filter(|&to| !self.is_better_slow(leader, to, tp, image)) else { continue };
+            let Some(to) = to else { continue };
+            if self.slow_leader_is_better(leader, to, tp, image) {
+                continue;
+            }
             let worse = self.sessions.disk(to) > self.sessions.disk(leader) || self.is_unready(to, tp, image);
             if !leader_drains && worse {
                 continue; // It would be moved away again.
@@ -42,6 +46,7 @@ impl Controller {
                 commands.push(Command::ElectLeader { tp, kind: Election::To(to) });
             }
         }
+        assert!(commands.len() <= self.config.balance_batch, "too many leaders move at a time");
         propose_all(commands, effects);
     }
 

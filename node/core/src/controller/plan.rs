@@ -17,12 +17,12 @@
 //! The sum of all leaders comes last, and never causes a copy. If it came before the load, the partitions of topics
 //! with one replica could never move for their bytes.
 //!
-//! For a topic's leaders, the plan looks for a chain of handovers: node 1 gives a partition to node 2, which gives
-//! another to node 3. A single handover often does not exist although a chain does.
+//! For a topic's leaders, the plan looks for a chain of leader transfers: node 1 gives a partition to node 2, which gives
+//! another to node 3. A single transfer often does not exist although a chain does.
 
 use super::ranking::{
-    CountedPartition, MARGIN, NewReplica, NodeIndex, NodeState, REPAIR_RESERVE, Ranking, SPREAD_RESERVE,
-    Slope, mix,
+    CountedPartition, LevelDifference, MARGIN, NewReplica, NodeIndex, NodeState, REPAIR_RESERVE, Ranking,
+    SPREAD_RESERVE, mix,
 };
 use super::reassignment;
 use super::restoration::Fitness;
@@ -92,13 +92,13 @@ impl PlannedMove {
 /// Returns the moves in the order in which they should be made: those that copy nothing, then by their rules. Partitions
 /// that are moving already, have no leader, or have a replica on a node that is away stay as they are. One with a replica
 /// that is lost or being drained only changes its order.
-pub fn plan(image: &Image, fitness: &Fitness, scope: Scope) -> Vec<PlannedMove> {
-    plan_after(image, fitness, scope, &BTreeMap::new())
+pub fn plan_moves(image: &Image, fitness: &Fitness, scope: Scope) -> Vec<PlannedMove> {
+    plan_moves_after(image, fitness, scope, &BTreeMap::new())
 }
 
-/// Like [`plan`], after moves for the same cause; `moved_from` has the replicas before them. Only the racks and full disks
-/// may undo such a move, or move its replica on.
-pub(super) fn plan_after(
+/// Like [`plan_moves`], after moves for the same cause; `moved_from` has the replicas before them. Only the racks and full
+/// disks may undo such a move, or move its replica on.
+pub(super) fn plan_moves_after(
     image: &Image,
     fitness: &Fitness,
     scope: Scope,
@@ -153,16 +153,16 @@ type RackGroups = BTreeMap<Option<usize>, Vec<NodeIndex>>;
 
 /// The facts that rule out most moves for the load. They are apart from [`Entry`] so that they fit into the processor's cache.
 #[derive(Clone, Copy, Debug)]
-struct Offer {
+struct MoveFilter {
     bytes: u64,
     /// Otherwise each replica must stay in its rack.
     may_change_racks: bool,
 }
 
-/// The nodes of one rack that are emptier than a giver.
+/// The nodes of one rack that are emptier than a source.
 struct EmptierNodes {
     rack: Option<usize>,
-    slopes: Vec<(NodeIndex, Slope)>,
+    differences: Vec<(NodeIndex, LevelDifference)>,
 }
 
 struct Plan<'a> {
@@ -175,7 +175,7 @@ struct Plan<'a> {
     /// Room on each disk after the planned copies. Space that moves free does not count: it comes too late.
     room: Vec<u64>,
     /// The nodes that take replicas.
-    takers: RackGroups,
+    targets: RackGroups,
     /// See [`Fitness::failed`].
     failed: &'a BTreeSet<(TopicPartition, BrokerId)>,
     /// Number of changes so far.
@@ -216,19 +216,22 @@ impl<'a> Plan<'a> {
                 held[index].swap(last, (mix(number as u64) % (last as u64 + 1)) as usize);
             }
         }
-        let mut takers = RackGroups::new();
+        let mut targets = RackGroups::new();
         for (index, node) in nodes.iter().enumerate().filter(|(_, node)| node.state.takes_replicas()) {
-            takers.entry(node.rack).or_default().push(index);
+            targets.entry(node.rack).or_default().push(index);
         }
         let room = nodes.iter().map(|node| fitness.space.room(node.state.id).unwrap_or(u64::MAX)).collect();
-        Plan { ranking, entries, held, room, takers, failed: &fitness.failed, steps: 0 }
+        Plan { ranking, entries, held, room, targets, failed: &fitness.failed, steps: 0 }
     }
 
     fn moves(self) -> Vec<PlannedMove> {
         let mut moves = Vec::new();
         for (number, entry) in self.entries.iter().enumerate().filter(|(_, it)| it.replicas != it.before) {
             let copies = entry.replicas.iter().any(|index| !entry.before.contains(index));
-            let rule = entry.rule.filter(|_| copies).unwrap_or(PlacementRule::Leaders);
+            let rule = match entry.rule {
+                Some(rule) if copies => rule,
+                _ => PlacementRule::Leaders,
+            };
             let from = self.ranking.ids(&entry.before);
             let to = self.ranking.ids(&entry.replicas);
             // Shuffled, so that moves at the same time concern different topics and nodes.
@@ -253,7 +256,7 @@ impl<'a> Plan<'a> {
             ranking.risk_of(*index, replicas) > 0 && !ranking.nodes()[*index].state.is_cordoned
         });
         let Some(from) = ranking.worst(replicas, *bytes, sharing) else { return false };
-        let rarer = self.takers.iter().filter(|(rack, _)| ranking.is_safer(replicas, from, **rack));
+        let rarer = self.targets.iter().filter(|(rack, _)| ranking.is_safer(replicas, from, **rack));
         let candidates = rarer.flat_map(|(_, nodes)| nodes).copied().collect();
         self.repair(entry, from, candidates, PlacementRule::Racks)
     }
@@ -299,7 +302,8 @@ impl<'a> Plan<'a> {
 
     fn move_off_disk(&mut self, entry: EntryIndex, from: NodeIndex) -> bool {
         let replicas = &self.entries[entry].replicas;
-        let allowed = self.takers.iter().filter(|(rack, _)| self.ranking.keeps_racks(replicas, from, **rack));
+        let allowed =
+            self.targets.iter().filter(|(rack, _)| self.ranking.keeps_racks(replicas, from, **rack));
         let mut candidates: Vec<NodeIndex> = allowed.flat_map(|(_, nodes)| nodes).copied().collect();
         if !self.ranking.nodes()[from].state.is_full {
             // Otherwise disks that all grow towards the limit would pass their replicas around.
@@ -341,7 +345,7 @@ impl<'a> Plan<'a> {
 
     // ---- leaders ----
 
-    /// The nodes whose leaders are compared. One with a passing trouble keeps its preferred partitions for its return.
+    /// The nodes whose leaders are compared. A node with a temporary fault keeps its preferred partitions for its return.
     fn leading_nodes(&self) -> Vec<NodeIndex> {
         (0..self.held.len()).filter(|index| self.is_leading(*index)).collect()
     }
@@ -375,55 +379,76 @@ impl<'a> Plan<'a> {
         if counts.clone().max().unwrap_or(0) < counts.min().unwrap_or(0) + 2 {
             return;
         }
-        let mut handovers = Handovers::default();
-        entries.for_each(|entry| handovers.add(self, entry));
+        let mut transfers = LeaderTransfers::default();
+        for entry in entries {
+            transfers.add(self, entry);
+        }
         let mut order = leading.to_vec();
-        let mut takers: BTreeSet<NodeIndex> = self.takers.values().flatten().copied().collect();
+        let mut targets: BTreeSet<NodeIndex> = self.targets.values().flatten().copied().collect();
         loop {
             let leads: Vec<u32> = self.ranking.topic(topic).iter().map(|share| share.leads).collect();
             order.sort_by_key(|index| Reverse((leads[*index], self.ranking.nodes()[*index].load.leads)));
-            if let Some(chain) = handovers.find_chain(&order, &leads) {
+            if let Some(chain) = transfers.find_chain(&order, &leads) {
                 for (entry, to) in chain {
-                    handovers.remove(self, entry);
+                    transfers.remove(self, entry);
                     self.prefer(entry, to);
-                    handovers.add(self, entry);
+                    transfers.add(self, entry);
                 }
                 continue;
             }
-            let Some(&to) = order.iter().rev().find(|index| takers.contains(index)) else { return };
-            let givers = order.iter().take_while(|index| leads[**index] >= leads[to] + 2);
-            if givers.clone().next().is_none() {
+            let Some(&to) = order.iter().rev().find(|index| targets.contains(index)) else { return };
+            if leads[order[0]] < leads[to] + 2 {
                 return;
             }
-            let copy =
-                givers.filter_map(|giver| handovers.led.get(giver)).find_map(|led| self.choose_copy(led, to));
+            let sources = order.iter().take_while(|index| leads[**index] >= leads[to] + 2);
+            let copy = sources
+                .filter_map(|source| transfers.led.get(source))
+                .find_map(|led| self.choose_copy(led, to));
             let Some((entry, from)) = copy else {
-                takers.remove(&to);
+                targets.remove(&to);
                 continue;
             };
-            handovers.remove(self, entry);
+            transfers.remove(self, entry);
             self.replace(entry, from, to, PlacementRule::Leaders);
             self.prefer(entry, to);
-            handovers.add(self, entry);
+            transfers.add(self, entry);
         }
     }
 
-    /// Chooses the one of these partitions that `to` gets in order to lead it, and the node whose replica it replaces.
+    /// Chooses a partition of `led` that is copied to `to` so that `to` leads it. Also returns the node whose replica the
+    /// copy replaces.
     fn choose_copy(&self, led: &BTreeSet<EntryIndex>, to: NodeIndex) -> Option<(EntryIndex, NodeIndex)> {
+        let mut best = None;
+        let mut best_gain = 0.0;
+        let mut choices = 0;
+        for &entry in led {
+            if !self.has_room(entry, to, SPREAD_RESERVE) {
+                continue;
+            }
+            let Some(from) = self.replica_to_replace(entry, to) else { continue };
+            let gain = self.ranking.level_difference(from, to).gain(self.entries[entry].bytes);
+            if choices == 0 || gain.total_cmp(&best_gain).is_ge() {
+                best = Some((entry, from));
+                best_gain = gain;
+            }
+            choices += 1;
+            if choices == LEADER_CHOICES {
+                break;
+            }
+        }
+        best
+    }
+
+    /// The least useful replica of a partition that may move to `to`.
+    fn replica_to_replace(&self, entry: EntryIndex, to: NodeIndex) -> Option<NodeIndex> {
         let nodes = self.ranking.nodes();
-        let possible =
-            led.iter().filter(|entry| self.has_room(**entry, to, SPREAD_RESERVE)).filter_map(|&entry| {
-                let Entry { replicas, bytes, .. } = &self.entries[entry];
-                let replaceable = replicas.iter().copied().filter(|from| {
-                    !nodes[*from].state.is_cordoned
-                        && self.is_first_move(entry, *from, to)
-                        && self.ranking.keeps_racks(replicas, *from, nodes[to].rack)
-                });
-                let from = self.ranking.worst(replicas, *bytes, replaceable)?;
-                Some((self.ranking.slope(from, to).gain(*bytes), entry, from))
-            });
-        let best = possible.take(LEADER_CHOICES).max_by(|a, b| a.0.total_cmp(&b.0));
-        best.map(|(_, entry, from)| (entry, from))
+        let Entry { replicas, bytes, .. } = &self.entries[entry];
+        let replaceable = replicas.iter().copied().filter(|from| {
+            !nodes[*from].state.is_cordoned
+                && self.is_first_move(entry, *from, to)
+                && self.ranking.keeps_racks(replicas, *from, nodes[to].rack)
+        });
+        self.ranking.worst(replicas, *bytes, replaceable)
     }
 
     fn even_all_leaders(&mut self) {
@@ -446,10 +471,13 @@ impl<'a> Plan<'a> {
         let leader = self.leader(entry)?;
         let nodes = self.ranking.nodes();
         let Entry { tp, replicas, .. } = &self.entries[entry];
-        let mut others: Vec<(usize, NodeIndex)> = (replicas.iter())
-            .map(|index| (nodes[*index].load.leads, *index))
-            .filter(|(leads, index)| leads + tolerance < nodes[leader].load.leads && self.is_leading(*index))
-            .collect();
+        let mut others = Vec::new();
+        for &index in replicas {
+            let leads = nodes[index].load.leads;
+            if leads + tolerance < nodes[leader].load.leads && self.is_leading(index) {
+                others.push((leads, index));
+            }
+        }
         if others.is_empty() {
             return None;
         }
@@ -461,31 +489,31 @@ impl<'a> Plan<'a> {
     // ---- load ----
 
     fn spread_load(&mut self) {
-        let offers: Vec<Offer> = self.entries.iter().map(|entry| self.offer(entry)).collect();
+        let filters: Vec<MoveFilter> = self.entries.iter().map(|entry| self.move_filter(entry)).collect();
         // Large gains come first. Otherwise old nodes would exchange replicas while they fill a new one.
         for factor in [8.0, 4.0, 2.0, 1.0] {
-            while self.offer_each_replica(&offers, factor * MARGIN) {}
+            while self.try_each_replica(&filters, factor * MARGIN) {}
         }
     }
 
-    fn offer(&self, entry: &Entry) -> Offer {
+    fn move_filter(&self, entry: &Entry) -> MoveFilter {
         let replicas = &entry.replicas;
         let most_risk =
             replicas.iter().map(|index| self.ranking.risk_of(*index, replicas)).max().unwrap_or(0);
-        let mut racks = self.takers.keys();
+        let mut racks = self.targets.keys();
         let may_change_racks =
             racks.any(|rack| self.ranking.rack_risk(*rack, replicas, replicas.len()) <= most_risk);
-        Offer { bytes: entry.bytes, may_change_racks }
+        MoveFilter { bytes: entry.bytes, may_change_racks }
     }
 
     /// Looks at each replica once, always at one of the fullest node, and moves it if that gains more than `margin`.
     /// Returns whether any has moved.
-    fn offer_each_replica(&mut self, offers: &[Offer], margin: f64) -> bool {
+    fn try_each_replica(&mut self, filters: &[MoveFilter], margin: f64) -> bool {
         let before = self.steps;
         let mut unseen: Vec<Range<usize>> = self.held.iter().map(|held| 0..held.len()).collect();
         loop {
-            let givers = (0..unseen.len()).filter(|index| !unseen[*index].is_empty());
-            let fullest = givers.max_by_key(|index| self.ranking.total_load(*index).to_bits());
+            let sources = (0..unseen.len()).filter(|index| !unseen[*index].is_empty());
+            let fullest = sources.max_by_key(|index| self.ranking.total_load(*index).to_bits());
             let Some(from) = fullest else { return self.steps > before };
             let emptier = self.emptier_nodes(from, margin);
             if emptier.is_empty() {
@@ -493,7 +521,7 @@ impl<'a> Plan<'a> {
             }
             for position in unseen[from].by_ref() {
                 let entry = self.held[from][position];
-                if let Some(to) = self.emptiest_taker(entry, offers[entry], from, &emptier, margin) {
+                if let Some(to) = self.emptiest_target(entry, filters[entry], from, &emptier, margin) {
                     self.replace(entry, from, to, PlacementRule::Load);
                     break;
                 }
@@ -503,35 +531,36 @@ impl<'a> Plan<'a> {
 
     fn emptier_nodes(&self, from: NodeIndex, margin: f64) -> Vec<EmptierNodes> {
         let mut emptier = Vec::new();
-        for (&rack, nodes) in &self.takers {
-            let slopes = nodes.iter().map(|to| (*to, self.ranking.slope(from, *to)));
-            let slopes: Vec<_> = slopes.filter(|(_, slope)| slope.most_gain() > margin).collect();
-            if !slopes.is_empty() {
-                emptier.push(EmptierNodes { rack, slopes });
+        for (&rack, nodes) in &self.targets {
+            let differences = nodes.iter().map(|to| (*to, self.ranking.level_difference(from, *to)));
+            let differences: Vec<_> =
+                differences.filter(|(_, difference)| difference.most_gain() > margin).collect();
+            if !differences.is_empty() {
+                emptier.push(EmptierNodes { rack, differences });
             }
         }
         emptier
     }
 
-    fn emptiest_taker(
+    fn emptiest_target(
         &mut self,
         entry: EntryIndex,
-        offer: Offer,
+        filter: MoveFilter,
         from: NodeIndex,
         candidates: &[EmptierNodes],
         margin: f64,
     ) -> Option<NodeIndex> {
         let mut best = None;
         let mut best_gain = margin;
-        for EmptierNodes { rack, slopes } in candidates {
+        for EmptierNodes { rack, differences } in candidates {
             let is_allowed = *rack == self.ranking.nodes()[from].rack
-                || offer.may_change_racks
+                || filter.may_change_racks
                     && self.ranking.keeps_racks(&self.entries[entry].replicas, from, *rack);
             if !is_allowed {
                 continue;
             }
-            for &(to, slope) in slopes {
-                let gain = slope.gain(offer.bytes);
+            for &(to, difference) in differences {
+                let gain = difference.gain(filter.bytes);
                 if gain > best_gain
                     && self.entries[entry].replicas.contains(&from)
                     && self.has_room(entry, to, SPREAD_RESERVE)
@@ -551,14 +580,12 @@ impl<'a> Plan<'a> {
         let Entry { tp, replicas, .. } = &self.entries[entry];
         let old = self.ranking.leader(replicas.iter().copied());
         let new = self.ranking.leader(replicas.iter().map(|index| if *index == from { to } else { *index }));
-        match (old, new) {
-            _ if old == new => true,
-            (Some(old), Some(new)) => {
-                let shares = self.ranking.topic(tp.topic);
-                shares[new].leads < shares[old].leads
-            }
-            _ => false,
+        if old == new {
+            return true;
         }
+        let (Some(old), Some(new)) = (old, new) else { return false };
+        let shares = self.ranking.topic(tp.topic);
+        shares[new].leads < shares[old].leads
     }
 
     // ---- changes ----
@@ -583,6 +610,8 @@ impl<'a> Plan<'a> {
     fn replace(&mut self, entry: EntryIndex, from: NodeIndex, to: NodeIndex, rule: PlacementRule) {
         self.held[to].push(entry);
         let changed = &mut self.entries[entry];
+        assert!(changed.may_copy, "{}: only the order of the replicas may change", changed.tp);
+        assert!(!changed.replicas.contains(&to), "{}: a node gets a second replica", changed.tp);
         if !changed.before.contains(&to) {
             self.room[to] -= changed.bytes;
         }
@@ -616,14 +645,14 @@ impl<'a> Plan<'a> {
 
 /// The changes of leader that are possible in one topic without a copy.
 #[derive(Debug, Default)]
-struct Handovers {
+struct LeaderTransfers {
     /// The partitions of each preferred leader.
     led: BTreeMap<NodeIndex, BTreeSet<EntryIndex>>,
     /// The partitions that one node can hand to another.
     between: BTreeMap<(NodeIndex, NodeIndex), BTreeSet<EntryIndex>>,
 }
 
-impl Handovers {
+impl LeaderTransfers {
     fn add(&mut self, plan: &Plan<'_>, entry: EntryIndex) {
         let Some(leader) = plan.leader(entry) else { return };
         self.led.entry(leader).or_default().insert(entry);
@@ -642,25 +671,29 @@ impl Handovers {
         }
     }
 
-    /// Finds handovers, each to the node that makes the next one, that begin at a node with at least two leaders more than
+    /// Finds transfers, each to the node that makes the next one, that begin at a node with at least two leaders more than
     /// the last has. Without such a chain, no order of the replicas is more even.
     /// `order` has the nodes with the most `leads` first.
     fn find_chain(&self, order: &[NodeIndex], leads: &[u32]) -> Option<Vec<(EntryIndex, NodeIndex)>> {
         let fewest = leads[*order.last()?];
-        // A node that was of no use to one giver is of none to the next, which has no more leaders.
+        // A node that was of no use to one source is of none to the next, which has no more leaders.
         let mut is_seen = vec![false; leads.len()];
         let mut reached_by: Vec<Option<(NodeIndex, EntryIndex)>> = vec![None; leads.len()];
-        for &giver in order.iter().take_while(|giver| leads[**giver] >= fewest + 2) {
-            if std::mem::replace(&mut is_seen[giver], true) {
+        for &source in order.iter().take_while(|source| leads[**source] >= fewest + 2) {
+            if is_seen[source] {
                 continue;
             }
-            let mut last = giver;
-            let mut queue = VecDeque::from([giver]);
+            is_seen[source] = true;
+            let mut last = source;
+            let mut queue = VecDeque::from([source]);
             while leads[last] > fewest
                 && let Some(from) = queue.pop_front()
             {
                 for (&(_, to), entries) in self.between.range((from, 0)..(from + 1, 0)) {
-                    let Some(&entry) = entries.first().filter(|_| !is_seen[to]) else { continue };
+                    if is_seen[to] {
+                        continue;
+                    }
+                    let Some(&entry) = entries.first() else { continue };
                     is_seen[to] = true;
                     reached_by[to] = Some((from, entry));
                     queue.push_back(to);
@@ -669,7 +702,7 @@ impl Handovers {
                     }
                 }
             }
-            if leads[last] + 2 <= leads[giver] {
+            if leads[last] + 2 <= leads[source] {
                 let mut chain = Vec::new();
                 while let Some((from, entry)) = reached_by[last] {
                     chain.push((entry, last));

@@ -1,4 +1,4 @@
-//! Continuous balancing: when the controller makes a plan (`rebalance`), and how it carries the plan out.
+//! Continuous balancing: when the controller makes a plan (`plan`), and how it carries the plan out.
 //!
 //! ```text
 //!   nodes, replicas or the room on disks change
@@ -26,23 +26,22 @@
 //!
 //! The plan is computed on the controller's own task, so heartbeats wait meanwhile.
 
+use super::plan::{PlannedMove, Scope, plan_moves_after};
 use super::ranking::{NodeState, usual_bytes};
 use super::reassignment::{self, has_begun};
-use super::rebalance::{self, PlannedMove, Scope};
 use super::restoration::Fitness;
 use super::space::Space;
 use super::{Controller, Effect, Subject};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
 use strandline_metadata::balancing::Balancing;
-use strandline_metadata::{Command, Image, Partition};
+use strandline_metadata::{Command, Image};
 use strandline_record::{BrokerEpoch, BrokerId, TopicPartition};
 
 /// Time that leaders have to report their sizes. Without all of them, the plan is postponed.
-const SURVEY_PATIENCE_MS: u64 = 5_000;
-/// Shortest time between two surveys that only the room on disks asks for.
-const SURVEY_PAUSE_MS: u64 = 300_000;
-/// Sizes are surveyed again when the room on a disk has changed by this fraction of a node's usual bytes.
+const SIZES_TIMEOUT_MS: u64 = 5_000;
+/// Shortest time between two requests for sizes if only the room on disks has changed.
+const SIZES_PAUSE_MS: u64 = 300_000;
+/// Sizes are requested again when the room on a disk has changed by this fraction of a node's usual bytes.
 const DRIFT_SHARE: u64 = 20;
 /// Most planned moves that one tick looks at.
 const LOOK_AHEAD: usize = 500;
@@ -50,15 +49,13 @@ const LOOK_AHEAD: usize = 500;
 /// The state of balancing.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Balancer {
-    /// Time of the next plan; `None` if nothing has changed since the last.
-    due_ms: Option<u64>,
+    next_plan: NextPlan,
     /// [`Index::changes`](super::index::Index::changes) as last seen.
     seen_changes: u64,
-    survey: Option<Survey>,
-    /// Time of the last survey, and the room on each disk then.
-    surveyed: Option<(u64, BTreeMap<BrokerId, u64>)>,
-    /// Moves that the image does not show yet.
+    last_measurement: Option<Measurement>,
+    /// Moves of the last plan that the image does not show yet.
     moves: VecDeque<PlannedMove>,
+    /// A node is down or shutting down, and is expected back. Balancing rests meanwhile.
     awaits_node: bool,
     /// The nodes that have been up since they joined, or since they were last leaving or cordoned.
     admitted: BTreeSet<BrokerId>,
@@ -66,19 +63,38 @@ pub(super) struct Balancer {
     balanced_nodes: Option<Vec<NodeState>>,
 }
 
-/// A question to all leaders about the sizes of their partitions.
+/// The way to the next plan. A plan leads back to `NotNeeded`, and [`Balancer::start_over`] to `Scheduled`.
+#[derive(Clone, Debug, Default)]
+enum NextPlan {
+    /// Nothing has changed since the last plan.
+    #[default]
+    NotNeeded,
+    /// Something has changed, and the cluster has time to settle until `due_ms`.
+    Scheduled { due_ms: u64 },
+    /// The leaders have been asked for the sizes of their partitions, and those in `awaited` have not responded yet.
+    CollectingSizes { awaited: BTreeSet<BrokerId>, until_ms: u64 },
+}
+
+/// The moment at which the sizes of all partitions were last collected.
 #[derive(Clone, Debug)]
-struct Survey {
-    awaited: BTreeSet<BrokerId>,
-    until_ms: u64,
+struct Measurement {
+    at_ms: u64,
+    /// The room on each disk then.
+    room: BTreeMap<BrokerId, u64>,
 }
 
 impl Balancer {
     /// Drops the plan, and makes the next one no earlier than `due_ms`.
     pub fn start_over(&mut self, due_ms: u64) {
         self.moves.clear();
-        self.survey = None;
-        self.due_ms = Some(due_ms);
+        self.next_plan = NextPlan::Scheduled { due_ms };
+    }
+
+    /// Schedules a plan for `due_ms`, unless one is on its way.
+    fn schedule(&mut self, due_ms: u64) {
+        if matches!(self.next_plan, NextPlan::NotNeeded) {
+            self.next_plan = NextPlan::Scheduled { due_ms };
+        }
     }
 
     /// Notes the nodes that may hold replicas. Returns whether one has joined, has returned after it was lost, or takes
@@ -95,21 +111,21 @@ impl Balancer {
     }
 
     pub fn sizes_reported(&mut self, id: BrokerId) {
-        if let Some(survey) = &mut self.survey {
-            survey.awaited.remove(&id);
+        if let NextPlan::CollectingSizes { awaited, .. } = &mut self.next_plan {
+            awaited.remove(&id);
         }
     }
 
     /// Whether it has nothing to do until something changes.
     pub fn is_settled(&self) -> bool {
-        let waits = self.due_ms.is_none() || self.awaits_node;
+        let waits = matches!(self.next_plan, NextPlan::NotNeeded) || self.awaits_node;
         waits && self.moves.is_empty()
     }
 }
 
 impl Controller {
     /// Takes the next step of balancing. `copying` partitions copy data at the moment.
-    pub(super) fn follow_ranking(
+    pub(super) fn balance_replicas(
         &mut self,
         image: &Image,
         fitness: &Fitness,
@@ -130,7 +146,7 @@ impl Controller {
         if self.balancer.seen_changes != self.index.changes || self.has_room_drifted(now_ms) {
             self.balancer.balanced_nodes = None;
             self.balancer.seen_changes = self.index.changes;
-            self.balancer.due_ms.get_or_insert(later_ms);
+            self.balancer.schedule(later_ms);
         }
         self.balancer.awaits_node = self
             .conditions
@@ -139,87 +155,98 @@ impl Controller {
             .any(|node| !node.is_leaving && (!node.is_up || self.sessions.is_shutting_down(node.id)));
         let is_ordered = self.running_moves(image).any(|tp| image.is_ordered(tp));
         if is_ordered || !self.index.awaiting_restoration.is_empty() {
-            if self.balancer.surveyed.is_none() {
+            if self.balancer.last_measurement.is_none() {
                 // Restoration ranks nodes by their bytes too, which a new controller does not know.
-                self.begin_survey(image, now_ms, effects);
-                self.balancer.surveyed = Some((now_ms, self.room.clone()));
+                self.ask_all_sizes(image, effects);
+                self.balancer.last_measurement = Some(Measurement { at_ms: now_ms, room: self.room.clone() });
             }
-            return self.balancer.start_over(later_ms);
+            self.balancer.start_over(later_ms);
+            return;
         }
         let has_proposed = !self.balancer.awaits_node && self.propose_moves(image, copying, now_ms, commands);
         if has_proposed || copying > 0 {
             // The delay also lets disks report the space that the last moves have freed.
-            self.balancer.survey = None;
-            self.balancer.due_ms = Some(later_ms);
+            self.balancer.next_plan = NextPlan::Scheduled { due_ms: later_ms };
             return;
         }
-        if self.balancer.awaits_node || self.balancer.due_ms.is_none_or(|due_ms| now_ms < due_ms) {
+        if self.balancer.awaits_node {
             return;
         }
-        if self.balancer.balanced_nodes == Some(lasting_states(&self.conditions.nodes)) {
-            self.balancer.due_ms = None;
-            return;
-        }
-        match &self.balancer.survey {
-            None => self.begin_survey(image, now_ms, effects),
-            Some(survey) if survey.awaited.is_empty() => self.end_survey(image, fitness, now_ms),
-            Some(survey) if now_ms >= survey.until_ms => self.balancer.start_over(later_ms),
-            Some(_) => {}
+        match &self.balancer.next_plan {
+            NextPlan::NotNeeded => {}
+            NextPlan::Scheduled { due_ms } if now_ms < *due_ms => {}
+            NextPlan::Scheduled { .. } => {
+                if self.balancer.balanced_nodes == Some(lasting_states(&self.conditions.nodes)) {
+                    self.balancer.next_plan = NextPlan::NotNeeded;
+                } else {
+                    let awaited = self.ask_all_sizes(image, effects);
+                    let until_ms = now_ms + SIZES_TIMEOUT_MS;
+                    self.balancer.next_plan = NextPlan::CollectingSizes { awaited, until_ms };
+                }
+            }
+            NextPlan::CollectingSizes { awaited, until_ms } => {
+                if awaited.is_empty() {
+                    self.make_plan(image, fitness, now_ms);
+                } else if now_ms >= *until_ms {
+                    self.balancer.start_over(later_ms);
+                }
+            }
         }
     }
 
     /// The reassignments that copy, or wait for their turn. Others may wait for ever, for a replica or for a leader.
     fn running_moves<'a>(&'a self, image: &'a Image) -> impl Iterator<Item = TopicPartition> + 'a {
-        let waits_for_turn =
-            |partition: &Arc<Partition>| !has_begun(partition) && reassignment::could_copy(image, partition);
-        let reassigning = self.index.reassigning.iter().copied();
-        reassigning.filter(move |tp| {
-            self.stalls.is_copying(image, *tp) || image.partition(*tp).is_some_and(waits_for_turn)
+        self.index.reassigning.iter().copied().filter(move |tp| {
+            self.stalls.is_copying(image, *tp)
+                || image
+                    .partition(*tp)
+                    .is_some_and(|it| !has_begun(it) && reassignment::could_copy(image, it))
         })
     }
 
     /// Whether partitions have grown or shrunk enough for another look at their sizes.
     fn has_room_drifted(&self, now_ms: u64) -> bool {
-        let Some((at_ms, before)) = &self.balancer.surveyed else { return false };
+        let Some(Measurement { at_ms, room: before }) = &self.balancer.last_measurement else { return false };
         let lasting = self.conditions.nodes.iter().filter(|node| !node.is_leaving).count();
         let limit = usual_bytes(self.index.loads.values().copied(), lasting) / DRIFT_SHARE;
-        now_ms >= at_ms + SURVEY_PAUSE_MS
+        now_ms >= at_ms + SIZES_PAUSE_MS
             && self.room.iter().any(|(id, room)| before.get(id).is_none_or(|old| old.abs_diff(*room) > limit))
     }
 
-    fn begin_survey(&mut self, image: &Image, now_ms: u64, effects: &mut Vec<Effect>) {
-        let mut awaited = BTreeSet::new();
+    /// Asks all leaders for the sizes of their partitions, and returns the brokers that it has asked.
+    fn ask_all_sizes(&mut self, image: &Image, effects: &mut Vec<Effect>) -> BTreeSet<BrokerId> {
+        self.balancer.balanced_nodes = None;
+        let mut asked = BTreeSet::new();
         for broker in image.brokers.values() {
             let partitions: Vec<TopicPartition> = self.index.led_by(broker.id).collect();
             if !partitions.is_empty() {
-                awaited.insert(broker.id);
+                asked.insert(broker.id);
                 let endpoint = broker.endpoints.peer.clone();
                 effects.push(Effect::AskLogSizes { id: broker.id, endpoint, partitions });
             }
         }
-        self.balancer.survey = Some(Survey { awaited, until_ms: now_ms + SURVEY_PATIENCE_MS });
-        self.balancer.balanced_nodes = None;
+        asked
     }
 
-    fn end_survey(&mut self, image: &Image, fitness: &Fitness, now_ms: u64) {
-        self.balancer.survey = None;
-        self.balancer.surveyed = Some((now_ms, self.room.clone()));
+    fn make_plan(&mut self, image: &Image, fitness: &Fitness, now_ms: u64) {
+        assert!(!self.balancer.awaits_node, "no plan is made while a node is expected back");
+        self.balancer.next_plan = NextPlan::NotNeeded;
+        self.balancer.last_measurement = Some(Measurement { at_ms: now_ms, room: self.room.clone() });
         let space = Space::with_sizes(self.room.clone(), self.index.sizes().collect());
         let scope = Scope { moves_pinned: false, evens_leaders: self.config.balance_after_ms != u64::MAX };
         let fitness = Fitness { space, ..fitness.clone() };
-        self.balancer.moves = rebalance::plan_after(image, &fitness, scope, &self.index.moved_from).into();
-        if self.balancer.moves.is_empty() {
-            self.index.moved_from.clear();
-            // A plan leaves out partitions that have no leader or are moving. Those that wait for a lost node change only
-            // with that node.
-            let mut left_out = self.index.leaderless.keys().chain(image.new_replicas.keys());
-            let waits =
-                |partition: &Arc<Partition>| partition.replicas.iter().any(|id| fitness.lost.contains(id));
-            if left_out.all(|tp| image.partition(*tp).is_none_or(waits)) {
-                self.balancer.balanced_nodes = Some(lasting_states(&self.conditions.nodes));
-            }
+        self.balancer.moves = plan_moves_after(image, &fitness, scope, &self.index.moved_from).into();
+        if !self.balancer.moves.is_empty() {
+            return;
         }
-        self.balancer.due_ms = None;
+        self.index.moved_from.clear();
+        // A plan leaves out partitions that have no leader or are moving. Those that wait for a lost node change only
+        // with that node.
+        let left_out = self.index.leaderless.keys().chain(image.new_replicas.keys());
+        let mut left_out = left_out.filter_map(|tp| image.partition(*tp));
+        if left_out.all(|partition| partition.replicas.iter().any(|id| fitness.lost.contains(id))) {
+            self.balancer.balanced_nodes = Some(lasting_states(&self.conditions.nodes));
+        }
     }
 
     /// Proposes the next moves of the plan, and returns whether any is ready. A move stays in the plan until the image
@@ -254,7 +281,7 @@ impl Controller {
             }
             let bytes = self.index.size(tp);
             if change.added().any(|id| self.room.get(&id).is_some_and(|room| *room < bytes)) {
-                self.balancer.due_ms.get_or_insert(now_ms.saturating_add(self.config.balance_delay_ms));
+                self.balancer.schedule(now_ms.saturating_add(self.config.balance_delay_ms));
                 continue;
             }
             if self.proposals.is_due(Subject::Reassignment(tp), now_ms) {
@@ -270,7 +297,9 @@ impl Controller {
             ready.push(change);
         }
         let is_any_ready = !ready.is_empty();
-        ready.into_iter().rev().for_each(|change| self.balancer.moves.push_front(change));
+        for change in ready.into_iter().rev() {
+            self.balancer.moves.push_front(change);
+        }
         is_any_ready
     }
 

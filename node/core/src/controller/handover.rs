@@ -6,7 +6,7 @@
 //!   so a controller that would fence half of the live brokers or more, although Raft reaches them, doubts itself.
 //!   So does one that hears nothing of them for longer although they are fenced already, as after a restart of all nodes.
 //! * **Its disk is stalled or its reads fail**, and another voter has a good disk.
-//! * **It is marked or demoted as slow** (`slowness`), and another voter is not. That takes a faster majority. Without
+//! * **It is marked or demoted as slow** (`slow_brokers`), and another voter is not. That takes a faster majority. Without
 //!   one, every commit waits for a slow broker whichever leads, and so does every vote.
 //!
 //! A broker pauses between two hand-overs. Otherwise two brokers that are equally unfit would pass
@@ -15,8 +15,7 @@
 //!
 //! A controller's decisions are never forwarded to a later one.
 
-use super::sessions::Sessions;
-use super::{Controller, ControllerConfig, Effect, Membership};
+use super::{Controller, Effect, Membership};
 use crate::disk::DiskHealth;
 use std::cmp::Reverse;
 use strandline_metadata::Image;
@@ -44,21 +43,22 @@ impl Controller {
         self.handed_over_ms = Some(at_ms);
     }
 
-    /// Returns the voter that should lead Raft next: one that has nearly the whole log and answers, best a live broker
+    /// Returns the voter that should lead Raft next: one that has nearly the whole log and responds, best a live broker
     /// with a good disk.
     pub fn successor(&self, image: &Image, membership: &Membership) -> Option<BrokerId> {
         let others = membership.voters.iter().copied().filter(|id| *id != self.me);
         // Over a slow network, Raft's acknowledgements are too old to count when they arrive.
-        let is_heard = |id: BrokerId| image.is_slow(self.me) && self.slow.has_report(id);
-        let reached: Vec<BrokerId> =
-            others.filter(|id| membership.reached.contains(id) || is_heard(*id)).collect();
+        let is_slow = image.is_slow(self.me);
+        let mut reached: Vec<BrokerId> = others
+            .filter(|id| membership.reached.contains(id) || is_slow && self.slow.has_report(*id))
+            .collect();
         // The election must succeed without this broker: votes may not reach it.
         if reached.len() <= membership.voters.len() / 2 {
             return None;
         }
-        let fit = |id: &BrokerId| membership.caught_up.contains(id) && !self.sessions.is_shutting_down(*id);
-        reached.into_iter().filter(fit).min_by_key(|id| {
-            let lives = image.broker(*id).is_some_and(|broker| !broker.fenced && !broker.draining);
+        reached.retain(|id| membership.caught_up.contains(id) && !self.sessions.is_shutting_down(*id));
+        reached.into_iter().min_by_key(|id| {
+            let lives = image.is_alive(*id) && !image.is_draining(*id);
             // A new controller has not heard of every disk yet.
             let has_good_disk = self.sessions.has_good_disk(*id);
             (Reverse((lives, !image.is_relieved(*id), has_good_disk)), self.sessions.disk(*id), *id)
@@ -75,21 +75,30 @@ impl Controller {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let timeout_ms = self.config.session_timeout_ms;
-        let misses_half = misses_half(&self.sessions, &self.config, image, membership, now_ms);
-        let missed_since_ms = &mut self.sessions.half_missed_since_ms;
-        *missed_since_ms = misses_half.then(|| missed_since_ms.unwrap_or(now_ms));
+        if self.misses_half(image, membership, now_ms) {
+            self.sessions.half_missed_since_ms.get_or_insert(now_ms);
+        } else {
+            self.sessions.half_missed_since_ms = None;
+        }
+        let missed_since_ms = self.sessions.half_missed_since_ms;
         let has_lasted = missed_since_ms.is_some_and(|since| now_ms >= since + START_SESSIONS * timeout_ms);
-        let deaf = has_lasted || is_deaf(&self.sessions, &self.config, image, membership, now_ms);
+        let deaf = has_lasted || self.is_deaf(image, membership, now_ms);
         let is_broken = matches!(self.sessions.disk(self.me), DiskHealth::Failing | DiskHealth::Stalled);
-        let (reason, pause_ms) = match (deaf, is_broken) {
-            (true, _) => (Unfit::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms),
-            _ if image.is_relieved(self.me) => (Unfit::Slow, timeout_ms),
-            (false, true) => (Unfit::Disk, self.config.hand_over_pause_ms),
-            (false, false) => return now_ms < self.doubts_until_ms,
+        let (reason, pause_ms) = if deaf {
+            (Unfit::Deaf, DEAF_PAUSE_SESSIONS * timeout_ms)
+        } else if image.is_relieved(self.me) {
+            (Unfit::Slow, timeout_ms)
+        } else if is_broken {
+            (Unfit::Disk, self.config.hand_over_pause_ms)
+        } else {
+            return now_ms < self.doubts_until_ms;
         };
         let pauses = self.handed_over_ms.is_some_and(|at| now_ms < at.saturating_add(pause_ms));
-        let is_better = |to: &BrokerId| deaf || self.sessions.has_good_disk(*to) && !image.is_relieved(*to);
-        if !pauses && let Some(to) = self.successor(image, membership).filter(is_better) {
+        if !pauses
+            && let Some(to) = self.successor(image, membership)
+            && (deaf || self.sessions.has_good_disk(to) && !image.is_relieved(to))
+        {
+            assert_ne!(to, self.me, "the controller hands over to another voter");
             self.handed_over_ms = Some(now_ms);
             if deaf {
                 self.doubts_until_ms = now_ms + timeout_ms;
@@ -98,38 +107,40 @@ impl Controller {
         }
         now_ms < self.doubts_until_ms
     }
-}
 
-/// Whether half of the brokers that run, fenced or not, send no heartbeats although Raft reaches them.
-fn misses_half(
-    sessions: &Sessions,
-    config: &ControllerConfig,
-    image: &Image,
-    membership: &Membership,
-    now_ms: u64,
-) -> bool {
-    let reached = |id: &&BrokerId| membership.reached.contains(id);
-    let silent =
-        |id: &&BrokerId| sessions.silent_ms(**id, now_ms).is_none_or(|ms| ms >= config.session_timeout_ms);
-    let running = image.brokers.values().filter(|broker| !broker.fenced || reached(&&broker.id)).count();
-    let missed = image.brokers.keys().filter(reached).filter(silent).count();
-    missed > 0 && missed * 2 >= running
-}
+    /// Whether half of the brokers that run, fenced or not, send no heartbeats although Raft reaches them.
+    fn misses_half(&self, image: &Image, membership: &Membership, now_ms: u64) -> bool {
+        let mut running = 0;
+        let mut missed = 0;
+        for broker in image.brokers.values() {
+            let is_reached = membership.reached.contains(&broker.id);
+            let silent_ms = self.sessions.silent_ms(broker.id, now_ms);
+            let is_silent = silent_ms.is_none_or(|ms| ms >= self.config.session_timeout_ms);
+            running += usize::from(is_reached || !broker.fenced);
+            missed += usize::from(is_reached && is_silent);
+        }
+        missed > 0 && missed * 2 >= running
+    }
 
-/// Whether the silence is probably this broker's own fault.
-fn is_deaf(
-    sessions: &Sessions,
-    config: &ControllerConfig,
-    image: &Image,
-    membership: &Membership,
-    now_ms: u64,
-) -> bool {
-    let live = || image.brokers.values().filter(|broker| !broker.fenced).map(|broker| broker.id);
-    let silent = |id: BrokerId, ms: u64| sessions.silent_ms(id, now_ms).is_some_and(|silent| silent >= ms);
-    // Heartbeats do not end at the same moment: when the first broker is due to be fenced, the next ones are
-    // only overdue.
-    let overdue =
-        |id: &BrokerId| silent(*id, config.session_timeout_ms / 2) && membership.reached.contains(id);
-    live().any(|id| silent(id, config.session_timeout_ms))
-        && live().filter(overdue).count() * 2 >= live().count()
+    /// Whether the silence is probably this broker's own fault.
+    fn is_deaf(&self, image: &Image, membership: &Membership, now_ms: u64) -> bool {
+        let timeout_ms = self.config.session_timeout_ms;
+        let mut live = 0;
+        let mut overdue = 0;
+        let mut has_any_expired = false;
+        for broker in image.brokers.values() {
+            if broker.fenced {
+                continue;
+            }
+            live += 1;
+            let Some(silent_ms) = self.sessions.silent_ms(broker.id, now_ms) else { continue };
+            has_any_expired |= silent_ms >= timeout_ms;
+            // Heartbeats do not end at the same moment: when the first broker is due to be fenced, the next ones are
+            // only overdue.
+            if silent_ms >= timeout_ms / 2 && membership.reached.contains(&broker.id) {
+                overdue += 1;
+            }
+        }
+        has_any_expired && overdue * 2 >= live
+    }
 }

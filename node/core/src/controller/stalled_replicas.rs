@@ -22,7 +22,7 @@ type Replica = (TopicPartition, BrokerId);
 
 /// The replicas that are out of sync although they could fetch, and those that have stalled lately.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Stalls {
+pub(super) struct StalledReplicas {
     lags: BTreeMap<Replica, Lag>,
     /// The high watermarks of those replicas and of their leaders, as last reported. A follower's is not above its log end.
     positions: BTreeMap<Replica, Offset>,
@@ -60,8 +60,8 @@ pub(super) fn lagging(image: &Image, partition: &Partition) -> impl Iterator<Ite
     })
 }
 
-impl Stalls {
-    /// Notes a question. Until a broker answers it, its replicas count as empty.
+impl StalledReplicas {
+    /// Notes a request. Until the broker responds, its replicas count as empty.
     pub fn asked(&mut self, id: BrokerId, partitions: &[TopicPartition]) {
         for &tp in partitions {
             self.positions.entry((tp, id)).or_default();
@@ -80,8 +80,8 @@ impl Stalls {
 
     /// Whether a partition copies data to a new replica that has not stalled. A stalled one must not hold up other moves.
     pub fn is_copying(&self, image: &Image, tp: TopicPartition) -> bool {
-        let has_stalled = |id: BrokerId| self.lags.get(&(tp, id)).is_some_and(|lag| lag.has_stalled);
-        let is_stuck = image.new_replicas.contains_key(&tp) && image.new_replicas(tp).all(has_stalled);
+        let is_stuck = image.new_replicas.contains_key(&tp)
+            && image.new_replicas(tp).all(|id| self.lags.get(&(tp, id)).is_some_and(|lag| lag.has_stalled));
         reassignment::copies(image, tp) && !is_stuck
     }
 
@@ -94,7 +94,7 @@ impl Stalls {
 }
 
 impl Controller {
-    /// Handles the high watermarks in the answer to [`Effect::AskLogSizes`](super::Effect::AskLogSizes).
+    /// Handles the high watermarks in the response to [`Effect::AskLogSizes`](super::Effect::AskLogSizes).
     pub fn log_positions(&mut self, id: BrokerId, positions: &[(TopicPartition, Offset)]) {
         for &(tp, position) in positions {
             if let Some(known) = self.stalls.positions.get_mut(&(tp, id)) {
@@ -123,7 +123,7 @@ impl Controller {
                     && self.sizes.is_known(tp, now_ms)
                     && let Some(sample) = self.stalls.sample(tp, id, partition.leader)
                 {
-                    let is_copy = image.new_replicas(tp).any(|new| new == id);
+                    let is_copy = image.is_new_replica(tp, id);
                     let has_stalled =
                         lag.sample.is_some_and(|before| !sample.is_progress_since(before, is_copy));
                     lag = Lag { sampled_ms: now_ms, sample: Some(sample), has_stalled };

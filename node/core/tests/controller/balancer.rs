@@ -1,6 +1,6 @@
 //! Balancing without a command.
 
-use super::rebalance::{add_topic, preferred_leaders, spread};
+use super::plan::{add_topic, preferred_leaders, spread};
 use super::{Led, led};
 use crate::common::{Cluster, id, ids};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use strandline_core::controller::placement::place;
-use strandline_core::controller::rebalance::{PlannedMove, Scope, plan};
+use strandline_core::controller::plan::{PlannedMove, Scope, plan_moves};
 use strandline_core::controller::restoration::Fitness;
 use strandline_core::controller::space::Space;
 use strandline_metadata::Command;
@@ -113,7 +113,7 @@ proptest! {
             let lists = cluster.image.partitions.values();
             lists.map(|p| p.replicas.iter().map(rack).collect::<BTreeSet<_>>().len()).collect::<Vec<_>>()
         };
-        let moves = plan(&cluster.image, &Fitness::default(), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
         let apart = racks_of(&cluster);
         let moved = replicas_moved(&moves);
         carry_out(&mut cluster, &moves);
@@ -128,7 +128,7 @@ proptest! {
             let leads = counts(&cluster, |list| list[..1].to_vec());
             prop_assert!(spread(&leads) <= 1, "{:?}", leads);
         }
-        prop_assert_eq!(plan(&cluster.image, &Fitness::default(), Scope::ALL), vec![]);
+        prop_assert_eq!(plan_moves(&cluster.image, &Fitness::default(), Scope::ALL), vec![]);
     }
 
     #[test]
@@ -141,7 +141,7 @@ proptest! {
         let size = |tp: TopicPartition| bytes[tp.partition.0 as usize] * 100 * MIB;
         let all = 2 * bytes.iter().sum::<u64>() * 100 * MIB;
         let capacity = |broker: u64| if broker == large { 2 * all } else { all };
-        let moves = plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
         carry_out(&mut cluster, &moves);
         let shares = used(&cluster, size).into_iter().map(|(id, used)| used as f64 / capacity(id.0) as f64);
         let fullest = shares.fold(0.0, f64::max);
@@ -166,7 +166,7 @@ proptest! {
         }
         (before..racks.len()).for_each(|at| join(&mut cluster, at));
         let size = |tp: TopicPartition| sizes[&tp.topic];
-        let moves = plan(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL);
         carry_out(&mut cluster, &moves);
 
         // Nodes without a rack are avoided if half of the nodes are in several racks. Otherwise each is a rack of its own.
@@ -185,7 +185,7 @@ proptest! {
             // A single replica is in one rack, even if that is unknown.
             prop_assert_eq!(used.max(1), available.min(partition.replicas.len()));
         }
-        prop_assert_eq!(plan(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL), vec![]);
+        prop_assert_eq!(plan_moves(&cluster.image, &disks(&cluster, size, |_| 1 << 50), Scope::ALL), vec![]);
     }
 }
 
@@ -200,7 +200,7 @@ fn a_new_node_leads_its_share_of_the_one_busy_topic() {
         let busy = add_topic(&mut cluster, 12, 3, seed);
         cluster.join(4, None);
         let size = |tp: TopicPartition| if tp.topic == busy { MIB } else { 0 };
-        let moves = plan(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL);
         assert!(replicas_moved(&moves) <= 45, "more than its share: {}", replicas_moved(&moves));
         carry_out(&mut cluster, &moves);
         assert_eq!(spread(&preferred_leaders(&cluster, busy)), 0);
@@ -211,7 +211,7 @@ fn a_new_node_leads_its_share_of_the_one_busy_topic() {
 fn leaders_are_evened_out_through_a_chain_of_nodes_before_anything_is_copied() {
     let mut cluster = Cluster::of(3);
     cluster.topic(&[&[1, 2], &[1, 2], &[2, 3]], &[]);
-    let moves = plan(&cluster.image, &Fitness::default(), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
     assert_eq!((moves.len(), replicas_moved(&moves)), (2, 0), "{moves:?}");
     carry_out(&mut cluster, &moves);
     assert_eq!(spread(&preferred_leaders(&cluster, TOPIC)), 0);
@@ -223,7 +223,7 @@ fn a_new_topic_is_placed_as_a_plan_would_leave_it() {
         let mut cluster = Cluster::of(3 + seed % 6);
         for partitions in [1, 12, 3, 7, 1, 30] {
             add_topic(&mut cluster, partitions, 3, seed);
-            let moves = plan(&cluster.image, &Fitness::default(), Scope::ALL);
+            let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
             assert_eq!(replicas_moved(&moves), 0, "{seed}: {moves:?}");
         }
     }
@@ -236,11 +236,11 @@ fn a_new_node_gets_its_share_of_small_partitions_beside_a_few_large_ones() {
     create(&mut cluster, &lists);
     cluster.join(4, None);
     let size = |tp: TopicPartition| if tp.partition.0 == 3 { 1 << 30 } else { 100 };
-    let moves = plan(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL);
     carry_out(&mut cluster, &moves);
     let all = counts(&cluster, <[BrokerId]>::to_vec);
     assert!(all[&id(4)] >= 3 && spread(&all) <= 2, "{all:?}");
-    assert_eq!(plan(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL), []);
+    assert_eq!(plan_moves(&cluster.image, &disks(&cluster, size, |_| 1 << 40), Scope::ALL), []);
 }
 
 #[test]
@@ -248,7 +248,7 @@ fn an_even_cluster_stays_as_it_is() {
     let mut cluster = Cluster::of(4);
     let lists = place(&cluster.image, None, 40, 3, 7).unwrap();
     create(&mut cluster, &lists);
-    assert_eq!(plan(&cluster.image, &Fitness::default(), Scope::ALL), []);
+    assert_eq!(plan_moves(&cluster.image, &Fitness::default(), Scope::ALL), []);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn replicas_on_one_rack_are_spread_even_if_the_load_is_even() {
         cluster.join(broker, Some(rack));
     }
     cluster.topic(&[&[1, 2], &[3, 4]], &[]);
-    let moves = plan(&cluster.image, &Fitness::default(), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &Fitness::default(), Scope::ALL);
     carry_out(&mut cluster, &moves);
     for number in 0..2 {
         let replicas = &cluster.partition(number).replicas;
@@ -274,7 +274,7 @@ fn cordoned_unfit_and_absent_nodes_get_nothing() {
     cluster.fence(4);
     cluster.apply(Command::SetCordoned { id: id(5), cordoned: true });
     let fitness = Fitness { unfit: [id(6)].into(), ..Fitness::default() };
-    let moves = plan(&cluster.image, &fitness, Scope::ALL);
+    let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
     assert!(!moves.is_empty());
     assert!(moves.iter().flat_map(|change| &change.to).all(|id| id.0 <= 3), "{moves:?}");
     assert!(cluster.image.topics.get(&TOPIC).is_some());
@@ -290,12 +290,12 @@ fn a_disk_that_other_files_fill_up_is_relieved_once() {
     // The other disks have much space. Node 3 has room for what it holds.
     let capacity = |broker: u64| if broker == 3 { before } else { 1 << 40 };
     let fitness = Fitness { unfit: [id(3)].into(), ..disks(&cluster, size, capacity) };
-    let moves = plan(&cluster.image, &fitness, Scope::ALL);
+    let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
     assert!(moves.iter().flat_map(PlannedMove::added).all(|to| to != id(3)), "a full disk gets nothing");
     carry_out(&mut cluster, &moves);
     assert!(used(&cluster, size)[&id(3)] * 2 <= before, "{before}, then {:?}", used(&cluster, size));
     // The disk has space now. It gets no more than it needs for its share of the leaders.
-    let moves = plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
     carry_out(&mut cluster, &moves);
     assert!(used(&cluster, size)[&id(3)] * 2 <= before, "{moves:?}");
 }
@@ -308,10 +308,10 @@ fn a_disk_without_room_is_relieved_even_if_the_others_are_not_much_emptier() {
     let size = |_| 100 * MIB;
     let before = used(&cluster, size)[&id(3)];
     let capacity = |broker: u64| if broker == 3 { before } else { before * 12 / 10 };
-    let moves = plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
+    let moves = plan_moves(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
     assert_eq!(moves.iter().filter(|change| change.rule == PlacementRule::Disk).count(), 10, "{moves:?}");
     carry_out(&mut cluster, &moves);
-    assert_eq!(replicas_moved(&plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL)), 0);
+    assert_eq!(replicas_moved(&plan_moves(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL)), 0);
 }
 
 #[test]
@@ -323,7 +323,7 @@ fn a_disk_is_relieved_before_it_is_full_unless_the_others_are_nearly_as_full() {
     let held = used(&cluster, size)[&id(3)];
     for (others_percent, expected) in [(50, 5), (85, 0)] {
         let capacity = |broker: u64| held * 100 / if broker == 3 { 95 } else { others_percent };
-        let moves = plan(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
+        let moves = plan_moves(&cluster.image, &disks(&cluster, size, capacity), Scope::ALL);
         assert_eq!(replicas_moved(&moves), expected, "{moves:?}");
         assert!(moves.iter().all(|change| change.rule == PlacementRule::Disk), "{moves:?}");
     }
@@ -358,7 +358,7 @@ fn a_plan_for_10_000_partitions_takes_seconds_at_most() {
         }
         let fitness = disks(&cluster, |tp| size(tp.partition.0) * MIB, |_| 1 << 60);
         let before = processor_time();
-        let moves = plan(&cluster.image, &fitness, Scope::ALL);
+        let moves = plan_moves(&cluster.image, &fitness, Scope::ALL);
         let took = processor_time() - before;
         println!("{case}: {} moves planned in {took:?}", moves.len());
         assert!(took.as_secs() < 10, "{case}: {took:?}");

@@ -1,4 +1,5 @@
-//! The commands for orders of a person that must hold in every state of a partition.
+//! The commands for an administrator's choice of a leader, and for the cancellation of an administrator's move. They
+//! must hold in every state of a partition.
 
 use super::ranking::target_replicas;
 use strandline_metadata::balancing::PlacementRule;
