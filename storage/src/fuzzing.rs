@@ -15,7 +15,7 @@ use crate::compaction::{AbortedBatches, BatchAction, Filter, KeyMap, Rules};
 use crate::config::StoreConfig;
 use crate::disk::{BlockBuffer, Disk, SimDisk};
 use crate::error::AppendError;
-use crate::journal::format::Place;
+use crate::journal::format::CommitTarget;
 use crate::journal::{Entry, Op, format};
 use crate::log::{AppendOutcome, LogRecord, PartitionLog};
 use crate::meta::Meta;
@@ -146,8 +146,9 @@ fn made_up_group(numbers: &mut Numbers, number: u64) -> Vec<u8> {
             Entry { seq, prev, tp, op }
         })
         .collect();
-    let place = if numbers.next().is_multiple_of(3) { Place::Segments } else { Place::Journal };
-    let entries = entries.iter().map(|entry| (entry, place));
+    let target =
+        if numbers.next().is_multiple_of(3) { CommitTarget::Segments } else { CommitTarget::Journal };
+    let entries = entries.iter().map(|entry| (entry, target));
     format::encode_group(&mut BlockBuffer::default(), DIRECTORY, generation, number, entries).to_vec()
 }
 

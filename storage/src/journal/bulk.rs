@@ -5,17 +5,17 @@
 //!                    └─ journal ─────────────► queue: a part of the bytes; the next step follows their commit
 //! ```
 //!
-//! A sync of the file system also writes what other programs have left. If a sync takes too long, the journal's
-//! worker takes the held appends itself, with their bytes.
+//! A sync of the file system also writes the dirty pages of other programs. If a sync takes too long, the journal's
+//! writer hedges: it copies the held appends into the journal.
 //!
 //! The journal's second copy of every byte is wasteful for bulk. With 12 logs, batches of 128 KiB and 32 MiB waiting
 //! (`storage/examples/load.rs`), the segments have 1.8 times the throughput of the journal, write 1.01 instead of 2.3
 //! bytes per byte, and take half the CPU time. The price is that these bytes have no second copy on the node. The sync
 //! must reach the disk and report every error, so bulk goes to the segments only where `disk/syncfs.rs` trusts it.
 
-use super::choice::{Choice, Load, Pressure};
-use super::format::Place;
-use super::segment_sync::{SegmentSync, Target};
+use super::choice::{BacklogDetector, Load, TargetChooser};
+use super::format::CommitTarget;
+use super::segment_sync::{SegmentSync, SyncScope};
 use super::{PART_BYTES, ReleasedPart};
 use crate::shared::Shared;
 use crate::worker::Worker;
@@ -26,17 +26,17 @@ use std::time::Duration;
 /// Time after which the journal no longer waits for the segments. A disk that bulk keeps busy often takes several
 /// times as long as usual, and a second copy of the bytes would slow it further.
 const HEDGE_AFTER: Duration = Duration::from_millis(250);
-/// The same where bulk usually takes longer: a second copy of each step would cost more than the wait.
+/// Limit of that time on a disk where bulk usually takes longer. A second copy of each step would cost more than the wait.
 const HEDGE_AFTER_MAX: Duration = Duration::from_millis(500);
 
-/// Work that has begun. Times are those of the disk's clock.
+/// A step in progress. Times are those of the disk's clock.
 #[derive(Debug)]
 enum Step {
     Sync {
         sync: SegmentSync,
         began: Duration,
     },
-    /// `began` is `None` if there was no choice, so that the duration says nothing about a backlog.
+    /// `began` is `None` if there was no choice. Such a step is not measured, because it says nothing about a backlog.
     Journal {
         part: ReleasedPart,
         began: Option<Duration>,
@@ -46,22 +46,27 @@ enum Step {
 #[derive(Debug)]
 pub struct BulkWorker {
     shared: Arc<Shared>,
-    choice: Choice,
-    pressure: Pressure,
+    chooser: TargetChooser,
+    backlog: BacklogDetector,
     step: Option<Step>,
 }
 
 impl BulkWorker {
     pub fn new(shared: Arc<Shared>) -> Self {
-        let choice = Choice::new(shared.config.commit_mode);
-        BulkWorker { shared, choice, pressure: Pressure::default(), step: None }
+        let chooser = TargetChooser::new(shared.config.commit_mode);
+        BulkWorker { shared, chooser, backlog: BacklogDetector::default(), step: None }
     }
 
-    /// Chooses the place of the next step; `None`: the journal, because there is no choice.
-    fn choose(&mut self, held: Load) -> Option<Place> {
-        let is_backlog = self.pressure.is_backlog(held, held.bytes.saturating_sub(PART_BYTES));
-        let has_choice = self.shared.allows_segment_commits() && (is_backlog || !self.choice.is_measured());
-        has_choice.then(|| self.choice.place(held))
+    /// Chooses the target of the next step. `None`: there is no choice, so the bytes go to the journal.
+    fn choose(&mut self, held: Load) -> Option<CommitTarget> {
+        let is_backlog = self.backlog.observe(held, held.bytes.saturating_sub(PART_BYTES));
+        if !self.shared.allows_segment_commits() {
+            return None;
+        }
+        if self.chooser.is_measured() && !is_backlog {
+            return None;
+        }
+        Some(self.chooser.choose(held))
     }
 
     fn begin_step(&mut self) -> Option<Step> {
@@ -69,44 +74,48 @@ impl BulkWorker {
         if held.files == 0 {
             return None;
         }
-        let place = self.choose(held);
+        let target = self.choose(held);
         let journal = &self.shared.journal;
         let began = self.shared.disk.clock();
-        if place != Some(Place::Segments) {
-            return Some(Step::Journal { part: journal.release_part(), began: place.map(|_| began) });
+        match target {
+            None => Some(Step::Journal { part: journal.release_part(), began: None }),
+            Some(CommitTarget::Journal) => {
+                Some(Step::Journal { part: journal.release_part(), began: Some(began) })
+            }
+            Some(CommitTarget::Segments) => {
+                let sync = journal.next_sync(journal.next_ticket())?;
+                journal.set_hedge(Some(began + self.hedge_delay(sync.load)));
+                Some(Step::Sync { sync, began })
+            }
         }
-        let sync = journal.next_sync(journal.next_ticket())?;
-        journal.set_hedge(Some(began + self.patience(sync.load)));
-        Some(Step::Sync { sync, began })
     }
 
     /// The time for which held appends wait for a sync of this size.
-    fn patience(&self, load: Load) -> Duration {
-        if self.choice.looks() {
-            // Nobody waits for a measurement.
+    fn hedge_delay(&self, load: Load) -> Duration {
+        if self.chooser.is_probing() {
+            // A probe must not delay any append.
             return Duration::ZERO;
         }
-        self.choice.usual(load).saturating_mul(4).clamp(HEDGE_AFTER, HEDGE_AFTER_MAX)
+        self.chooser.expected_sync_time(load).saturating_mul(4).clamp(HEDGE_AFTER, HEDGE_AFTER_MAX)
     }
 
-    /// `false`: the step waits for the journal's worker, which wakes this one.
-    fn finish(&mut self, step: &Step) -> io::Result<bool> {
-        let since = |began: &Duration| self.shared.disk.clock().saturating_sub(*began);
+    /// Runs the sync of a step, if it has one, and records how long the step took.
+    fn finish_step(&mut self, step: &Step) -> io::Result<()> {
         match step {
             Step::Sync { sync, began } => {
                 sync.run(&self.shared)?;
                 self.shared.journal.set_hedge(None);
-                let took = since(began);
-                self.shared.meters.waited_for_segments(took.min(self.patience(sync.load)));
-                self.choice.took(Place::Segments, sync.load, took);
+                let took = self.shared.disk.clock().saturating_sub(*began);
+                self.shared.meters.waited_for_segments(took.min(self.hedge_delay(sync.load)));
+                self.chooser.record(CommitTarget::Segments, sync.load, took);
             }
-            Step::Journal { part, .. } if !self.shared.journal.is_durable(part) => return Ok(false),
             Step::Journal { part, began: Some(began) } => {
-                self.choice.took(Place::Journal, part.load, since(began))
+                let took = self.shared.disk.clock().saturating_sub(*began);
+                self.chooser.record(CommitTarget::Journal, part.load, took);
             }
-            Step::Journal { part, began: None } => self.choice.passed(part.load),
+            Step::Journal { part, began: None } => self.chooser.record_unmeasured(part.load),
         }
-        Ok(true)
+        Ok(())
     }
 }
 
@@ -127,10 +136,15 @@ impl Worker for BulkWorker {
             return Ok(());
         }
         self.begin();
+        if let Some(Step::Journal { part, .. }) = &self.step
+            && !self.shared.journal.is_durable(part)
+        {
+            // The journal's writer wakes this worker when the part is durable.
+            return Ok(());
+        }
         let Some(step) = self.step.take() else { return Ok(()) };
-        if !self.finish(&step)? {
-            self.step = Some(step);
-        } else if self.shared.journal.held_load().files > 0 {
+        self.finish_step(&step)?;
+        if self.shared.journal.held_load().files > 0 {
             self.shared.journal.wake_bulk();
         }
         Ok(())
@@ -143,7 +157,7 @@ pub fn release_held(shared: &Shared) -> io::Result<()> {
     while let Some(sync) = shared.journal.next_sync(before) {
         // A checkpoint of few files must not wait for the writes of other programs.
         let is_excessive =
-            matches!(sync.target, Target::Filesystem) && sync.load.files <= shared.config.sync_files_max;
+            matches!(sync.scope, SyncScope::Filesystem) && sync.load.files <= shared.config.sync_files_max;
         if shared.allows_segment_commits() && !is_excessive {
             sync.run(shared)?;
         } else {

@@ -15,14 +15,14 @@
 //!  40   4  CRC-32C of the bytes before
 //! ```
 //!
-//! A release without this file leaves it behind; its generation is then below that of the checkpoint, and it is ignored.
+//! An older release does not update this file. Its generation is then below the checkpoint's, and it is ignored.
 //!
 //! If the file is damaged or unreadable after a crash, the segments of the journaled logs decide: if any holds an
-//! append that the replay has not reached, the end of the journal counts as lost. An append that was in progress at the
+//! append that the replay has not reached, the end of the journal is considered lost. An append that was in progress at the
 //! crash looks the same, so under load, damage of this file alone can mark the node's logs.
 //!
 //! A lost end goes unnoticed if this file is missing or empty, or if it is damaged and no segment holds an append of
-//! the lost groups. After a power loss, damage of the groups behind its position passes for a torn write. Only the
+//! the lost groups. After a power loss, damage of the groups behind its position looks like a torn write. Only the
 //! comparison with other replicas finds such a loss.
 
 use super::JOURNAL;
@@ -72,7 +72,7 @@ impl JournalEnd {
         Self::decode(&Self::read_start(disk, root).ok()?, directory)
     }
 
-    /// Reads the file at a start, and repeats reads that fail.
+    /// Reads the file at startup, and retries failed reads.
     pub fn find(
         disk: &dyn Disk,
         reads: &PatientReads,
@@ -97,9 +97,11 @@ impl JournalEnd {
 
     fn decode(bytes: &[u8], directory: Uuid) -> Option<JournalEnd> {
         let bytes = bytes.get(..CRC_AT + 4)?;
-        let number = |at: usize| Some(u64::from_le_bytes(*bytes.get(at..)?.first_chunk()?));
-        let end = JournalEnd { generation: number(24)?, seq: number(32)? };
-        end.encode(directory).starts_with(bytes).then_some(end)
+        let generation = u64::from_le_bytes(*bytes[24..].first_chunk()?);
+        let seq = u64::from_le_bytes(*bytes[32..].first_chunk()?);
+        let end = JournalEnd { generation, seq };
+        // This also compares the magic, the directory id and the checksum.
+        if end.encode(directory).starts_with(bytes) { Some(end) } else { None }
     }
 
     /// Returns a whole block, because the system would have to read a page of which only a part is written.
@@ -125,21 +127,26 @@ pub struct EndFile {
 
 impl EndFile {
     pub fn advance(&mut self, shared: &Shared, end: JournalEnd) -> io::Result<()> {
+        assert!(end.generation >= self.end.generation, "the durable end never returns to an earlier file");
         self.end = end;
         let is_new = self.file.is_none();
         let file = match self.write(shared) {
+            Ok(file) => file,
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
                 return Ok(());
             }
-            file => file?,
+            Err(error) => return Err(error),
         };
         if is_new || self.synced_seq < shared.journal.checkpointed_seq() {
             file.sync_data()?;
             self.synced_seq = end.seq;
         }
-        if is_new { shared.disk.sync_dir(&shared.root.join(JOURNAL)) } else { Ok(()) }
+        if is_new {
+            shared.disk.sync_dir(&shared.root.join(JOURNAL))?;
+        }
+        Ok(())
     }
 
     /// Replaces a file that is missing or damaged.
@@ -154,6 +161,7 @@ impl EndFile {
             None => shared.disk.open(&JournalEnd::path(&shared.root), OpenMode::ReadWriteCreate)?,
         };
         file.write_all_at(&[IoSlice::new(&self.end.encode(shared.directory_id))], 0)?;
-        Ok(self.file.insert(file).clone())
+        self.file = Some(file.clone());
+        Ok(file)
     }
 }

@@ -1,4 +1,4 @@
-//! The journal's files: which ones are in use, which ones are free, and the preparation of free ones.
+//! The journal's files: the files in use, the free files, and the preparation of free files.
 //!
 //! When a file is written for the first time, every sync also costs a journal commit of the file system; a
 //! file that was filled with zeros before avoids that. The first file of a new store is used unprepared, so
@@ -15,7 +15,7 @@
 //! difference, and pieces of 1 MiB that stay in the processor's cache are slower.
 
 use super::format::padded;
-use crate::disk::{BLOCK, BlockBuffer, DirEntry, Disk, DiskFile, OpenMode};
+use crate::disk::{BLOCK, BlockBuffer, Disk, DiskFile, OpenMode};
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IoSlice};
@@ -30,25 +30,44 @@ pub(super) const PIECE_BYTES: u64 = 256 << 10;
 
 #[derive(Debug, Default)]
 struct FileSets {
-    /// Free files that are prepared.
-    ready: Vec<u32>,
+    /// Free files that have their full length.
+    prepared: Vec<u32>,
     /// Free files that were never filled to their full length.
-    raw: Vec<u32>,
+    unprepared: Vec<u32>,
     /// Files in use by generation: id, and whether the file was prepared.
     used: BTreeMap<u64, (u32, bool)>,
     /// Files whose names may not be durable yet.
-    unnamed: BTreeSet<u32>,
+    unsynced_names: BTreeSet<u32>,
     next_id: u32,
     next_generation: u64,
-    preparing: bool,
+    is_preparing: bool,
 }
 
 impl FileSets {
-    /// Returns the number of a file that does not exist yet.
-    fn new_id(&mut self) -> u32 {
+    fn add_free(&mut self, id: u32, prepared: bool) {
+        if prepared {
+            self.prepared.push(id);
+        } else {
+            self.unprepared.push(id);
+        }
+    }
+
+    /// Takes a free file, preferably a prepared one. Returns its id, and whether it is prepared.
+    fn take_free(&mut self) -> (u32, bool) {
+        if let Some(id) = self.prepared.pop() {
+            return (id, true);
+        }
+        (self.take_unprepared(), false)
+    }
+
+    /// Takes an unprepared file, or else the id of a file that does not exist yet.
+    fn take_unprepared(&mut self) -> u32 {
+        if let Some(id) = self.unprepared.pop() {
+            return id;
+        }
         let id = self.next_id;
         self.next_id += 1;
-        self.unnamed.insert(id);
+        self.unsynced_names.insert(id);
         id
     }
 }
@@ -78,7 +97,7 @@ pub fn parse_file_name(name: &str) -> Option<u32> {
     name.strip_suffix(".journal").filter(|id| id.len() == 8)?.parse().ok()
 }
 
-/// A journal file found at a start.
+/// A journal file found at startup.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundFile {
     pub id: u32,
@@ -93,25 +112,27 @@ pub fn path(root: &Path, id: u32) -> PathBuf {
 
 /// Lists the journal's files without reading them.
 pub fn list(disk: &dyn Disk, root: &Path) -> io::Result<Vec<FoundFile>> {
-    let entries = disk.read_dir(&root.join(JOURNAL))?;
-    let found = |e: &DirEntry| Some(FoundFile { id: parse_file_name(&e.name)?, len: e.len, needed: None });
-    Ok(entries.iter().filter_map(found).collect())
+    let mut found = Vec::new();
+    for entry in disk.read_dir(&root.join(JOURNAL))? {
+        if let Some(id) = parse_file_name(&entry.name) {
+            found.push(FoundFile { id, len: entry.len, needed: None });
+        }
+    }
+    Ok(found)
 }
 
 impl JournalFiles {
-    /// `found` lists the existing files. Those that replay needed stay in use until the first checkpoint.
+    /// `found` lists the existing files. The files that replay needed stay in use until the first checkpoint.
     pub fn new(root: &Path, file_bytes: u64, max: usize, first_generation: u64, found: &[FoundFile]) -> Self {
         let file_bytes = padded(file_bytes);
         let mut files = FileSets { next_generation: first_generation, ..FileSets::default() };
         for FoundFile { id, len, needed } in found {
             let prepared = *len >= file_bytes;
             files.next_id = files.next_id.max(id + 1);
-            match needed {
-                Some(generation) => {
-                    files.used.insert(*generation, (*id, prepared));
-                }
-                None if prepared => files.ready.push(*id),
-                None => files.raw.push(*id),
+            if let Some(generation) = needed {
+                files.used.insert(*generation, (*id, prepared));
+            } else {
+                files.add_free(*id, prepared);
             }
         }
         JournalFiles { dir: root.join(JOURNAL), file_bytes, max: max.max(2), files: Mutex::new(files) }
@@ -130,96 +151,88 @@ impl JournalFiles {
         self.max
     }
 
-    pub fn has_ready(&self) -> bool {
-        !self.files.lock().ready.is_empty()
+    pub fn has_prepared(&self) -> bool {
+        !self.files.lock().prepared.is_empty()
     }
 
-    /// Asserts that no file is free while recovery needs it, and that the writer's is the newest one in use.
+    /// Asserts that no file is free while recovery needs it, and that the writer's file is the newest in use.
     pub(super) fn check_invariants(&self, generation: u64, id: u32) {
         let files = self.files.lock();
         let newest = files.used.last_key_value().map(|(generation, (id, _))| (*generation, *id));
         assert_eq!(newest, Some((generation, id)), "the file that is written is not recycled");
         let mut seen = BTreeSet::new();
-        for id in files.used.values().map(|(id, _)| id).chain(&files.ready).chain(&files.raw) {
+        for id in files.used.values().map(|(id, _)| id).chain(&files.prepared).chain(&files.unprepared) {
             assert!(seen.insert(*id), "journal file {id} has one use at a time");
         }
     }
 
     /// Opens the next file to write to.
     pub fn begin(&self, disk: &dyn Disk) -> io::Result<StartedFile> {
-        let (id, prepared) = {
-            let mut files = self.files.lock();
-            match files.ready.pop() {
-                Some(id) => (id, true),
-                None => (files.raw.pop().unwrap_or_else(|| files.new_id()), false),
+        let (id, prepared) = self.files.lock().take_free();
+        // A file that still grows is written faster through the page cache.
+        let file = match self.open(disk, id, prepared) {
+            Ok(file) => file,
+            Err(error) => {
+                self.files.lock().add_free(id, prepared);
+                return Err(error);
             }
         };
-        let path = self.dir.join(file_name(id));
-        let mode = OpenMode::ReadWriteCreate;
-        // A file that still grows is better off in the page cache.
-        let opened = if prepared { disk.open_direct(&path, mode) } else { disk.open(&path, mode) };
-        let opened = opened.and_then(|file| self.sync_name(disk, id, &*file).map(|()| file));
         let mut files = self.files.lock();
-        match opened {
-            Ok(file) => {
-                let generation = files.next_generation;
-                files.next_generation += 1;
-                files.used.insert(generation, (id, prepared));
-                Ok(StartedFile { id, file, generation, prepared })
-            }
-            Err(error) => {
-                if prepared { &mut files.ready } else { &mut files.raw }.push(id);
-                Err(error)
-            }
-        }
+        let generation = files.next_generation;
+        files.next_generation += 1;
+        let is_newest = files.used.last_key_value().is_none_or(|(newest, _)| *newest < generation);
+        assert!(is_newest, "each use of a file has a higher generation than all earlier uses");
+        files.used.insert(generation, (id, prepared));
+        Ok(StartedFile { id, file, generation, prepared })
     }
 
-    /// Makes the name of a file durable that was just created. If that fails, the next attempt to use it does it.
-    fn sync_name(&self, disk: &dyn Disk, id: u32, file: &dyn DiskFile) -> io::Result<()> {
+    /// Opens or creates a file, and makes its name durable. If that sync fails, the next call repeats it.
+    fn open(&self, disk: &dyn Disk, id: u32, direct: bool) -> io::Result<Arc<dyn DiskFile>> {
+        let path = self.dir.join(file_name(id));
+        let mode = OpenMode::ReadWriteCreate;
+        let file = if direct { disk.open_direct(&path, mode)? } else { disk.open(&path, mode)? };
         // A known file is empty if it was deleted, and opening it has created it again.
-        if file.is_empty()? || self.files.lock().unnamed.contains(&id) {
+        if file.is_empty()? || self.files.lock().unsynced_names.contains(&id) {
             disk.sync_dir(&self.dir)?;
-            self.files.lock().unnamed.remove(&id);
+            self.files.lock().unsynced_names.remove(&id);
         }
-        Ok(())
+        Ok(file)
     }
 
     /// Frees every file before `generation`, because a durable checkpoint covers them.
     pub fn recycle_before(&self, generation: u64) {
         let mut files = self.files.lock();
+        assert!(generation <= files.next_generation, "a checkpoint covers no future generation");
         let kept = files.used.split_off(&generation);
-        for (id, prepared) in std::mem::replace(&mut files.used, kept).into_values() {
-            if prepared { &mut files.ready } else { &mut files.raw }.push(id);
+        let covered = std::mem::replace(&mut files.used, kept);
+        for (id, prepared) in covered.into_values() {
+            files.add_free(id, prepared);
         }
     }
 
-    /// Fills the next piece of a free file with zeros, unless one is ready or the limit is reached. A file that is
-    /// needed before it is full is used unprepared.
+    /// Fills the next piece of a free file with zeros, unless a file is prepared already or the limit of files is
+    /// reached. A file that is needed before it is full is used unprepared.
     pub fn prepare_piece(&self, disk: &dyn Disk) -> io::Result<()> {
-        let id = {
-            let mut files = self.files.lock();
-            if files.preparing || !files.ready.is_empty() {
-                return Ok(());
-            }
-            let id = match files.raw.pop() {
-                Some(id) => id,
-                None if files.used.len() < self.max => files.new_id(),
-                None => return Ok(()),
-            };
-            files.preparing = true;
-            id
-        };
-        let is_full = self.extend(disk, id);
         let mut files = self.files.lock();
-        files.preparing = false;
-        if matches!(is_full, Ok(true)) { &mut files.ready } else { &mut files.raw }.push(id);
-        is_full.map(drop)
+        let is_at_limit = files.unprepared.is_empty() && files.used.len() >= self.max;
+        if files.is_preparing || !files.prepared.is_empty() || is_at_limit {
+            return Ok(());
+        }
+        let id = files.take_unprepared();
+        files.is_preparing = true;
+        drop(files);
+
+        let extended = self.extend(disk, id);
+        let mut files = self.files.lock();
+        files.is_preparing = false;
+        files.add_free(id, matches!(extended, Ok(true)));
+        extended?;
+        Ok(())
     }
 
     /// Appends one piece of zeros to a free file, and returns whether the file has its full length.
     fn extend(&self, disk: &dyn Disk, id: u32) -> io::Result<bool> {
-        let file = disk.open_direct(&self.dir.join(file_name(id)), OpenMode::ReadWriteCreate)?;
-        self.sync_name(disk, id, &*file)?;
+        let file = self.open(disk, id, true)?;
         let start = file.len()? / BLOCK as u64 * BLOCK as u64;
         let end = self.file_bytes.min(start + PIECE_BYTES);
         if start < end {
@@ -258,7 +271,7 @@ mod tests {
         let (disk, files) = files_of_three_pieces();
         for pieces in [1, 2, 3, 3] {
             files.prepare_piece(&disk).unwrap();
-            assert_eq!((lengths(&disk), files.has_ready()), (vec![pieces], pieces == 3));
+            assert_eq!((lengths(&disk), files.has_prepared()), (vec![pieces], pieces == 3));
         }
         assert!(files.begin(&disk).unwrap().prepared);
     }
@@ -277,7 +290,7 @@ mod tests {
             files.recycle_before(begun.generation + 1);
             for pieces in 1..=missing_pieces {
                 files.prepare_piece(&disk).unwrap();
-                assert_eq!(files.has_ready(), pieces == missing_pieces);
+                assert_eq!(files.has_prepared(), pieces == missing_pieces);
             }
             assert_eq!(begun.file.len().unwrap(), written.max(3 * PIECE_BYTES));
             assert_eq!(begun.file.read_vec_at(1, 0).unwrap(), [7]);

@@ -23,7 +23,7 @@
 //!            4   4  partition
 //!            8  16  topic id
 //!           24   8  sequence number of the entry, over all logs
-//!           32   8  sequence number of the entry before it of the same log, 0: none
+//!           32   8  sequence number of the same log's previous entry, 0: none
 //!           40   8  a   append, reference: base offset; truncate, repair: end; reset, start, create: start;
 //!                       damage: from
 //!           48   4  b   append: end offset - base offset; reference: position in the file
@@ -126,7 +126,7 @@ pub struct Reference {
 
 /// Where the bytes of an append are made durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum CommitTarget {
     /// In the group itself.
     Journal,
     /// In their segment; the group refers to them.
@@ -175,21 +175,21 @@ pub fn padded(bytes: u64) -> u64 {
 }
 
 /// The bytes that an entry adds to its group.
-fn payload(op: &Op, place: Place) -> &[u8] {
-    match (op, place) {
-        (Op::Append { bytes, .. }, Place::Journal) => bytes,
+fn payload(op: &Op, target: CommitTarget) -> &[u8] {
+    match (op, target) {
+        (Op::Append { bytes, .. }, CommitTarget::Journal) => bytes,
         _ => &[],
     }
 }
 
 /// Size of an entry in its group, in bytes.
-pub fn entry_size(op: &Op, place: Place) -> usize {
-    ENTRY_BYTES + payload(op, place).len()
+pub fn entry_size(op: &Op, target: CommitTarget) -> usize {
+    ENTRY_BYTES + payload(op, target).len()
 }
 
 /// Size of a group of these entries, padding included.
-pub fn group_size<'a>(entries: impl Iterator<Item = (&'a Entry, Place)>) -> u64 {
-    let bytes: usize = entries.map(|(entry, place)| entry_size(&entry.op, place)).sum();
+pub fn group_size<'a>(entries: impl Iterator<Item = (&'a Entry, CommitTarget)>) -> u64 {
+    let bytes: usize = entries.map(|(entry, target)| entry_size(&entry.op, target)).sum();
     padded((GROUP_HEADER_BYTES + bytes) as u64)
 }
 
@@ -199,7 +199,7 @@ pub fn encode_group<'a, 'b>(
     directory: Uuid,
     generation: u64,
     number: u64,
-    entries: impl ExactSizeIterator<Item = (&'a Entry, Place)> + Clone,
+    entries: impl ExactSizeIterator<Item = (&'a Entry, CommitTarget)> + Clone,
 ) -> &'b [u8] {
     let count = entries.len();
     assert!((1..=ENTRIES_MAX).contains(&count), "a group has a bounded number of entries");
@@ -208,19 +208,19 @@ pub fn encode_group<'a, 'b>(
     let (header, table) = head.split_at_mut(GROUP_HEADER_BYTES);
     let mut payload_bytes = 0;
     let mut version = WITHOUT_REFERENCES;
-    for ((entry, place), slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
+    for ((entry, target), slot) in entries.zip(table.chunks_exact_mut(ENTRY_BYTES)) {
         if file_number(&entry.op) >= numbers::COMPACTED {
             version = VERSION;
         }
-        if let (Op::Append { bytes, .. }, Place::Segments) = (&entry.op, place) {
-            slot.copy_from_slice(&encode_entry(entry, place, bytes.len(), checksum::of_batches(bytes)));
+        if let (Op::Append { bytes, .. }, CommitTarget::Segments) = (&entry.op, target) {
+            slot.copy_from_slice(&encode_entry(entry, target, bytes.len(), checksum::of_batches(bytes)));
             version = version.max(WITH_REFERENCES);
             continue;
         }
-        let payload = payload(&entry.op, place);
+        let payload = payload(&entry.op, target);
         let (copy, behind) = rest.split_at_mut(payload.len());
         copy.copy_from_slice(payload);
-        slot.copy_from_slice(&encode_entry(entry, place, payload.len(), checksum::of_batches(copy)));
+        slot.copy_from_slice(&encode_entry(entry, target, payload.len(), checksum::of_batches(copy)));
         payload_bytes += payload.len() as u64;
         rest = behind;
     }
@@ -251,9 +251,16 @@ fn file_number(op: &Op) -> u64 {
     }
 }
 
-fn encode_entry(entry: &Entry, place: Place, payload_bytes: usize, payload_crc: u32) -> [u8; ENTRY_BYTES] {
+fn encode_entry(
+    entry: &Entry,
+    target: CommitTarget,
+    payload_bytes: usize,
+    payload_crc: u32,
+) -> [u8; ENTRY_BYTES] {
     let (kind, a, b): (u8, Offset, u32) = match &entry.op {
-        Op::Append { base, position, .. } if place == Place::Segments => (REFERENCE, *base, *position),
+        Op::Append { base, position, .. } if target == CommitTarget::Segments => {
+            (REFERENCE, *base, *position)
+        }
         Op::Reference(_) => unreachable!("references are only read"),
         Op::Append { base, end, .. } => {
             let offsets = u32::try_from(end.get() - base.get()).expect("an append is in one segment");
@@ -298,7 +305,10 @@ pub fn parse_header(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option
         && payload_bytes < 1 << 40
         && u64::from_le_bytes(field(bytes, 24)) < u64::MAX
         && bytes[40..56] == *directory.as_bytes();
-    plausible.then(|| GroupHeader {
+    if !plausible {
+        return None;
+    }
+    Some(GroupHeader {
         entries,
         generation: u64::from_le_bytes(field(bytes, 16)),
         number: u64::from_le_bytes(field(bytes, 24)),
@@ -308,20 +318,22 @@ pub fn parse_header(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option
 }
 
 /// Returns version and generation of a group of this directory that has a newer format version.
-pub fn other_version(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option<(u32, u64)> {
+pub fn newer_version(bytes: &[u8; GROUP_HEADER_BYTES], directory: Uuid) -> Option<(u32, u64)> {
     let version = u32::from_le_bytes(field(bytes, 8));
-    let other = bytes.starts_with(MAGIC) && version > VERSION && bytes[40..56] == *directory.as_bytes();
-    other.then(|| (version, u64::from_le_bytes(field(bytes, 16))))
+    let generation = u64::from_le_bytes(field(bytes, 16));
+    let is_newer = bytes.starts_with(MAGIC) && version > VERSION && bytes[40..56] == *directory.as_bytes();
+    if is_newer { Some((version, generation)) } else { None }
 }
 
 /// Returns the header with each version that this program knows.
 pub fn with_known_versions(
     bytes: &[u8; GROUP_HEADER_BYTES],
 ) -> impl Iterator<Item = [u8; GROUP_HEADER_BYTES]> + use<> {
-    let mut bytes = *bytes;
+    let original = *bytes;
     (WITHOUT_REFERENCES..=VERSION).map(move |version| {
-        bytes[8..12].copy_from_slice(&version.to_le_bytes());
-        bytes
+        let mut header = original;
+        header[8..12].copy_from_slice(&version.to_le_bytes());
+        header
     })
 }
 
@@ -330,11 +342,10 @@ pub fn decode_table(header: &GroupHeader, head: &[u8]) -> Option<Vec<TableEntry>
     if crc32c(&head[8..]) != header.crc {
         return None;
     }
-    let entries: Option<Vec<TableEntry>> =
-        head[GROUP_HEADER_BYTES..].chunks_exact(ENTRY_BYTES).map(decode_entry).collect();
-    let entries = entries?;
-    let sum: u64 = entries.iter().map(|e| e.payload_bytes as u64).sum();
-    (sum == header.payload_bytes).then_some(entries)
+    let table = head[GROUP_HEADER_BYTES..].chunks_exact(ENTRY_BYTES);
+    let entries = table.map(decode_entry).collect::<Option<Vec<TableEntry>>>()?;
+    let payload_bytes: u64 = entries.iter().map(|entry| entry.payload_bytes as u64).sum();
+    if payload_bytes == header.payload_bytes { Some(entries) } else { None }
 }
 
 fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
@@ -345,6 +356,7 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
     number[4..7].copy_from_slice(&bytes[1..4]);
     let next_number = numbers::read_next(u64::from_le_bytes(number))?;
     let mut payload_bytes = u32::from_le_bytes(field(bytes, 56)) as usize;
+    let payload_crc = u32::from_le_bytes(field(bytes, 60));
     if a.get() < 0 {
         return None;
     }
@@ -354,9 +366,10 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
             Op::Append { base: a, end, number: next_number, position: 0, bytes: Bytes::new() }
         }
         REFERENCE => {
-            let (bytes, crc) = (payload_bytes as u32, u32::from_le_bytes(field(bytes, 60)));
+            // The length and the checksum describe bytes in the segment.
+            let bytes = payload_bytes as u32;
             payload_bytes = 0;
-            Op::Reference(Reference { base: a, number: next_number, position: b, bytes, crc })
+            Op::Reference(Reference { base: a, number: next_number, position: b, bytes, crc: payload_crc })
         }
         2 => Op::Truncate { end: a, next_number },
         3 => Op::Reset { start: a, next_number },
@@ -372,15 +385,14 @@ fn decode_entry(bytes: &[u8]) -> Option<TableEntry> {
         Op::Reference(reference) => reference.bytes > 0,
         _ => payload_bytes == 0,
     };
+    if !sound {
+        return None;
+    }
     let tp = TopicPartition {
         topic: TopicId(Uuid::from_bytes(field(bytes, 8))),
         partition: PartitionId(i32::from_le_bytes(field(bytes, 4))),
     };
     let seq = u64::from_le_bytes(field(bytes, 24));
     let prev = u64::from_le_bytes(field(bytes, 32));
-    sound.then_some(TableEntry {
-        entry: Entry { seq, prev, tp, op },
-        payload_bytes,
-        payload_crc: u32::from_le_bytes(field(bytes, 60)),
-    })
+    Some(TableEntry { entry: Entry { seq, prev, tp, op }, payload_bytes, payload_crc })
 }

@@ -1,28 +1,28 @@
-//! Large appends that are held back from the journal's queue, so that small appends of other logs can pass them.
+//! Large appends that are held back from the journal's queue, so that small appends of other logs can overtake them.
 //!
 //! Recovery needs the entries in the order of their sequence numbers. So a held append gets its number only when it
-//! joins the queue. It keeps its place among the entries of its own log.
+//! joins the queue. It keeps its position among the entries of its own log.
 //!
 //! An append is held if its log then has at least 64 KiB waiting here, or if it has 8 KiB while 128 KiB are queued. Any
-//! other operation on a log first releases that log's held appends. A checkpoint releases those that it covers, because
-//! it records their numbers. So the journal's format is that of a single queue, and recovery has no rule for held
-//! appends.
+//! other operation on a log first releases that log's held appends. A checkpoint releases the appends that it covers,
+//! because it records their numbers. So the journal's files look as if there were a single queue, and recovery needs no
+//! rule for held appends.
 //!
-//! The other queues on a write's way make the same distinction at 64 KiB: `node/src/context/journal_room` and
+//! The other queues on the write path make the same distinction at 64 KiB: `node/src/context/journal_room` and
 //! `node/src/partition/replica/turns.rs`. A small write still waits for bulk in its own partition, on its own
 //! connection, and in the socket buffers between two nodes. It also waits while its replication stream has no room in
 //! the follower's journal, which may happen when a node catches up on many partitions.
 
 use super::choice::Load;
-use super::segment_sync::{SegmentSync, Target};
+use super::segment_sync::{SegmentSync, SyncScope};
 use super::{NewEntry, cost};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
 use strandline_record::TopicPartition;
 
-/// If most logs hold so many bytes, each gets a sync of its own. Otherwise one sync of the file system costs less.
+/// If half of the logs hold this many bytes, each log gets its own sync. Otherwise one `syncfs` costs less.
 const OWN_SYNC_BYTES: usize = 256 << 10;
-/// So few logs always get their own syncs.
+/// Up to this many logs always get their own syncs.
 const FEW_LOGS: usize = 2;
 
 /// The sequence number of an entry.
@@ -95,14 +95,16 @@ impl HeldAppends {
         let append = log.appends.pop_front()?;
         log.bytes -= cost(&append.entry.op);
         if log.appends.is_empty() {
+            assert_eq!(log.bytes, 0, "a log without held appends has no held bytes");
             self.logs.remove(&tp);
         }
         self.bytes -= cost(&append.entry.op);
-        self.order.remove(&append.ticket);
+        let owner = self.order.remove(&append.ticket);
+        assert_eq!(owner, Some(tp), "each held append is listed in the order of all logs");
         Some(append)
     }
 
-    /// Takes the oldest append of all, if it was held before `before`.
+    /// Takes the oldest append of all logs, if it was held before `before`.
     pub fn pop_oldest(&mut self, before: Ticket) -> Option<HeldAppend> {
         let (_, tp) = self.order.first_key_value()?;
         self.pop(*tp, before)
@@ -121,7 +123,7 @@ impl HeldAppends {
         self.logs.get(&tp).map_or(0, |log| log.bytes)
     }
 
-    /// Returns a sync that covers the oldest append, if that was held before `before`.
+    /// Returns a sync that covers the oldest append, if it was held before `before`.
     pub fn next_sync(&self, before: Ticket) -> Option<SegmentSync> {
         let (_, tp) = self.order.range(..before).next()?;
         let large_logs = self.logs.values().filter(|log| log.bytes >= OWN_SYNC_BYTES).count();
@@ -129,10 +131,11 @@ impl HeldAppends {
         if is_concentrated && let Some(sync) = self.sync_of_first_file(*tp) {
             return Some(sync);
         }
-        Some(SegmentSync { target: Target::Filesystem, before: self.next, load: self.load() })
+        Some(SegmentSync { scope: SyncScope::Filesystem, before: self.next, load: self.load() })
     }
 
-    /// `None`: the file was closed meanwhile, so only a sync of the file system reports its write errors.
+    /// Returns a sync of the file with a log's oldest held append. `None`: the file was closed meanwhile, so only a sync
+    /// of the file system reports its write errors.
     fn sync_of_first_file(&self, tp: TopicPartition) -> Option<SegmentSync> {
         let appends = &self.logs.get(&tp)?.appends;
         let first = &appends.front()?.entry;
@@ -144,7 +147,7 @@ impl HeldAppends {
         let (number, first_range) = first.op.written()?;
         let (_, last_range) = last.entry.op.written()?;
         Some(SegmentSync {
-            target: Target::File { tp, number, file: file.upgrade()?, from: first_range.start },
+            scope: SyncScope::File { tp, number, file: file.upgrade()?, from: first_range.start },
             before: Ticket(last.ticket.0 + 1),
             load: Load { bytes: (last_range.end - first_range.start) as usize, files: 1 },
         })

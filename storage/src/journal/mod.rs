@@ -3,7 +3,7 @@
 //! ```text
 //!   logs ──push (in the log's lock)─┬─ large ──► held ──► synced in the segment, or passed on in parts
 //!                                   └─ small ──► queue ◄──┘
-//!                                                │ the worker takes all there is, up to a bound
+//!                                                │ the writer takes the whole queue, up to a limit
 //!                                                ▼
 //!      flushed ends move ◄── one fdatasync ◄── one write ── current file ──full──► next file
 //!                                                                                   │
@@ -11,17 +11,18 @@
 //! ```
 //!
 //! Invariants:
-//! * A log pushes its entry under its own lock, after the bytes are written to its segment. So the entries of
-//!   a log are in its order, and everything with a sequence number is in the page cache of a segment.
-//! * Entries are numbered as they join the queue, and written in that order. An entry may pass held appends of other
-//!   logs, but never those of its own.
-//! * A group is written only after the previous one is durable. So a readable group proves that every earlier
-//!   group was once on disk as a whole.
+//! * A log pushes an entry under its own lock, after it has written the bytes to its segment. So the entries of a log
+//!   keep their order, and the bytes of each numbered entry are at least in the page cache.
+//! * Entries are numbered as they join the queue, and written in that order. An entry may overtake the held appends of
+//!   other logs, but never those of its own log.
+//! * A group is written only after the previous group is durable. So a readable group proves that every earlier
+//!   group was once complete on disk.
 //! * The bytes of an append are durable, in the journal or in their segment, before the group that names them
 //!   can be read.
 //! * A file is reused only after a checkpoint that covers all of it is durable.
 //!
-//! In builds with assertions, `JournalWriter::check_invariants` checks them after each group.
+//! `JournalWriter::assert_in_order` runs before each group is written. The checks that need further locks run only in
+//! debug builds, in `JournalWriter::check_invariants`.
 //!
 //! Syncing the segments themselves would cost more. These figures are MB/s, median latency and CPU s/GB, with 64
 //! batches outstanding on two cores:
@@ -58,13 +59,13 @@ use choice::Load;
 use end::EndFile;
 pub use end::{JournalEnd, StoredEnd};
 pub use files::{JOURNAL, JournalFiles, list};
-use format::Place;
+use format::CommitTarget;
 pub use format::{Entry, Op};
 pub use held::Seq;
 use held::{HeldAppend, HeldAppends, Ticket};
 use scrub::LiveFile;
 pub use scrub::{JournalCursor, check_live_file};
-use segment_sync::{SegmentSync, Target};
+use segment_sync::{SegmentSync, SyncScope};
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -72,7 +73,7 @@ use strandline_record::TopicPartition;
 pub use write_back::WriteBack;
 pub use writer::JournalWriter;
 
-/// Size from which a write counts as large, in bytes. Smaller ones pass large ones of other logs.
+/// Size from which a write counts as large, in bytes. Small writes overtake the large writes of other logs.
 pub const LARGE_WRITE_BYTES: usize = 64 << 10;
 /// Held bytes that are copied into the journal at a time. Small appends wait for their commit.
 const PART_BYTES: usize = 2 << 20;
@@ -101,7 +102,7 @@ impl NewEntry {
 #[derive(Debug)]
 pub struct Pending {
     pub entry: Entry,
-    place: Place,
+    target: CommitTarget,
     /// The log to notify once the entry is durable, with its end at the time of the entry.
     pub notify: Option<(Arc<PartitionLog>, FlushedEnd)>,
 }
@@ -141,13 +142,14 @@ struct State {
     position: JournalPosition,
     /// First sequence number that the last checkpoint does not cover. That checkpoint may still be running.
     checkpointed_seq: u64,
+    /// `None` until this process has made a group durable.
     live: Option<LiveFile>,
     /// Generation of the last file that the scrub found damaged.
-    given_up: Option<u64>,
+    damaged_generation: Option<u64>,
 }
 
 impl State {
-    /// Whether a new entry is bulk, which others may pass.
+    /// Whether a new entry is bulk, which the entries of other logs may overtake.
     fn must_hold(&self, mode: CommitMode, entry: &NewEntry) -> bool {
         let Op::Append { bytes, base, .. } = &entry.op else { return false };
         match mode {
@@ -164,29 +166,33 @@ impl State {
         }
     }
 
-    fn enqueue(&mut self, entry: NewEntry, place: Place) -> u64 {
+    fn enqueue(&mut self, entry: NewEntry, target: CommitTarget) -> u64 {
         let NewEntry { tp, prev, op, notify, .. } = entry;
+        let is_append = matches!(op, Op::Append { .. });
+        assert!(is_append || target == CommitTarget::Journal, "only an append is committed in its segment");
+        // This panics if the entry would overtake a held append of its own log.
+        let prev = prev.get();
         let seq = self.position.next_seq;
         self.position.next_seq += 1;
-        self.queued_bytes += format::entry_size(&op, place);
-        self.queue.push_back(Pending { entry: Entry { seq, prev: prev.get(), tp, op }, place, notify });
+        self.queued_bytes += format::entry_size(&op, target);
+        self.queue.push_back(Pending { entry: Entry { seq, prev, tp, op }, target, notify });
         seq
     }
 
-    fn release(&mut self, append: HeldAppend, place: Place) {
-        let seq = self.enqueue(append.entry, place);
+    fn release(&mut self, append: HeldAppend, target: CommitTarget) {
+        let seq = self.enqueue(append.entry, target);
         append.seq.set(seq).expect("an append is released once");
     }
 
-    fn release_log(&mut self, tp: TopicPartition, before: Ticket, place: Place) {
+    fn release_log(&mut self, tp: TopicPartition, before: Ticket, target: CommitTarget) {
         while let Some(append) = self.held.pop(tp, before) {
-            self.release(append, place);
+            self.release(append, target);
         }
     }
 
-    fn release_all(&mut self, before: Ticket, place: Place) {
+    fn release_all(&mut self, before: Ticket, target: CommitTarget) {
         while let Some(append) = self.held.pop_oldest(before) {
-            self.release(append, place);
+            self.release(append, target);
         }
     }
 
@@ -197,7 +203,7 @@ impl State {
             && let Some(append) = self.held.pop_oldest(self.held.next_ticket())
         {
             bytes += cost(&append.entry.op);
-            self.release(append, Place::Journal);
+            self.release(append, CommitTarget::Journal);
         }
         bytes
     }
@@ -207,7 +213,7 @@ impl State {
 pub struct Journal {
     mode: CommitMode,
     state: Mutex<State>,
-    waker: OnceLock<Waker>,
+    writer_waker: OnceLock<Waker>,
     bulk_waker: OnceLock<Waker>,
     pub end: parking_lot::Mutex<EndFile>,
 }
@@ -227,16 +233,16 @@ impl Journal {
                 position,
                 checkpointed_seq: position.next_seq,
                 live: None,
-                given_up: None,
+                damaged_generation: None,
             }),
             end: Default::default(),
-            waker: OnceLock::new(),
+            writer_waker: OnceLock::new(),
             bulk_waker: OnceLock::new(),
         }
     }
 
     pub fn set_wakers(&self, writer: Waker, bulk: Waker) {
-        assert!(self.waker.set(writer).is_ok(), "the journal has one writer");
+        assert!(self.writer_waker.set(writer).is_ok(), "the journal has one writer");
         assert!(self.bulk_waker.set(bulk).is_ok(), "the journal has one worker for bulk");
     }
 
@@ -248,15 +254,16 @@ impl Journal {
             return state.held.push(entry);
         }
         let all = state.held.next_ticket();
-        state.release_log(entry.tp, all, Place::Journal);
-        Seq::Known(state.enqueue(entry, Place::Journal))
+        state.release_log(entry.tp, all, CommitTarget::Journal);
+        let seq = state.enqueue(entry, CommitTarget::Journal);
+        Seq::Known(seq)
     }
 
     /// Queues the held appends of a log that is closed without an entry.
     pub fn release_log(&self, tp: TopicPartition) {
         let mut state = self.state.lock();
         let all = state.held.next_ticket();
-        state.release_log(tp, all, Place::Journal);
+        state.release_log(tp, all, CommitTarget::Journal);
     }
 
     fn held_load(&self) -> Load {
@@ -273,9 +280,11 @@ impl Journal {
 
     /// Queues references to the held appends that a finished sync covers.
     fn release_synced(&self, sync: &SegmentSync) {
-        match sync.target {
-            Target::File { tp, .. } => self.state.lock().release_log(tp, sync.before, Place::Segments),
-            Target::Filesystem => self.state.lock().release_all(sync.before, Place::Segments),
+        match sync.scope {
+            SyncScope::File { tp, .. } => {
+                self.state.lock().release_log(tp, sync.before, CommitTarget::Segments)
+            }
+            SyncScope::Filesystem => self.state.lock().release_all(sync.before, CommitTarget::Segments),
         }
         self.wake_writer();
     }
@@ -297,7 +306,7 @@ impl Journal {
 
     fn set_hedge(&self, at: Option<Duration>) {
         self.state.lock().hedge_at = at;
-        // The writer watches the time.
+        // The writer derives its period from this time.
         self.wake_writer();
     }
 
@@ -309,14 +318,14 @@ impl Journal {
         !self.state.lock().queue.is_empty()
     }
 
-    /// Continues after the entries that were found at a start.
+    /// Continues the numbering after the groups and entries that recovery has found.
     pub fn continue_from(&self, first_group: u64, next_seq: u64) {
         let mut state = self.state.lock();
         state.position.first_group = first_group;
         state.position.next_seq = state.position.next_seq.max(next_seq);
     }
 
-    /// Wakes the workers that have something to do.
+    /// Wakes the workers that have pending work.
     pub fn wake(&self) {
         if self.has_queued() {
             self.wake_writer();
@@ -333,7 +342,7 @@ impl Journal {
     }
 
     pub fn wake_writer(&self) {
-        if let Some(waker) = self.waker.get() {
+        if let Some(waker) = self.writer_waker.get() {
             waker.wake();
         }
     }
@@ -363,24 +372,25 @@ impl Journal {
         state.position.next_seq > state.checkpointed_seq
     }
 
+    /// The durable part of the current file, unless the scrub has found that file damaged.
     fn live_file(&self) -> Option<LiveFile> {
         let state = self.state.lock();
-        state.live.filter(|live| state.given_up != Some(live.generation))
+        state.live.filter(|live| state.damaged_generation != Some(live.generation))
     }
 
-    /// Sends the next group to another file. `false`: the writer has already left this one.
-    fn give_up_file(&self, generation: u64) -> bool {
+    /// Directs the next group to another file. Returns whether the damaged file is still the current file.
+    fn mark_file_damaged(&self, generation: u64) -> bool {
         let mut state = self.state.lock();
-        state.given_up = Some(generation);
+        state.damaged_generation = Some(generation);
         state.position.generation == generation
     }
 
-    fn is_given_up(&self, generation: u64) -> bool {
-        self.state.lock().given_up == Some(generation)
+    fn is_file_damaged(&self, generation: u64) -> bool {
+        self.state.lock().damaged_generation == Some(generation)
     }
 
-    /// Takes queued entries up to these bounds, but at least one if there is any. `now` is the time of the disk's clock.
-    fn take(&self, bytes_max: usize, entries_max: usize, now: Duration) -> Vec<Pending> {
+    /// Takes queued entries up to these limits; the first entry may exceed them. `now` is the time of the disk's clock.
+    fn take_group(&self, bytes_max: usize, entries_max: usize, now: Duration) -> Vec<Pending> {
         let mut state = self.state.lock();
         if state.hedge_at.is_some_and(|at| at <= now) {
             state.release_part();
@@ -388,7 +398,7 @@ impl Journal {
         let mut bytes = 0;
         let mut count = 0;
         for pending in state.queue.iter().take(entries_max) {
-            let size = format::entry_size(&pending.entry.op, pending.place);
+            let size = format::entry_size(&pending.entry.op, pending.target);
             if count > 0 && bytes + size > bytes_max {
                 break;
             }
@@ -397,18 +407,20 @@ impl Journal {
         }
         state.queued_bytes -= bytes;
         if count == state.queue.len() {
-            // Taking the whole queue copies nothing, and releases the memory of a queue that a burst made
-            // large.
+            assert_eq!(state.queued_bytes, 0, "an empty queue has no bytes");
+            // Taking the whole queue copies nothing, and frees the memory that a burst has left.
             return std::mem::take(&mut state.queue).into();
         }
         state.queue.drain(..count).collect()
     }
 
-    /// Records that entries returned by `take` are durable.
-    fn done(&self, group: &[Pending], live: LiveFile) {
-        let bytes: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
+    /// Records that a group from `take_group` is durable.
+    fn mark_durable(&self, group: &[Pending], live: LiveFile) {
+        let bytes = group_cost(group);
         let mut state = self.state.lock();
-        state.bytes = state.bytes.saturating_sub(bytes);
+        assert_eq!(state.position.generation, live.generation, "checkpoints name the file that is written");
+        assert!(bytes <= state.bytes, "an entry becomes durable once");
+        state.bytes -= bytes;
         state.live = Some(live);
         let was_awaited = state.durable_seq < state.awaited_seq;
         state.durable_seq = group[group.len() - 1].entry.seq;
@@ -421,9 +433,9 @@ impl Journal {
     /// Drops the queued entries, because the store is closed.
     pub fn abandon(&self) {
         let mut state = self.state.lock();
-        // A running checkpoint may need their numbers.
+        // A running checkpoint may need the sequence numbers of the held appends.
         let all = state.held.next_ticket();
-        state.release_all(all, Place::Journal);
+        state.release_all(all, CommitTarget::Journal);
         state.queued_bytes = 0;
         let queue = std::mem::take(&mut state.queue);
         drop(state);
@@ -437,7 +449,11 @@ impl Journal {
     }
 }
 
-/// Size of an entry as the limits count it, in bytes.
+/// Size of an entry with its payload, in bytes. The limits on pending bytes use this size.
 pub fn cost(op: &Op) -> usize {
-    format::entry_size(op, Place::Journal)
+    format::entry_size(op, CommitTarget::Journal)
+}
+
+fn group_cost(group: &[Pending]) -> usize {
+    group.iter().map(|pending| cost(&pending.entry.op)).sum()
 }

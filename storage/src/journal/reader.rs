@@ -1,10 +1,10 @@
-//! Reads the journal at a start: finds its groups and distinguishes a torn tail from damage.
+//! Reads the journal at startup: finds its groups and distinguishes a torn tail from damage.
 //!
-//! A group is written only after the previous one is durable. So all groups before the highest one that is
-//! found were once complete, and a missing or unreadable one among them is damage. Only the highest group may
-//! be torn, unless [`super::JournalEnd`] says that it was durable. Blocks that the disk cannot return are
-//! judged like blocks with other bytes, except where the next group would begin: more than one block may hide several
-//! groups, and then acknowledged ones ([`JournalScan::may_hide_groups`]).
+//! A group is written only after the previous group is durable. So all groups before the highest group found were once
+//! complete, and a missing or unreadable group among them is damage. Only the highest group may be torn, unless
+//! [`super::JournalEnd`] says that it was durable. Unreadable blocks are treated like corrupt blocks, except where the next
+//! group would begin. There, more than one block may hide several groups, of which all but the last were acknowledged
+//! ([`JournalScan::may_hide_groups`]).
 
 use super::files::{FoundFile, JOURNAL, file_name, list, path};
 use super::format::{self, BLOCK, Entry, GROUP_HEADER_BYTES, GroupHeader, Op, TableEntry};
@@ -21,7 +21,7 @@ use uuid::Uuid;
 /// Bytes read at once while searching for groups.
 const SCAN_BYTES: usize = 1 << 20;
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct GroupRef {
     /// Id of the file that holds the group.
     id: u32,
@@ -32,7 +32,7 @@ struct GroupRef {
 
 /// The parts of one file that the search for groups could not use.
 #[derive(Debug, Default)]
-struct Unread {
+struct UnreadParts {
     /// Blocks that the device did not return.
     gaps: Vec<Range<u64>>,
     /// End of each table that could not be decoded although its header could, by the position of the header.
@@ -44,7 +44,7 @@ struct Unread {
 pub struct JournalScan {
     groups: BTreeMap<u64, GroupRef>,
     /// By the id of the file.
-    unread: BTreeMap<u32, Unread>,
+    unread: BTreeMap<u32, UnreadParts>,
     pub files: Vec<FoundFile>,
 }
 
@@ -53,7 +53,7 @@ pub struct JournalScan {
 pub struct ReadEntry {
     pub entry: Entry,
     pub intact: bool,
-    /// Length and checksum of the payload, as the table has them.
+    /// Length and checksum of the payload, as recorded in the table.
     pub payload_bytes: usize,
     pub payload_crc: u32,
 }
@@ -77,6 +77,7 @@ pub fn scan(
     Ok(scan)
 }
 
+/// Adds the groups of one file to `groups`. Returns their highest generation, or `None` if replay needs none of them.
 fn scan_file(
     file: &Arc<dyn DiskFile>,
     reads: &PatientReads,
@@ -84,66 +85,68 @@ fn scan_file(
     directory: Uuid,
     from_generation: u64,
     groups: &mut BTreeMap<u64, GroupRef>,
-    unread: &mut Unread,
+    unread: &mut UnreadParts,
 ) -> io::Result<Option<u64>> {
     let mut needed = None;
     let mut buffer = vec![0; SCAN_BYTES.min(len as usize)];
-    let mut buffered_at = 0;
-    let mut buffered = 0;
+    let mut buffer_start = 0;
+    let mut buffer_end = 0;
     let mut position = 0;
     while position + GROUP_HEADER_BYTES as u64 <= len {
-        let within =
-            position >= buffered_at && position + GROUP_HEADER_BYTES as u64 <= buffered_at + buffered as u64;
-        if !within {
+        if position + GROUP_HEADER_BYTES as u64 > buffer_end {
             let read = reads.read_around(&**file, &mut buffer, position)?;
-            (buffered_at, buffered) = (position, read.filled);
+            buffer_start = position;
+            buffer_end = position + read.filled as u64;
             unread.gaps.extend(read.gaps);
-            if buffered < GROUP_HEADER_BYTES {
+            if read.filled < GROUP_HEADER_BYTES {
                 break;
             }
         }
-        let at = (position - buffered_at) as usize;
+        let at = (position - buffer_start) as usize;
         let head: &[u8; GROUP_HEADER_BYTES] =
             buffer[at..at + GROUP_HEADER_BYTES].try_into().expect("a header was sliced");
-        let header = format::parse_header(head, directory);
-        match header.filter(|header| position + header.size() <= padded_len(len)) {
-            Some(header) if read_table(&**file, reads, position, &header)?.is_some() => {
-                if position == 0 && header.generation < from_generation {
-                    // Each use of a file begins at its start, so this use ended before the checkpoint.
+        // A crash may have cut off the padding of the last group.
+        if let Some(header) = format::parse_header(head, directory)
+            && position + header.size() <= format::padded(len)
+        {
+            let is_needed = header.generation >= from_generation;
+            if read_table(&**file, reads, position, &header)?.is_some() {
+                if is_needed {
+                    needed = needed.max(Some(header.generation));
+                    insert_group(groups, GroupRef { id, file: file.clone(), position, header });
+                } else if position == 0 {
+                    // Each use of a file begins at its start, so the last use ended before the checkpoint.
                     return Ok(None);
                 }
-                if header.generation >= from_generation {
-                    needed = needed.max(Some(header.generation));
-                    let group = GroupRef { id, file: file.clone(), position, header };
-                    // The process after a crash reuses the number of a torn group, so the newer generation
-                    // counts.
-                    let newest = groups.entry(header.number).or_insert_with(|| group.clone());
-                    if newest.header.generation < header.generation {
-                        *newest = group;
-                    }
-                }
                 position += header.size();
+                continue;
             }
-            broken => {
-                if let Some(header) = broken.filter(|header| header.generation >= from_generation) {
-                    let table_end = position + (GROUP_HEADER_BYTES + header.table_bytes()) as u64;
-                    unread.table_ends.insert(position, table_end);
-                }
-                if let Some((version, generation)) = format::other_version(head, directory)
-                    && generation >= from_generation
-                    && !is_damaged_version(&**file, reads, position, head, directory)?
-                {
-                    return Err(unknown_version(id, version));
-                }
-                position += BLOCK as u64;
+            if is_needed {
+                let table_end = position + (GROUP_HEADER_BYTES + header.table_bytes()) as u64;
+                unread.table_ends.insert(position, table_end);
             }
         }
+        if let Some((version, generation)) = format::newer_version(head, directory)
+            && generation >= from_generation
+            && !is_damaged_version(&**file, reads, position, head, directory)?
+        {
+            return Err(unknown_version(id, version));
+        }
+        position += BLOCK as u64;
     }
     Ok(needed)
 }
 
+/// Keeps the newer generation if two groups have the same number: after a crash, the number of a torn group is reused.
+fn insert_group(groups: &mut BTreeMap<u64, GroupRef>, group: GroupRef) {
+    let GroupHeader { number, generation, .. } = group.header;
+    if groups.get(&number).is_none_or(|known| known.header.generation < generation) {
+        groups.insert(number, group);
+    }
+}
+
 /// Takes files with unreadable blocks out of the journal, once a checkpoint covers them. Otherwise the next start would
-/// judge these blocks again, or replay groups that have become readable. The files stay, so that nothing reuses the blocks.
+/// report these blocks again, or replay groups that have become readable. The files stay, so that nothing reuses the blocks.
 pub fn retire(disk: &dyn Disk, root: &Path, ids: &[u32]) -> io::Result<()> {
     for id in ids {
         let from = path(root, *id);
@@ -186,11 +189,6 @@ fn unknown_version(id: u32, version: u32) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// Length of a file including the padding of its last group, which a crash may have cut off.
-fn padded_len(len: u64) -> u64 {
-    format::padded(len)
-}
-
 fn read_table(
     file: &dyn DiskFile,
     reads: &PatientReads,
@@ -220,10 +218,14 @@ pub(super) fn verify_group(
     }
     let payloads = file.read_vec_at(header.payload_bytes as usize, position + head.len() as u64)?;
     let mut rest = payloads.as_slice();
-    let is_intact = table.iter().filter(|entry| entry.payload_bytes > 0).all(|entry| {
-        rest.split_off(..entry.payload_bytes).is_some_and(|payload| crc32c(payload) == entry.payload_crc)
-    });
-    Ok(is_intact.then_some(header))
+    // The checksum of a reference describes bytes in a segment.
+    for entry in table.iter().filter(|entry| entry.payload_bytes > 0) {
+        let Some(payload) = rest.split_off(..entry.payload_bytes) else { return Ok(None) };
+        if crc32c(payload) != entry.payload_crc {
+            return Ok(None);
+        }
+    }
+    Ok(Some(header))
 }
 
 impl JournalScan {
@@ -237,19 +239,19 @@ impl JournalScan {
         self.unread.iter().filter(|(_, unread)| !unread.gaps.is_empty()).map(|(id, _)| *id).collect()
     }
 
-    /// Whether unreadable blocks may hide acknowledged groups after the highest one found. The next group would
-    /// be directly after that one, or at the start of a file that is not in use. A single unreadable block there
-    /// is what a power loss may leave of a torn group.
+    /// Whether unreadable blocks may hide acknowledged groups after the highest group found. The next group would
+    /// follow it directly, or begin a file that is not in use. A power loss may leave a single unreadable block there,
+    /// as the remains of a torn group.
     pub fn may_hide_groups(&self) -> bool {
         let highest = self.groups.values().next_back();
         let mut unreadable = 0;
         for file in &self.files {
-            let (from, next) = match highest.filter(|group| group.id == file.id) {
-                Some(group) => (group.position, group.position + group.header.size()),
-                None if file.needed.is_none() => (0, 0),
-                None => continue,
+            let (from, next) = match highest {
+                Some(group) if group.id == file.id => (group.position, group.position + group.header.size()),
+                _ if file.needed.is_none() => (0, 0),
+                _ => continue,
             };
-            let Some(Unread { gaps, table_ends }) = self.unread.get(&file.id) else { continue };
+            let Some(UnreadParts { gaps, table_ends }) = self.unread.get(&file.id) else { continue };
             // A group is not found if any block of its header or table is unreadable.
             let head_end = table_ends.get(&next).copied().unwrap_or(next + 1);
             if gaps.iter().any(|gap| gap.start < head_end && next < gap.end) {
@@ -265,7 +267,7 @@ impl JournalScan {
     }
 
     /// Makes the groups that were read durable. The previous process may have ended because it could not sync
-    /// the highest group. That group is then only in the page cache, where its pages count as written, so
+    /// the highest group. That group is then only in the page cache, where its pages are marked clean, so
     /// another sync would do nothing. It is therefore written again first. All earlier groups were durable
     /// before it was written. A group that is unreadable in part was not replayed and stays as it is.
     pub fn sync(&self, disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<()> {
@@ -292,14 +294,15 @@ impl JournalScan {
         }
     }
 
-    /// Iterates over the groups found in a range, each with the number of groups missing before it.
-    pub fn found(&self, range: Range<u64>) -> impl Iterator<Item = (u64, u64)> {
+    /// Returns the numbers of the groups found in a range, each with the count of groups missing directly before it.
+    pub fn found(&self, range: Range<u64>) -> Vec<(u64, u64)> {
+        let mut found = Vec::new();
         let mut expected = range.start;
-        self.groups.range(range).map(move |(number, _)| {
-            let missing = number - expected;
+        for (&number, _) in self.groups.range(range) {
+            found.push((number, number - expected));
             expected = number + 1;
-            (*number, missing)
-        })
+        }
+        found
     }
 
     /// Reads the entries of a group, in order. `None`: the group is missing or unreadable.

@@ -1,9 +1,9 @@
-//! The scrub of the journal file that is being written; a checkpoint for the earlier ones is already requested. The segments
-//! have the same bytes, so the repair is a checkpoint, and a new file for the next group.
+//! The scrub of the current journal file. Earlier files need none, because their checkpoint is already requested. The
+//! segments have the same bytes, so the repair is a checkpoint, and a new file for the next group.
 
 use super::files::path;
 use super::reader;
-use crate::disk::{DiskFile, OpenMode, is_device_error};
+use crate::disk::{OpenMode, is_device_error};
 use crate::shared::Shared;
 use crate::store::Store;
 use std::io;
@@ -24,55 +24,87 @@ pub struct JournalCursor {
     position: u64,
 }
 
+/// Result of a check that could read the file.
+enum FileCondition {
+    Intact,
+    Damaged,
+}
+
 impl Store {
     /// Checks at least one group of the journal, and about `budget_bytes`. Returns the number of bytes that it has read, or
     /// `None` if the pass has ended. A journal that the checkpoint covers is not read.
     pub fn scrub_journal(&self, cursor: &mut JournalCursor, budget_bytes: u64) -> Option<u64> {
         let shared = self.shared();
-        let now = shared.journal.live_file().filter(|_| shared.journal.has_new_entries())?;
-        let live = *cursor.file.get_or_insert(now);
+        let current = shared.journal.live_file()?;
+        if !shared.journal.has_new_entries() {
+            return None;
+        }
+        let live = *cursor.file.get_or_insert(current);
         let from = cursor.position;
-        if live.generation != now.generation || from >= live.bytes {
+        if live.generation != current.generation || from >= live.bytes {
             return None;
         }
         let until = live.bytes.min(from.saturating_add(budget_bytes.max(1)));
-        let is_good = check(shared, live, |file| {
-            while cursor.position < until {
-                match reader::verify_group(file, cursor.position, shared.directory_id)? {
-                    Some(header) if header.generation == live.generation => cursor.position += header.size(),
-                    _ => return Ok(false),
-                }
-            }
-            // Cached pages slow down direct writes, and would hide the device from the next pass.
-            file.advise_dont_need(0, 0);
-            Ok(true)
-        });
-        is_good.then_some(cursor.position - from)
+        let checked = check_groups(shared, live, cursor, until);
+        if matches!(checked, Ok(FileCondition::Intact)) {
+            return Some(cursor.position - from);
+        }
+        replace_if_damaged(shared, live, checked);
+        None
     }
 }
 
-/// Checks that the file still has its name and its length. The writer notices the loss of neither.
+/// Checks that the file still has its name and its length. The writer would not notice the loss of either.
 pub fn check_live_file(shared: &Shared) {
     if let Some(live) = shared.journal.live_file() {
-        check(shared, live, |file| Ok(file.len()? >= live.bytes));
+        let checked = check_length(shared, live);
+        replace_if_damaged(shared, live, checked);
     }
 }
 
-/// Returns whether the file passes a test, and gives it up if it is damaged.
-fn check(shared: &Shared, live: LiveFile, test: impl FnOnce(&dyn DiskFile) -> io::Result<bool>) -> bool {
-    let path = path(&shared.root, live.id);
-    match shared.disk.open_without_spares(&path, OpenMode::Read).and_then(|file| test(&*file)) {
-        Ok(true) => return true,
-        Ok(false) => {}
-        // Without the volume, the next file would be on the disk below it.
-        Err(_) if !shared.has_journal() => return false,
-        Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof) => {}
-        Err(error) if is_device_error(&error) => {}
-        Err(_) => return false,
+/// Verifies groups until the cursor reaches the position `until`.
+fn check_groups(
+    shared: &Shared,
+    live: LiveFile,
+    cursor: &mut JournalCursor,
+    until: u64,
+) -> io::Result<FileCondition> {
+    let file = shared.disk.open_without_spares(&path(&shared.root, live.id), OpenMode::Read)?;
+    while cursor.position < until {
+        match reader::verify_group(&*file, cursor.position, shared.directory_id)? {
+            Some(header) if header.generation == live.generation => cursor.position += header.size(),
+            _ => return Ok(FileCondition::Damaged),
+        }
     }
-    if shared.journal.give_up_file(live.generation) {
+    // Cached pages slow down direct writes, and would hide the device from the next pass.
+    file.advise_dont_need(0, 0);
+    Ok(FileCondition::Intact)
+}
+
+fn check_length(shared: &Shared, live: LiveFile) -> io::Result<FileCondition> {
+    let file = shared.disk.open_without_spares(&path(&shared.root, live.id), OpenMode::Read)?;
+    if file.len()? >= live.bytes { Ok(FileCondition::Intact) } else { Ok(FileCondition::Damaged) }
+}
+
+/// Makes the writer leave the file and requests a checkpoint, if a check has shown damage.
+fn replace_if_damaged(shared: &Shared, live: LiveFile, checked: io::Result<FileCondition>) {
+    let is_damaged = match checked {
+        Ok(FileCondition::Intact) => false,
+        Ok(FileCondition::Damaged) => true,
+        // The volume is not mounted, so the next file would be on the disk below it.
+        Err(_) if !shared.has_journal() => false,
+        Err(error) => {
+            let is_missing = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+            is_missing || is_device_error(&error)
+        }
+    };
+    if !is_damaged {
+        return;
+    }
+    let is_current = shared.journal.mark_file_damaged(live.generation);
+    if is_current {
+        let path = path(&shared.root, live.id);
         tracing::error!(path = %path.display(), "a journal file is damaged or missing, and a checkpoint replaces it; check the disk");
         shared.request_checkpoint();
     }
-    false
 }

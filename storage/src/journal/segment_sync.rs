@@ -17,23 +17,23 @@ use std::io;
 use std::sync::Arc;
 use strandline_record::TopicPartition;
 
-/// Bytes of one file that the device gets at a time. The sync itself writes up to two pieces.
+/// Bytes of one file that are written back at a time. The sync itself writes up to two pieces.
 const PIECE_BYTES: u64 = 2 << 20;
-/// Most pieces before a sync. Appends may arrive as fast as the device takes them.
+/// Limit on the pieces before a sync, because appends may arrive as fast as the device writes them.
 const PIECES_MAX: u64 = 16;
 
 #[derive(Debug)]
-pub enum Target {
-    /// The segment file `number` of a log, which has been open since it was written to at the position `from`.
+pub enum SyncScope {
+    /// The segment file `number` of a log, which has stayed open since the write at position `from`.
     File { tp: TopicPartition, number: u64, file: Arc<dyn DiskFile>, from: u64 },
     /// All segments.
     Filesystem,
 }
 
-/// One sync, which covers the appends to its target that were held before `before`.
+/// One sync, which covers the appends in its scope that were held before `before`.
 #[derive(Debug)]
 pub struct SegmentSync {
-    pub target: Target,
+    pub scope: SyncScope,
     pub before: Ticket,
     pub load: Load,
 }
@@ -41,9 +41,13 @@ pub struct SegmentSync {
 impl SegmentSync {
     /// Syncs, and releases the covered appends to the journal. An error is fatal.
     pub fn run(&self, shared: &Shared) -> io::Result<()> {
-        self.sync(shared).inspect_err(|_| shared.fail()).map_err(Fatal::wrap)?;
+        assert!(shared.allows_segment_commits(), "the journal refers to segments only where that is allowed");
+        if let Err(error) = self.sync(shared) {
+            shared.fail();
+            return Err(Fatal::wrap(error));
+        }
         if shared.is_failed() {
-            // The sync that has failed may have been one of the same bytes.
+            // The failed sync may have covered the same bytes.
             return Err(io::Error::other("an earlier sync or write failed"));
         }
         shared.journal.release_synced(self);
@@ -51,7 +55,7 @@ impl SegmentSync {
     }
 
     fn sync(&self, shared: &Shared) -> io::Result<()> {
-        let Target::File { tp, number, file, from } = &self.target else {
+        let SyncScope::File { tp, number, file, from } = &self.scope else {
             return sync_all_segments(shared);
         };
         write_in_pieces(&**file, *from)?;
@@ -80,16 +84,19 @@ fn write_in_pieces(file: &dyn DiskFile, from: u64) -> io::Result<()> {
 /// Makes the path of a segment durable, once for each file.
 fn sync_name(shared: &Shared, tp: TopicPartition, number: u64) -> io::Result<()> {
     let log = shared.get(tp);
-    if log.as_ref().is_some_and(|log| log.lock().named_file == Some(number)) {
+    if let Some(log) = &log
+        && log.lock().named_file == Some(number)
+    {
         return Ok(());
     }
     for dir in [log_dir(&shared.root, tp), shared.root.join(LOGS)] {
         match shared.disk.sync_dir(&dir) {
-            // No sync has begun. That of the file system opens nothing.
+            Ok(()) => {}
+            // The directory did not open, so no sync has failed. A sync of the file system opens nothing.
             Err(error) if is_out_of_descriptors(&error) || error.kind() == io::ErrorKind::NotFound => {
                 return sync_all_segments(shared);
             }
-            synced => synced?,
+            Err(error) => return Err(error),
         }
     }
     if let Some(log) = log {

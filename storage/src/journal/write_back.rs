@@ -19,7 +19,7 @@
 //! writes.
 
 use super::Pending;
-use super::format::Place;
+use super::format::CommitTarget;
 use crate::disk::BLOCK;
 use crate::files::FileKey;
 use crate::lock::Mutex;
@@ -63,7 +63,8 @@ struct SyncedEnd {
 
 /// Bytes of a range that count as ready.
 fn ready_bytes(range: &Range<u64>) -> u64 {
-    Some(range.end - range.start).filter(|bytes| *bytes >= PIECE_BYTES_MIN).unwrap_or(0)
+    let bytes = range.end - range.start;
+    if bytes >= PIECE_BYTES_MIN { bytes } else { 0 }
 }
 
 impl Backlog {
@@ -100,6 +101,8 @@ impl Backlog {
         self.ready_bytes -= ready_bytes(&range);
         // The next append changes the last block again.
         let end = range.end.min(range.start + PIECE_BYTES_MAX) / BLOCK as u64 * BLOCK as u64;
+        // A request of length 0 would write back the whole rest of the file.
+        assert!(range.start < end, "a piece is not empty");
         self.add(key, end..range.end);
         Some((key, range.start..end))
     }
@@ -131,11 +134,11 @@ impl WriteBack {
     /// Records the appends of a durable group.
     pub fn committed(&self, group: &[Pending]) {
         let mut backlog = self.backlog.lock();
-        for Pending { entry, place, notify } in group {
+        for Pending { entry, target, notify } in group {
             let (Some((number, written)), Some((log, _))) = (entry.op.written(), notify) else { continue };
-            match place {
-                Place::Journal => backlog.add((entry.tp, number), written),
-                Place::Segments => {
+            match target {
+                CommitTarget::Journal => backlog.add((entry.tp, number), written),
+                CommitTarget::Segments => {
                     backlog.remove((entry.tp, number));
                     let synced = SyncedEnd { log: Arc::downgrade(log), number, end: written.end };
                     backlog.synced.insert(entry.tp, synced);
@@ -155,7 +158,7 @@ impl WriteBack {
     }
 }
 
-/// Has its own thread, because checkpoints and removals of files take long enough for megabytes to gather.
+/// Runs on its own thread, because megabytes accumulate during a checkpoint or the removal of a file.
 #[derive(Debug)]
 struct WriteBackWorker {
     shared: Arc<Shared>,
@@ -170,13 +173,15 @@ impl Worker for WriteBackWorker {
     fn run(&mut self) -> io::Result<()> {
         let synced = std::mem::take(&mut self.backlog.lock().synced);
         for SyncedEnd { log, number, end } in synced.into_values() {
-            if let Some(cold) = log.upgrade().and_then(|log| ColdRange::take_followed(&log, number, end)) {
+            if let Some(log) = log.upgrade()
+                && let Some(cold) = ColdRange::take_followed(&log, number, end)
+            {
                 cold.release_if_open(&self.shared);
             }
         }
         while !self.shared.is_stopped() && !self.shared.is_failed() {
             let Some((key, piece)) = self.backlog.lock().take() else { break };
-            // A file that is no longer open was removed, or has not been written to for long.
+            // A file that is no longer open was removed, or has been idle for a long time.
             if let Some(file) = self.shared.files.opened(&key)
                 && let Err(error) = file.start_write_back(piece.start, piece.end - piece.start)
             {

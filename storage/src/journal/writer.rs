@@ -9,10 +9,10 @@
 //! thread, because no other thread of tokio can take them. And a second thread would have to watch each sync, since the
 //! runtime's other threads may sleep without polling sockets and timers.
 
-use super::files::PIECE_BYTES;
-use super::format::{self, Op, Place};
+use super::files::{PIECE_BYTES, StartedFile};
+use super::format::{self, CommitTarget, Op};
 use super::write_back::WriteBack;
-use super::{JournalEnd, LiveFile, Pending, Seq, cost};
+use super::{JournalEnd, LiveFile, Pending, Seq, group_cost};
 use crate::checkpoint;
 use crate::disk::{BlockBuffer, DiskFile};
 use crate::files::{FileKey, check_kept};
@@ -31,18 +31,18 @@ use strandline_record::TopicPartition;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// Group size above which the buffer is released after the write; only a single large append exceeds it.
 const BUFFER_KEPT: u64 = 8 << 20;
-/// Bytes written to an unprepared file after which preparing the next one is worthwhile. A prepared file waits until it is
-/// half full.
+/// Bytes written to an unprepared file before the preparation of the next file begins. If the current file is prepared,
+/// the preparation begins when it is half full.
 const PREPARE_AFTER: u64 = 1 << 20;
 /// The next piece of a file is filled after this time, or once the journal has grown by a quarter of a piece.
 const PREPARE_EVERY: Duration = Duration::from_millis(20);
-/// Interval at which held appends are looked for while a sync of the segments is late.
+/// Interval between checks for held appends while a sync of the segments is late.
 const HEDGE_EVERY: Duration = Duration::from_millis(5);
 /// Delay before a write is tried again after the disk was full.
 const FULL_RETRY: Duration = Duration::from_millis(100);
 
 #[derive(Debug)]
-struct Current {
+struct CurrentFile {
     id: u32,
     file: Arc<dyn DiskFile>,
     generation: u64,
@@ -50,22 +50,27 @@ struct Current {
     position: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct DurableGroup {
+    number: u64,
+    last_seq: u64,
+}
+
 #[derive(Debug)]
 pub struct JournalWriter {
     shared: Arc<Shared>,
-    current: Option<Current>,
+    current: Option<CurrentFile>,
     next_group: u64,
-    /// Number of the last group that this writer made durable, and sequence number of its last entry.
-    durable: Option<(u64, u64)>,
-    /// Entries taken from the queue but not written: the disk is full, or `begin` has fixed them for the next
-    /// run.
-    stuck: Vec<Pending>,
-    /// `begin` was called: the next run writes only the entries in `stuck`.
-    begun: bool,
+    /// The last group that this writer has made durable.
+    last_durable: Option<DurableGroup>,
+    /// A group that has left the queue but is not written yet: the disk is full, or `begin` has taken it for the next run.
+    unwritten: Vec<Pending>,
+    /// Set by `begin`: the next run writes only `unwritten`.
+    is_run_limited: bool,
     /// Buffer for one encoded group.
     buffer: BlockBuffer,
     write_back: WriteBack,
-    /// Time of the disk's clock at which a piece was last asked for, and bytes written since.
+    /// Time of the disk's clock of the last request to prepare a piece, and bytes written since.
     prepared_at: Duration,
     bytes_since_piece: u64,
 }
@@ -76,9 +81,9 @@ impl JournalWriter {
             shared,
             current: None,
             next_group,
-            durable: None,
-            stuck: Vec::new(),
-            begun: false,
+            last_durable: None,
+            unwritten: Vec::new(),
+            is_run_limited: false,
             buffer: BlockBuffer::default(),
             write_back,
             prepared_at: Duration::ZERO,
@@ -86,119 +91,137 @@ impl JournalWriter {
         }
     }
 
-    /// Makes sure that the current file has room for `bytes`, and starts the next one if necessary.
-    fn make_room(&mut self, bytes: u64) -> io::Result<&mut Current> {
-        let files = &self.shared.journal_files;
-        let stay = self.current.as_ref().is_some_and(|current| {
-            let full = current.position > 0 && current.position + bytes > files.file_bytes();
-            let better = !current.prepared && current.position >= PREPARE_AFTER && files.has_ready();
-            !full && !better && !self.shared.journal.is_given_up(current.generation)
-        });
-        if !stay {
-            if files.used() >= files.max() {
-                // All files are in use because the checkpoint worker did not keep up; writing cannot continue
-                // without a checkpoint.
-                checkpoint::run(&self.shared, checkpoint::Kind::Running).map_err(Fatal::wrap)?;
-            }
-            let begun = files.begin(&*self.shared.disk)?;
-            self.shared.journal.begin_file(begun.generation, self.next_group);
-            self.current = Some(Current {
-                id: begun.id,
-                file: begun.file,
-                generation: begun.generation,
-                prepared: begun.prepared,
-                position: 0,
-            });
-            if files.used() > 1 {
-                self.write_back.forget();
-                self.shared.request_routine_checkpoint();
-            }
-        }
-        Ok(self.current.as_mut().expect("it was just set"))
-    }
-
-    fn take(&self) -> Vec<Pending> {
-        self.shared.journal.take(GROUP_BYTES_MAX, format::ENTRIES_MAX, self.shared.disk.clock())
+    fn take_group(&self) -> Vec<Pending> {
+        self.shared.journal.take_group(GROUP_BYTES_MAX, format::ENTRIES_MAX, self.shared.disk.clock())
     }
 
     /// Makes a group durable.
     fn commit(&mut self, group: &[Pending]) -> io::Result<()> {
-        let synced = synced_ranges(group);
-        for (key, range) in &synced {
-            // Hardly any file is closed so soon after it was written to.
+        self.assert_in_order(group);
+        let referenced = referenced_ranges(group);
+        for (key, range) in &referenced {
+            // A file is rarely closed so soon after a write. Then the next checkpoint checks it.
             if let Some(file) = self.shared.files.opened(key) {
                 check_kept(&*file, range.clone()).map_err(Fatal::wrap)?;
             }
         }
         self.write(group)?;
         self.record_durable(group).map_err(Fatal::wrap)?;
-        self.prepare_after(group);
+        self.request_prepare_if_due(group);
         self.write_back.committed(group);
-        for range in synced.values() {
-            // These bytes are read again after a crash, like those that bypass the journal.
+        for range in referenced.values() {
+            // Recovery reads these bytes from the segment, like the bytes that bypass the journal.
             self.shared.appended_unjournaled((range.end - range.start) as usize);
         }
         Ok(())
     }
 
+    /// Writes a group and syncs it.
     fn write(&mut self, group: &[Pending]) -> io::Result<()> {
-        let entries = group.iter().map(|pending| (&pending.entry, pending.place));
+        let entries = group.iter().map(|pending| (&pending.entry, pending.target));
         let size = format::group_size(entries.clone());
-        let number = self.next_group;
-        let current = self.make_room(size)?;
-        let file = current.file.clone();
-        let generation = current.generation;
+        if self.needs_next_file(size) {
+            self.start_next_file()?;
+        }
+        let current = self.current.as_mut().expect("a file was started");
+        let file = &current.file;
         let position = current.position;
+        assert!(position.is_multiple_of(format::BLOCK as u64), "no durable block is written again");
         let directory = self.shared.directory_id;
-        let bytes = format::encode_group(&mut self.buffer, directory, generation, number, entries);
+        let number = self.next_group;
+        let bytes = format::encode_group(&mut self.buffer, directory, current.generation, number, entries);
         assert_eq!(bytes.len() as u64, size, "a group has the size that room was made for");
         file.write_all_at(&[IoSlice::new(bytes)], position)?;
         file.sync_data().map_err(Fatal::wrap)?;
         if size > BUFFER_KEPT {
             self.buffer = BlockBuffer::default();
         }
+        current.position += size;
         self.next_group += 1;
         self.bytes_since_piece += size;
-        self.current.as_mut().expect("it was written to").position += size;
         Ok(())
     }
 
-    /// Publishes that a group is durable, before any log learns of it.
+    /// Whether a group of this size must go to a new file.
+    fn needs_next_file(&self, group_bytes: u64) -> bool {
+        let Some(current) = &self.current else { return true };
+        let files = &self.shared.journal_files;
+        // An empty file accepts a group of any size.
+        if current.position > 0 && current.position + group_bytes > files.file_bytes() {
+            return true;
+        }
+        // Syncs cost less in a prepared file.
+        if !current.prepared && current.position >= PREPARE_AFTER && files.has_prepared() {
+            return true;
+        }
+        self.shared.journal.is_file_damaged(current.generation)
+    }
+
+    fn start_next_file(&mut self) -> io::Result<()> {
+        let files = &self.shared.journal_files;
+        if files.used() >= files.max() {
+            // The checkpoint worker has fallen behind, and only a checkpoint frees a file.
+            checkpoint::run(&self.shared, checkpoint::Kind::Running).map_err(Fatal::wrap)?;
+        }
+        let StartedFile { id, file, generation, prepared } = files.begin(&*self.shared.disk)?;
+        self.shared.journal.begin_file(generation, self.next_group);
+        self.current = Some(CurrentFile { id, file, generation, prepared, position: 0 });
+        if files.used() > 1 {
+            self.write_back.forget();
+            self.shared.request_routine_checkpoint();
+        }
+        Ok(())
+    }
+
+    /// Publishes that a group is durable, before any log is notified.
     fn record_durable(&mut self, group: &[Pending]) -> io::Result<()> {
-        let current = self.current.as_ref().expect("it was written to");
+        let current = self.current.as_ref().expect("a group was written");
         if cfg!(debug_assertions) {
             self.check_invariants(current, group);
         }
         let generation = current.generation;
-        let seq = group[group.len() - 1].entry.seq;
-        self.durable = Some((self.next_group - 1, seq));
+        let last_seq = group[group.len() - 1].entry.seq;
+        self.last_durable = Some(DurableGroup { number: self.next_group - 1, last_seq });
         let journal = &self.shared.journal;
-        journal.done(group, LiveFile { id: current.id, generation, bytes: current.position });
-        journal.end.lock().advance(&self.shared, JournalEnd { generation, seq })
+        journal.mark_durable(group, LiveFile { id: current.id, generation, bytes: current.position });
+        journal.end.lock().advance(&self.shared, JournalEnd { generation, seq: last_seq })
     }
 
-    /// Asserts the invariants in the head of [`super`] for a group that has just become durable.
-    fn check_invariants(&self, current: &Current, group: &[Pending]) {
-        let number = self.next_group - 1;
+    /// Asserts that a group continues the journal. The counters start at values from the disk, so they may wrap.
+    fn assert_in_order(&self, group: &[Pending]) {
+        if let Some(durable) = self.last_durable {
+            assert_eq!(durable.number.wrapping_add(1), self.next_group, "a group follows a durable group");
+            let is_next = durable.last_seq.wrapping_add(1) == group[0].entry.seq;
+            // Closing the store drops the queue, and a fatal error drops its group.
+            let has_ended = self.shared.is_stopped() || self.shared.is_failed();
+            assert!(is_next || has_ended, "no entry is skipped or written twice");
+        }
+        for pair in group.windows(2) {
+            assert_eq!(
+                pair[0].entry.seq.wrapping_add(1),
+                pair[1].entry.seq,
+                "a group has consecutive entries"
+            );
+        }
+        for Pending { entry, notify, .. } in group {
+            if let (Op::Append { end, .. }, Some((_, flushed))) = (&entry.op, notify) {
+                assert_eq!(*end, flushed.end, "an entry flushes no more than it holds");
+            }
+        }
+    }
+
+    /// Compares a group that has just become durable with the journal's state, its files and the logs.
+    fn check_invariants(&self, current: &CurrentFile, group: &[Pending]) {
         let position = self.shared.journal.position();
-        assert!(self.durable.is_none_or(|(last, _)| last + 1 == number), "a group follows a durable one");
-        assert!(current.position.is_multiple_of(format::BLOCK as u64), "no durable block is written again");
-        assert!(
-            position.generation == current.generation && position.first_group <= number,
-            "a checkpoint taken now would lead recovery to this group"
-        );
+        assert!(position.first_group < self.next_group, "a checkpoint would lead recovery to this group");
         self.shared.journal_files.check_invariants(current.generation, current.id);
-        let mut last_seq = self.durable.map(|(_, seq)| seq);
         let mut newest = BTreeMap::new();
         for Pending { entry, notify, .. } in group {
-            // Closing the store drops the queue.
-            let is_next = last_seq.replace(entry.seq).is_none_or(|last| last + 1 == entry.seq);
-            assert!(is_next || self.shared.is_stopped(), "entries are written once, and in order");
             assert!(entry.prev < entry.seq && entry.seq < position.next_seq, "sequence numbers rise");
-            let continues = newest.insert(entry.tp, entry.seq).is_none_or(|prev| prev == entry.prev);
+            let previous = newest.insert(entry.tp, entry.seq);
+            let continues = previous.is_none_or(|previous| previous == entry.prev);
             assert!(continues || matches!(entry.op, Op::Create { .. }), "the entries of a log form a chain");
             if let (Op::Append { end, .. }, Some((log, flushed))) = (&entry.op, notify) {
-                assert_eq!(*end, flushed.end, "an entry flushes no more than it holds");
                 let inner = log.lock();
                 if let Seq::Known(applied_seq) = inner.applied_seq {
                     assert!(entry.seq <= applied_seq, "a log knows its newest entry");
@@ -209,20 +232,20 @@ impl JournalWriter {
         }
     }
 
-    /// Asks for one more piece of the next file after a small group, if one is due. Bulk gains little from a prepared
-    /// file, and needs the disk for itself.
-    fn prepare_after(&mut self, group: &[Pending]) {
+    /// Requests one more piece of the next file, but only after a small group. Bulk gains little from a prepared file,
+    /// and needs the disk's whole bandwidth.
+    fn request_prepare_if_due(&mut self, group: &[Pending]) {
         let files = &self.shared.journal_files;
-        let current = self.current.as_ref().expect("it was written to");
+        let current = self.current.as_ref().expect("a group was written");
         let wanted_from =
             if current.prepared { PREPARE_AFTER.max(files.file_bytes() / 2) } else { PREPARE_AFTER };
-        if current.position < wanted_from || files.has_ready() || self.shared.is_full() {
+        if current.position < wanted_from || files.has_prepared() || self.shared.is_full() {
             return;
         }
-        let bytes: usize = group.iter().map(|pending| cost(&pending.entry.op)).sum();
+        let is_small = group_cost(group) as u64 <= PIECE_BYTES;
         let now = self.shared.disk.clock();
         let is_due = now >= self.prepared_at + PREPARE_EVERY || self.bytes_since_piece >= PIECE_BYTES / 4;
-        if is_due && bytes as u64 <= PIECE_BYTES {
+        if is_small && is_due {
             self.prepared_at = now;
             self.bytes_since_piece = 0;
             self.shared.request_prepare();
@@ -243,12 +266,15 @@ impl JournalWriter {
     }
 }
 
-/// Returns the bytes of segments to which a group refers.
-fn synced_ranges(group: &[Pending]) -> BTreeMap<FileKey, Range<u64>> {
+/// Returns the range of each segment file to which a group refers.
+fn referenced_ranges(group: &[Pending]) -> BTreeMap<FileKey, Range<u64>> {
     let mut ranges = BTreeMap::new();
-    for Pending { entry, .. } in group.iter().filter(|pending| pending.place == Place::Segments) {
-        if let Some((number, written)) = entry.op.written() {
-            ranges.entry((entry.tp, number)).or_insert(written.clone()).end = written.end;
+    for Pending { entry, target, .. } in group {
+        if *target == CommitTarget::Segments
+            && let Some((number, written)) = entry.op.written()
+        {
+            let range = ranges.entry((entry.tp, number)).or_insert(written.clone());
+            range.end = written.end;
         }
     }
     ranges
@@ -260,21 +286,21 @@ impl Worker for JournalWriter {
     }
 
     fn begin(&mut self) {
-        if self.stuck.is_empty() {
-            self.stuck = self.take();
+        if self.unwritten.is_empty() {
+            self.unwritten = self.take_group();
         }
-        self.begun = true;
+        self.is_run_limited = true;
     }
 
     fn run(&mut self) -> io::Result<()> {
-        let begun = std::mem::take(&mut self.begun);
+        let is_limited = std::mem::take(&mut self.is_run_limited);
         if let Some(error) = self.shared.take_write_failure() {
             return Err(error);
         }
         while !self.shared.is_stopped() {
-            let mut group = std::mem::take(&mut self.stuck);
-            if group.is_empty() && !begun {
-                group = self.take();
+            let mut group = std::mem::take(&mut self.unwritten);
+            if group.is_empty() && !is_limited {
+                group = self.take_group();
             }
             if group.is_empty() {
                 break;
@@ -282,14 +308,15 @@ impl Worker for JournalWriter {
             let began = self.shared.disk.clock();
             match self.commit(&group) {
                 Ok(()) => {
-                    self.shared.meters.flushed(&group, self.shared.disk.clock().saturating_sub(began));
+                    let took = self.shared.disk.clock().saturating_sub(began);
+                    self.shared.meters.flushed(&group, took);
                     Self::notify(group);
                     self.shared.listeners_notified();
                 }
-                // Nothing was synced yet, so the same bytes may be written to the same place again.
+                // Nothing was synced yet, so the same bytes may be written to the same position again.
                 Err(error) if error.kind() == io::ErrorKind::StorageFull && !Fatal::is(&error) => {
                     self.shared.space.mark_full();
-                    self.stuck = group;
+                    self.unwritten = group;
                     break;
                 }
                 Err(error) => {
@@ -298,18 +325,21 @@ impl Worker for JournalWriter {
                 }
             }
         }
-        if begun && self.stuck.is_empty() && self.shared.journal.has_queued() {
-            // The attempts to write a group on a full disk have used up the wake-ups of the entries after it.
+        if is_limited && self.unwritten.is_empty() && self.shared.journal.has_queued() {
+            // The retries of a group on a full disk have consumed the wake-ups for the entries behind it.
             self.shared.journal.wake_writer();
         }
         Ok(())
     }
 
     fn period(&self) -> Option<Duration> {
-        if !self.stuck.is_empty() {
+        if !self.unwritten.is_empty() {
             return Some(FULL_RETRY);
         }
-        let hedge_at = self.shared.journal.hedge_at().filter(|_| !self.shared.is_stopped())?;
+        let hedge_at = self.shared.journal.hedge_at()?;
+        if self.shared.is_stopped() {
+            return None;
+        }
         Some(hedge_at.saturating_sub(self.shared.disk.clock()).max(HEDGE_EVERY))
     }
 }
@@ -373,7 +403,7 @@ mod tests {
         assert_eq!(found.iter().map(|file| file.len).collect::<Vec<_>>(), [FILE_BYTES; 2]);
     }
 
-    /// Regression test: they waited for another append.
+    /// Regression test: the entries waited for another append.
     #[test]
     fn entries_behind_a_group_that_found_no_space_are_written_as_soon_as_there_is_some() {
         let disk = SimDisk::new(1);
