@@ -133,7 +133,8 @@ mod tests {
                 [0, 1].map(|n| store.get(partition(n)).unwrap()).map(|log| (log.log_start(), log.log_end()));
             assert_eq!(ends, [(Offset(1), Offset(5)), (Offset(0), Offset(6))]);
             host.run_all().unwrap();
-            assert!(checkpoint::run(store.shared(), checkpoint::Kind::Running).unwrap());
+            let outcome = checkpoint::run(store.shared(), checkpoint::Kind::Running).unwrap();
+            assert_eq!(outcome, checkpoint::Outcome::Done);
             if !clean {
                 store.close_clean(None).unwrap();
             }

@@ -1,6 +1,6 @@
 //! The storage of a node: opening and closing its directory, and its logs.
 
-use crate::checkpoint::{self, CheckpointWorker, Kind};
+use crate::checkpoint::{self, CheckpointWorker, Kind, Outcome};
 use crate::compaction::CompactionWorker;
 use crate::config::StoreConfig;
 use crate::disk::Disk;
@@ -140,7 +140,7 @@ impl Store {
         for log in self.shared.all_logs() {
             drop(log.lock());
         }
-        let complete = checkpoint::run(&self.shared, Kind::Closing)?;
+        let complete = checkpoint::run(&self.shared, Kind::Closing)? == Outcome::Done;
         for log in self.shared.all_logs().into_iter().filter(|_| complete) {
             if let Err(error) = log.save_all_keys() {
                 tracing::debug!(log = %log.topic_partition(), %error, "cannot save idempotency keys");
@@ -167,7 +167,7 @@ impl Store {
 
     /// Takes a checkpoint on the caller's thread, as [`checkpoint::run`] does. A failure ends the process: no worker would
     /// learn of it otherwise, and the store accepts nothing afterwards.
-    fn checkpoint_for(&self, tp: TopicPartition) -> io::Result<bool> {
+    fn checkpoint_for(&self, tp: TopicPartition) -> io::Result<Outcome> {
         checkpoint::run(&self.shared, Kind::Running).inspect_err(|error| {
             self.shared.write_failed(tp, io::Error::new(error.kind(), error.to_string()))
         })
@@ -177,7 +177,7 @@ impl Store {
     /// the first batch does. A directory of that name that no checkpoint knows is moved to `orphaned/` first.
     pub fn open_log(&self, tp: TopicPartition, config: &LogConfig) -> io::Result<Arc<PartitionLog>> {
         // The old directory must be gone before a new one is created.
-        if self.shared.is_quarantining(tp) && !self.checkpoint_for(tp)? {
+        if self.shared.is_quarantining(tp) && self.checkpoint_for(tp)? == Outcome::DiskFull {
             let reason = "no space for the checkpoint that sets the previous log of this partition aside";
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }

@@ -3,8 +3,8 @@
 //! Layout (`checkpoint`, `checkpoint.copy`), little-endian: magic "SLCHECK1"; CRC-32C of the rest (4
 //! bytes); postcard of [`Manifest`]; postcard of a map from each compacted log to the offset up to which it
 //! was compacted (absent in files written before there was compaction); postcard of
-//! [`Manifest::timestamps_count_from_ms`] and then of [`Additions`] (both absent in older files). The copy exists because everything rests
-//! on this file. The one with the higher sequence is used; either one is enough.
+//! [`Manifest::timestamps_count_from_ms`] and then of [`Additions`] (both absent in older files). The copy exists because
+//! recovery is impossible without this file. Either file is enough; the file with the higher sequence is used.
 //!
 //! If a log has transactions, the magic is "SLCHECK2", and postcard of a map from each such log to its first
 //! transactional offset follows. A release that would drop the map refuses that version.
@@ -16,6 +16,7 @@ use crate::damage::Damage;
 use crate::disk::{Disk, PatientReads, may_pass};
 use crate::log::LogRecord;
 use crate::numbers;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -27,7 +28,7 @@ const MAGIC: &[u8; 8] = b"SLCHECK1";
 const MAGIC_WITH_TRANSACTIONS: &[u8; 8] = b"SLCHECK2";
 /// The newest version that this release reads and writes: the last digit of the magic.
 pub const VERSION: u32 = 2;
-/// Far above what the segments of any disk need. A file that is written must also be read.
+/// Size limit for reading. It is far above the needs of any disk, so that every written checkpoint can be read.
 const BYTES_MAX: u64 = 1 << 36;
 /// Upper bound for counters read from disk. No node ever counts this far, and higher values could overflow.
 const COUNTED_MAX: u64 = 1 << 62;
@@ -37,8 +38,7 @@ const COUNTED_MAX: u64 = 1 << 62;
 pub struct Manifest {
     /// Number of this checkpoint.
     pub sequence: u64,
-    /// Number of times the store was opened. Journal generations of one open are higher than those of the one
-    /// before.
+    /// Number of times the store was opened. Each open uses higher journal generations than all earlier opens.
     pub incarnation: u32,
     pub generation: u64,
     pub first_group: u64,
@@ -51,7 +51,7 @@ pub struct Manifest {
     pub removing: Vec<TopicPartition>,
     pub logs: Vec<LogRecord>,
     /// Retention uses the records' timestamps in segments begun at this time or later, ms since the Unix
-    /// epoch. In older ones it uses the times of the appends, as was promised when they were written. `None`:
+    /// epoch. In older segments it uses the times of the appends, as was promised when they were written. `None`:
     /// the checkpoint was written by a version that knew only the times of appends.
     #[serde(skip)]
     pub timestamps_count_from_ms: Option<i64>,
@@ -65,33 +65,36 @@ pub struct Manifest {
 struct Additions {
     /// See [`Manifest::marked`].
     marked: bool,
-    /// Logs that are marked as damaged, but whose end is the one that they had.
+    /// Logs that are marked as damaged, but have lost no records at their end.
     ending_whole: BTreeSet<TopicPartition>,
 }
 
 impl Manifest {
     pub fn encode(&self) -> io::Result<Vec<u8>> {
-        let compacted: BTreeMap<TopicPartition, Offset> = self
-            .logs
-            .iter()
-            .filter(|log| log.compacted_to > Offset::ZERO)
-            .map(|log| (log.tp, log.compacted_to))
-            .collect();
-        let ending_whole = self.logs.iter().filter(|log| log.damaged.is_some() && log.ends_whole);
-        let additions =
-            Additions { marked: self.marked, ending_whole: ending_whole.map(|log| log.tp).collect() };
-        let transactional: BTreeMap<TopicPartition, Offset> =
-            self.logs.iter().filter_map(|log| Some((log.tp, log.transactions_from?))).collect();
-        let damaged = self.logs.iter().filter(|log| log.damage != Damage::default());
-        let damage: BTreeMap<TopicPartition, &Damage> = damaged.map(|log| (log.tp, &log.damage)).collect();
+        let mut compacted = BTreeMap::new();
+        let mut additions = Additions { marked: self.marked, ending_whole: BTreeSet::new() };
+        let mut transactional = BTreeMap::new();
+        let mut damage = BTreeMap::new();
+        for log in &self.logs {
+            if log.compacted_to > Offset::ZERO {
+                compacted.insert(log.tp, log.compacted_to);
+            }
+            if log.damaged.is_some() && log.ends_whole {
+                additions.ending_whole.insert(log.tp);
+            }
+            if let Some(from) = log.transactions_from {
+                transactional.insert(log.tp, from);
+            }
+            if log.damage != Damage::default() {
+                damage.insert(log.tp, &log.damage);
+            }
+        }
+        let mut body = postcard::to_stdvec(&(self, &compacted)).map_err(io::Error::other)?;
+        if let Some(from_ms) = self.timestamps_count_from_ms {
+            let later_parts = (from_ms, &additions, &transactional, &damage);
+            body = postcard::to_extend(&later_parts, body).map_err(io::Error::other)?;
+        }
         let magic = if transactional.is_empty() { MAGIC } else { MAGIC_WITH_TRANSACTIONS };
-        let body = postcard::to_stdvec(self)
-            .and_then(|body| postcard::to_extend(&compacted, body))
-            .and_then(|body| match &self.timestamps_count_from_ms {
-                Some(from_ms) => postcard::to_extend(&(from_ms, &additions, &transactional, &damage), body),
-                None => Ok(body),
-            })
-            .map_err(io::Error::other)?;
         Ok([magic.as_slice(), &crc32c(&body).to_le_bytes(), &body].concat())
     }
 
@@ -102,37 +105,18 @@ impl Manifest {
         if crc32c(body) != u32::from_le_bytes(*crc) {
             return Err("the checksum does not match".to_owned());
         }
-        let (mut manifest, rest): (Manifest, &[u8]) =
+        let (mut manifest, mut rest): (Manifest, &[u8]) =
             postcard::take_from_bytes(body).map_err(|error| error.to_string())?;
-        let mut damage: Option<BTreeMap<TopicPartition, Damage>> = None;
-        if !rest.is_empty() {
-            let (compacted, rest): (BTreeMap<TopicPartition, Offset>, &[u8]) =
-                postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
-            for log in &mut manifest.logs {
-                log.compacted_to = compacted.get(&log.tp).copied().unwrap_or_default();
-            }
-            if !rest.is_empty() {
-                let (from_ms, rest) = postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
-                manifest.timestamps_count_from_ms = Some(from_ms);
-                if !rest.is_empty() {
-                    let (additions, rest): (Additions, &[u8]) =
-                        postcard::take_from_bytes(rest).map_err(|error| error.to_string())?;
-                    let (transactional, rest): (BTreeMap<TopicPartition, Offset>, &[u8]) = match rest {
-                        [] => (BTreeMap::new(), rest),
-                        rest => postcard::take_from_bytes(rest).map_err(|error| error.to_string())?,
-                    };
-                    if !rest.is_empty() {
-                        damage = Some(postcard::from_bytes(rest).map_err(|error| error.to_string())?);
-                    }
-                    manifest.marked = additions.marked;
-                    for log in &mut manifest.logs {
-                        log.ends_whole = additions.ending_whole.contains(&log.tp);
-                        log.transactions_from = transactional.get(&log.tp).copied();
-                    }
-                }
-            }
-        }
+        let compacted: BTreeMap<TopicPartition, Offset> = take_part(&mut rest)?.unwrap_or_default();
+        manifest.timestamps_count_from_ms = take_part(&mut rest)?;
+        let additions: Additions = take_part(&mut rest)?.unwrap_or_default();
+        let transactional: BTreeMap<TopicPartition, Offset> = take_part(&mut rest)?.unwrap_or_default();
+        let mut damage: Option<BTreeMap<TopicPartition, Damage>> = take_part(&mut rest)?;
+        manifest.marked = additions.marked;
         for log in &mut manifest.logs {
+            log.compacted_to = compacted.get(&log.tp).copied().unwrap_or_default();
+            log.ends_whole = additions.ending_whole.contains(&log.tp);
+            log.transactions_from = transactional.get(&log.tp).copied();
             log.damage = match &mut damage {
                 Some(damage) => damage.remove(&log.tp).unwrap_or_default(),
                 // An older release does not say which tombstones it has removed.
@@ -143,16 +127,30 @@ impl Manifest {
         if counted.iter().any(|count| *count > COUNTED_MAX) {
             return Err("one of its counters is impossibly high".to_owned());
         }
-        for number in
-            manifest.logs.iter_mut().map(|log| &mut log.next_number).chain([&mut manifest.next_number])
-        {
-            *number = numbers::read_next(*number).ok_or("one of its file numbers is impossible")?;
+        for log in &mut manifest.logs {
+            log.next_number = checked_file_number(log.next_number)?;
         }
+        manifest.next_number = checked_file_number(manifest.next_number)?;
         match manifest.logs.iter().find(|log| !log.is_sound()) {
             Some(log) => Err(format!("the record of log {} is inconsistent", log.tp)),
             None => Ok(manifest),
         }
     }
+}
+
+/// Decodes the next part of a checkpoint and advances `rest`. `None`: the file is of an older release, and ends before it.
+fn take_part<T: DeserializeOwned>(rest: &mut &[u8]) -> Result<Option<T>, String> {
+    let bytes = *rest;
+    if bytes.is_empty() {
+        return Ok(None);
+    }
+    let (part, after) = postcard::take_from_bytes(bytes).map_err(|error| error.to_string())?;
+    *rest = after;
+    Ok(Some(part))
+}
+
+fn checked_file_number(number: u64) -> Result<u64, &'static str> {
+    numbers::read_next(number).ok_or("one of its file numbers is impossible")
 }
 
 /// Returns the version in the magic of a checkpoint that a newer release has written. A damaged file is not
@@ -162,7 +160,7 @@ fn newer_version(bytes: &[u8]) -> Option<u32> {
     let (crc, body) = rest.split_first_chunk::<4>()?;
     let version = char::from(magic[7]).to_digit(10)?;
     let newer = magic[..7] == MAGIC[..7] && version > VERSION;
-    (newer && crc32c(body) == u32::from_le_bytes(*crc)).then_some(version)
+    if newer && crc32c(body) == u32::from_le_bytes(*crc) { Some(version) } else { None }
 }
 
 /// Result of reading the checkpoint file and its copy.
@@ -180,7 +178,9 @@ pub fn read(disk: &dyn Disk, reads: &PatientReads, root: &Path) -> io::Result<Ch
     for name in FILES {
         let decoded = match reads.repeat(|| disk.read_file(&root.join(name), BYTES_MAX)) {
             Ok(bytes) => {
-                found.newer = newer_version(&bytes).map(|version| (name, version)).or(found.newer);
+                if let Some(version) = newer_version(&bytes) {
+                    found.newer = Some((name, version));
+                }
                 Manifest::decode(&bytes)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => continue,

@@ -1,7 +1,7 @@
-//! Pauses between the steps of a checkpoint for which nobody waits. Without them it keeps the device and a processor busy
-//! for 10 to 50 ms, and acknowledgements queue up behind it.
+//! Pauses between the steps of a checkpoint in the background. Without them a checkpoint keeps the device and a
+//! processor busy for 10 to 50 ms, and acknowledgements queue up behind it.
 //!
-//! Only checkpoints for a full journal file or for removed segments pause. They stop pausing when somebody waits for a
+//! Only checkpoints for a full journal file or for removed segments pause. They stop pausing when a caller waits for a
 //! checkpoint, a backlog waits for the journal, or the journal or the disk runs short of space. A node with a log of
 //! `flush=interval` never pauses, because the same thread syncs that log.
 
@@ -11,8 +11,8 @@ use std::time::Duration;
 /// Work after which a pause follows.
 const WORK: Duration = Duration::from_micros(200);
 const PAUSE: Duration = Duration::from_millis(4);
-/// Time after which a checkpoint goes on without pauses.
-const PATIENCE: Duration = Duration::from_millis(800);
+/// Time after which a checkpoint continues without pauses.
+const TIME_LIMIT: Duration = Duration::from_millis(800);
 /// Bytes waiting for the journal from which throughput matters more than latency.
 const BACKLOG_BYTES: usize = 1 << 20;
 
@@ -25,34 +25,34 @@ pub struct Pauses<'a> {
 }
 
 impl<'a> Pauses<'a> {
-    /// For work that somebody waits for.
+    /// For work that a caller waits for.
     pub fn none(shared: &'a Shared) -> Self {
         Pauses { shared, until: None, working_since: Duration::ZERO }
     }
 
     /// For work in the background that begins now.
     pub fn begin(shared: &'a Shared) -> Self {
-        Pauses::for_at_most(shared, PATIENCE)
+        Pauses::for_at_most(shared, TIME_LIMIT)
     }
 
-    /// Like [`Pauses::begin`], with another time after which the pauses end.
-    pub fn for_at_most(shared: &'a Shared, patience: Duration) -> Self {
+    /// Like [`Pauses::begin`], with another time limit.
+    pub fn for_at_most(shared: &'a Shared, time_limit: Duration) -> Self {
         // A simulated disk does not know its condition, and its workers share one thread.
         if shared.disk.condition().is_none() {
             return Pauses::none(shared);
         }
         let now = shared.disk.clock();
-        Pauses { shared, until: Some(now + patience), working_since: now }
+        Pauses { shared, until: Some(now + time_limit), working_since: now }
     }
 
-    /// Whether the checkpoint may still take its time.
+    /// Whether the checkpoint may still pause.
     pub fn has_time(&self) -> bool {
         let shared = self.shared;
         self.until.is_some_and(|until| shared.disk.clock() < until)
             && !shared.is_checkpoint_urgent()
             && !shared.is_stopped()
             && !shared.is_full()
-            // The journal has not filled another file, and has one left.
+            // The journal has not filled another file, and has a file left.
             && shared.journal_files.used() < shared.journal_files.max().min(3)
             && shared.journal.pending_bytes() < BACKLOG_BYTES
     }

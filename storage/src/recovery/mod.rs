@@ -379,7 +379,9 @@ pub(crate) fn open(
     let is_required = clean || unjournaled || damage || !retired.is_empty();
     let is_wanted =
         is_required || report.torn_tail || dropped_later_file || !checkpoints_agree(&*shared.disk, root);
-    if is_wanted && checkpoint::run(&shared, Kind::Running).map_err(failed(root))? {
+    if is_wanted
+        && checkpoint::run(&shared, Kind::Running).map_err(failed(root))? == checkpoint::Outcome::Done
+    {
         for (tp, segments) in orphans {
             checkpoint::set_aside(&shared, tp, &segments).map_err(failed(root))?;
         }

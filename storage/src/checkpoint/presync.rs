@@ -18,17 +18,18 @@ use strandline_record::TopicPartition;
 /// Files that are synced between two pauses.
 const STEP_FILES: usize = 16;
 /// Time after which the checkpoint begins, however many files are left.
-const PATIENCE: Duration = Duration::from_secs(15);
+const TIME_LIMIT: Duration = Duration::from_secs(15);
 
-/// Syncs files until at most `few` are dirty, or somebody waits for the checkpoint. An error is fatal.
-pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
-    let mut pauses = Pauses::for_at_most(shared, PATIENCE);
-    let mut written = BTreeMap::new();
+/// Syncs files until at most `dirty_max` are dirty, or a caller waits for the checkpoint. An error is fatal.
+pub fn run(shared: &Shared, dirty_max: usize) -> io::Result<()> {
+    let mut pauses = Pauses::for_at_most(shared, TIME_LIMIT);
+    let mut synced_lengths = BTreeMap::new();
     let mut last_pass = usize::MAX;
     while pauses.has_time() {
-        let dirty: Vec<_> = shared.all_logs().iter().flat_map(|log| grown_segments(log, &written)).collect();
-        let is_gaining = dirty.len() < last_pass / 4 * 3;
-        if dirty.len() <= few || !is_gaining {
+        let dirty: Vec<_> =
+            shared.all_logs().iter().flat_map(|log| grown_segments(log, &synced_lengths)).collect();
+        let is_shrinking = dirty.len() < last_pass / 4 * 3;
+        if dirty.len() <= dirty_max || !is_shrinking {
             break;
         }
         last_pass = dirty.len();
@@ -38,7 +39,7 @@ pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
             }
             sync_files(shared, step)?;
             for (tp, segment) in step {
-                written.insert((*tp, segment.number), segment.bytes);
+                synced_lengths.insert((*tp, segment.number), segment.bytes);
             }
             pauses.step();
         }
@@ -46,25 +47,31 @@ pub fn run(shared: &Shared, few: usize) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the unsynced segments of a log whose length is not that in `written`.
-fn grown_segments(log: &PartitionLog, written: &BTreeMap<FileKey, u64>) -> Vec<(TopicPartition, Segment)> {
+/// Returns the unsynced segments of a log whose length has changed since an earlier pass synced them.
+fn grown_segments(
+    log: &PartitionLog,
+    synced_lengths: &BTreeMap<FileKey, u64>,
+) -> Vec<(TopicPartition, Segment)> {
     let tp = log.topic_partition();
     let inner = log.lock();
     let unsynced = inner.segments.iter().filter(|segment| inner.dirty.contains(&segment.number));
-    let grown = unsynced.filter(|segment| written.get(&(tp, segment.number)) != Some(&segment.bytes));
+    let grown = unsynced.filter(|segment| synced_lengths.get(&(tp, segment.number)) != Some(&segment.bytes));
     grown.map(|segment| (tp, *segment)).collect()
 }
 
 fn sync_files(shared: &Shared, segments: &[(TopicPartition, Segment)]) -> io::Result<()> {
     let mut files = Vec::new();
     for (tp, segment) in segments {
-        // Past the cache, which would close other files for it. The checkpoint covers a file that does not open.
-        if let Ok(file) = shared.disk.open_without_spares(&segment_path(shared, *tp, segment), OpenMode::Read)
-        {
+        // The cache of open files would close other files to make room. The checkpoint covers a file that does not open.
+        let path = segment_path(shared, *tp, segment);
+        if let Ok(file) = shared.disk.open_without_spares(&path, OpenMode::Read) {
             file.start_write_back(0, 0)?;
             files.push(file);
         }
     }
     // The write-back alone would leave a block of metadata for each file.
-    files.iter().try_for_each(|file| file.sync_data())
+    for file in &files {
+        file.sync_data()?;
+    }
+    Ok(())
 }
