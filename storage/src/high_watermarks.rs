@@ -1,8 +1,8 @@
 //! The high watermarks that this node knew, kept for its next start. Without them a replica that starts alone could
 //! show nothing of its log until the others return.
 //!
-//! The file is overwritten in place, so that no append waits for the file system, and consists of blocks that are
-//! readable each for itself. Layout of a block of 4096 bytes, little-endian:
+//! The file is overwritten in place, so that no append waits for the file system, and consists of blocks that can be
+//! decoded independently. Layout of a block of 4096 bytes, little-endian:
 //!
 //! ```text
 //!   0   8  magic "SLHWMRK1"
@@ -11,9 +11,9 @@
 //!  16 32n  topic id (16), partition (4), leader epoch in which it was learnt (4), offset (8)
 //! ```
 //!
-//! Invariants: an offset is at most the log's flushed end at that time, so a power loss changes nothing below it.
-//! Any earlier value is as good: it is a lower bound, and the leader epoch tells of which history. Of logs without
-//! the journal only a clean stop keeps what is below the offset.
+//! Invariant: a new offset is at most the log's flushed end when it is saved, so a power loss changes nothing below it.
+//! An older value is valid too: it is a lower bound, and its leader epoch identifies the history. For a log without the
+//! journal, the offset is valid only after a clean stop.
 
 use crate::disk::{Disk, OpenMode};
 use crate::shared::Shared;
@@ -43,7 +43,7 @@ pub struct KnownHighWatermark {
 
 type Known = BTreeMap<TopicPartition, KnownHighWatermark>;
 
-/// The file's contents at the start and now.
+/// The file's contents as found at startup, and as last written.
 #[derive(Debug, Default)]
 pub(crate) struct SavedHighWatermarks {
     found: Mutex<Known>,
@@ -51,13 +51,13 @@ pub(crate) struct SavedHighWatermarks {
 }
 
 impl SavedHighWatermarks {
-    /// Drops what belongs to a deleted log.
+    /// Drops the value of a deleted log.
     pub fn forget(&self, tp: TopicPartition) {
         self.found.lock().remove(&tp);
     }
 }
 
-/// Reads the file. Missing or damaged entries count as unknown.
+/// Reads the file. Missing or damaged entries are treated as unknown.
 pub(crate) fn read(shared: &Shared, clean: bool) {
     let mut known = match shared.disk.read_file(&shared.root.join(FILE), FILE_BYTES_MAX) {
         Ok(bytes) => decode(&bytes),
@@ -78,7 +78,7 @@ impl Store {
     }
 
     /// Saves the high watermarks for the next start. Call it every few seconds, and before the store is closed. Logs
-    /// that are not among them, because their partitions are still being opened, keep what was known before the start.
+    /// that are missing in `known`, because their partitions are still being opened, keep the value of the last run.
     ///
     /// # Errors
     /// If the file cannot be written. Nothing depends on it, so the next call may succeed.
@@ -91,16 +91,18 @@ impl Store {
             return Ok(());
         }
         let found = shared.high_watermarks.found.lock().clone();
-        let flushed = |(tp, known): (TopicPartition, KnownHighWatermark)| {
-            let flushed_end = shared.get(tp)?.flushed_end();
-            // The value of the last run may be the only sign that the log has lost its tail.
-            let offset =
-                if found.get(&tp) == Some(&known) { known.offset } else { known.offset.min(flushed_end) };
-            Some((tp, KnownHighWatermark { offset, ..known }))
-        };
         let mut written = shared.high_watermarks.written.lock();
-        // Of two values for one log the last counts.
-        let mut bytes = encode(&found.clone().into_iter().chain(known).filter_map(flushed).collect());
+        let mut saved = Known::new();
+        // A value in `known` replaces the value of the last run.
+        for (tp, mut value) in found.clone().into_iter().chain(known) {
+            let Some(log) = shared.get(tp) else { continue };
+            // The value of the last run stays unchanged: it may be the only sign that the log has lost its tail.
+            if found.get(&tp) != Some(&value) {
+                value.offset = value.offset.min(log.flushed_end());
+            }
+            saved.insert(tp, value);
+        }
+        let mut bytes = encode(&saved);
         if *written == bytes {
             return Ok(());
         }
@@ -110,7 +112,7 @@ impl Store {
     }
 }
 
-/// Has the next save write the file if it is damaged or gone.
+/// Makes the next save write the file if it is damaged or missing.
 pub(crate) fn check(shared: &Shared) {
     let path = shared.root.join(FILE);
     let written = &shared.high_watermarks.written;
@@ -125,16 +127,20 @@ pub(crate) fn check(shared: &Shared) {
 }
 
 fn write(disk: &dyn Disk, root: &Path, bytes: &mut Vec<u8>) -> io::Result<()> {
+    assert!(bytes.len().is_multiple_of(BLOCK), "the file consists of whole blocks");
     let file = disk.open(&root.join(FILE), OpenMode::ReadWriteCreate)?;
     let len = usize::try_from(file.len()?.min(FILE_BYTES_MAX)).unwrap_or(0);
     let content = bytes.len();
     // Overwrites blocks that are no longer needed; the file never shrinks.
     bytes.resize(content.max(len), 0);
-    let written = file.write_all_at(&[IoSlice::new(bytes)], 0).and_then(|()| file.sync_data());
+    file.write_all_at(&[IoSlice::new(bytes)], 0)?;
+    file.sync_data()?;
     bytes.truncate(content);
-    written?;
-    // A new file also needs its name.
-    if len == 0 { disk.sync_dir(root) } else { Ok(()) }
+    if len == 0 {
+        // The name of a new file must be durable too.
+        disk.sync_dir(root)?;
+    }
+    Ok(())
 }
 
 fn encode(known: &Known) -> Vec<u8> {
@@ -159,7 +165,7 @@ fn encode(known: &Known) -> Vec<u8> {
 fn decode(bytes: &[u8]) -> Known {
     let mut known = Known::new();
     for (tp, found) in bytes.chunks_exact(BLOCK).filter_map(decode_block).flatten() {
-        // Blocks of several times may be side by side after a power loss.
+        // After a power loss, the file may mix blocks of several saves.
         let newest = known.entry(tp).or_insert(found);
         *newest = found.max(*newest);
     }
@@ -173,19 +179,22 @@ fn decode_block(block: &[u8]) -> Option<Vec<(TopicPartition, KnownHighWatermark)
     if crc32c(body) != u32::from_le_bytes(*crc) {
         return None;
     }
-    let entry = |bytes: &[u8]| {
-        let (topic, rest) = bytes.split_first_chunk::<16>()?;
-        let (partition, rest) = rest.split_first_chunk::<4>()?;
-        let (epoch, offset) = rest.split_first_chunk::<4>()?;
-        let tp = TopicPartition {
-            topic: TopicId(Uuid::from_bytes(*topic)),
-            partition: PartitionId(i32::from_le_bytes(*partition)),
-        };
-        let offset = Offset(i64::from_le_bytes(*offset.first_chunk::<8>()?));
-        Some((tp, KnownHighWatermark { epoch: LeaderEpoch(i32::from_le_bytes(*epoch)), offset }))
+    body[4..].chunks_exact(ENTRY).map(decode_entry).collect()
+}
+
+fn decode_entry(bytes: &[u8]) -> Option<(TopicPartition, KnownHighWatermark)> {
+    let (topic, rest) = bytes.split_first_chunk::<16>()?;
+    let (partition, rest) = rest.split_first_chunk::<4>()?;
+    let (epoch, offset) = rest.split_first_chunk::<4>()?;
+    let offset = Offset(i64::from_le_bytes(*offset.first_chunk::<8>()?));
+    if offset < Offset::ZERO {
+        return None;
+    }
+    let tp = TopicPartition {
+        topic: TopicId(Uuid::from_bytes(*topic)),
+        partition: PartitionId(i32::from_le_bytes(*partition)),
     };
-    let entries: Option<Vec<_>> = body[4..].chunks_exact(ENTRY).map(entry).collect();
-    entries.filter(|entries| entries.iter().all(|(_, known)| known.offset >= Offset::ZERO))
+    Some((tp, KnownHighWatermark { epoch: LeaderEpoch(i32::from_le_bytes(*epoch)), offset }))
 }
 
 #[cfg(test)]

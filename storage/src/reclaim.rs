@@ -5,11 +5,11 @@
 //! stays open, and is shortened from its end. If the process ends, the kernel frees the rest.
 //!
 //! Invariants: only a file without any name and without another reader is shortened; no space is held back on a disk
-//! that is nearly full; bytes on their way to a client never change.
+//! that is nearly full; bytes that are being sent to a client never change.
 //!
-//! `df` shows the freed space up to about ten seconds later than `du`. The output of an abandoned compaction goes the
-//! same way. A file is freed in one step instead:
-//! * if it has a hard link or is open elsewhere, as during a backup. It then stays whole until its last user lets go.
+//! `df` shows the freed space up to about ten seconds later than `du`. The output of an abandoned compaction is freed
+//! in the same way. A file is freed in one step instead:
+//! * if it has a hard link or is open elsewhere, as during a backup. It then stays whole until its last user closes it.
 //!   The store finds readers by asking for a write lease, so file systems without leases always take this path;
 //! * if less is free than twice the sum of the reserve and the space held back, or a write has found no space;
 //! * if the waiting files take a sixteenth of the store's limit on open files, or the process has only its spare
@@ -35,13 +35,13 @@ const STEP_BYTES_MIN: u64 = 256 << 10;
 /// Number of steps after the last removal within which all space is free. Larger amounts take larger steps.
 const STEPS_MAX: u64 = 1000;
 
-/// The part of a store's open files that may be removed ones. Further files are freed at once.
+/// Number of removed files that a store may keep open. Further files are freed at once.
 pub fn files_max(open_files_max: usize) -> usize {
     open_files_max.div_ceil(16)
 }
 
 /// Smallest step; a file of at most this size is freed at once. It shrinks with the journal's files, so that the small stores
-/// of simulations take the same path as real ones.
+/// of simulations take the same path as real stores.
 fn step_bytes_min(shared: &Shared) -> u64 {
     (shared.config.journal_file_bytes / 256).clamp(1, STEP_BYTES_MIN)
 }
@@ -74,11 +74,13 @@ impl Queue {
     fn next_step(&mut self) -> Option<RemovedFile> {
         let oldest = self.files.front_mut()?;
         // The file system would write zeros into a partial block.
-        oldest.len = oldest.len.saturating_sub(self.step_bytes) / BLOCK as u64 * BLOCK as u64;
-        match oldest.len {
-            0 => self.files.pop_front(),
-            len => Some(RemovedFile { file: oldest.file.clone(), len }),
+        let len = oldest.len.saturating_sub(self.step_bytes) / BLOCK as u64 * BLOCK as u64;
+        assert!(len < oldest.len, "each step shortens a file");
+        oldest.len = len;
+        if len == 0 {
+            return self.files.pop_front();
         }
+        Some(RemovedFile { file: oldest.file.clone(), len })
     }
 }
 
@@ -103,6 +105,17 @@ impl Reclaim {
     }
 }
 
+/// Returns whether `bytes` more fit on the disk above the reserve, which is for the journal. Frees the space that is held
+/// back if they do not.
+pub fn make_room(shared: &Shared, bytes: u64) -> io::Result<bool> {
+    let needed = shared.config.reserved_bytes.saturating_add(bytes);
+    if shared.volumes.space(&*shared.disk)?.free_bytes >= needed {
+        return Ok(true);
+    }
+    shared.reclaim.finish();
+    Ok(shared.volumes.space(&*shared.disk)?.free_bytes >= needed)
+}
+
 /// Whether the store can do without `bytes` of space for some seconds.
 fn can_spare(shared: &Shared, bytes: u64) -> bool {
     let space = shared.space();
@@ -111,7 +124,7 @@ fn can_spare(shared: &Shared, bytes: u64) -> bool {
 }
 
 /// Opens a file that is about to be removed, if its space is to be freed in steps.
-fn hold(shared: &Shared, path: &Path) -> Option<RemovedFile> {
+fn open_for_reclaim(shared: &Shared, path: &Path) -> Option<RemovedFile> {
     let (files, bytes) = {
         let queue = shared.reclaim.queue.lock();
         (queue.files.len(), queue.bytes())
@@ -121,15 +134,21 @@ fn hold(shared: &Shared, path: &Path) -> Option<RemovedFile> {
     }
     let file = shared.disk.open_without_spares(path, OpenMode::ReadWrite).ok()?;
     let len = file.len().ok()?;
-    (len > step_bytes_min(shared) && can_spare(shared, bytes + len)).then_some(RemovedFile { file, len })
+    if len <= step_bytes_min(shared) || !can_spare(shared, bytes + len) {
+        return None;
+    }
+    Some(RemovedFile { file, len })
 }
 
 /// Removes a file that no durable checkpoint lists. After a power loss it may have its name again, and be shorter.
 pub fn remove_file(shared: &Shared, path: &Path) -> io::Result<()> {
-    let held = shared.reclaim.waker.get().and_then(|waker| Some((hold(shared, path)?, waker)));
+    let Some(waker) = shared.reclaim.waker.get() else { return shared.disk.remove_file(path) };
+    let opened = open_for_reclaim(shared, path);
     shared.disk.remove_file(path)?;
     // A backup may have a hard link to the file, or be reading it.
-    if let Some((removed, waker)) = held.filter(|(removed, _)| removed.file.is_last_reference()) {
+    if let Some(removed) = opened
+        && removed.file.is_last_reference()
+    {
         let mut queue = shared.reclaim.queue.lock();
         queue.push(removed, step_bytes_min(shared));
         if queue.files.len() == 1 {
@@ -161,8 +180,9 @@ impl Worker for ReclaimWorker {
             reclaim.finish();
         }
         let step = reclaim.queue.lock().next_step();
-        // Pipes and sockets refer to pages without holding the file open.
-        if let Some(Err(error)) = step.map(|RemovedFile { file, len }| file.free_from(len)) {
+        let Some(RemovedFile { file, len }) = step else { return Ok(()) };
+        // `set_len` could change pages to which pipes and sockets refer without holding the file open.
+        if let Err(error) = file.free_from(len) {
             tracing::debug!(%error, "cannot shorten a removed file; its space is freed at once");
             reclaim.finish();
         }
@@ -170,6 +190,6 @@ impl Worker for ReclaimWorker {
     }
 
     fn period(&self) -> Option<Duration> {
-        (!self.shared.reclaim.queue.lock().files.is_empty()).then_some(PAUSE)
+        if self.shared.reclaim.queue.lock().files.is_empty() { None } else { Some(PAUSE) }
     }
 }
