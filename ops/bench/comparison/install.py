@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 from harness import kafka
-from harness.clients import PYTHON, Ecosystem, cache
+from harness.clients import GO, PYTHON, RUST, Ecosystem, cache
 
 SOURCES = Path(__file__).resolve().parent / "clients"
 STEPS = {
@@ -18,6 +18,8 @@ STEPS = {
     "nats": ["go", "build", "-o", "bin/", ".", "github.com/nats-io/nats-server/v2"],
     "sick-node": ["cc", "-O2", "-Wall", "-Wextra", "-shared", "-fPIC", "-o", "slow_disk.so", "slow_disk.c"],
 }
+# Clients that the tests use too.
+SHARED = {"go": GO, "rdkafka": RUST}
 
 
 def home(part: str) -> Path:
@@ -29,6 +31,8 @@ def install(part: str) -> None:
         PYTHON.install(sys.stderr)
     if part == "kafka":
         kafka.install(kafka.NEWEST)
+    elif part in SHARED:
+        SHARED[part].install(sys.stderr)
     else:
         Ecosystem(part, [STEPS[part]], f"compare/{part}", SOURCES).install(sys.stderr)
 

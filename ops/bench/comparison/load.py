@@ -90,6 +90,19 @@ def throughput(system: System, command: Sequence[object], seconds: float) -> Fig
     }
 
 
+def request_figures(report: dict[str, Any]) -> Figures:
+    """The main figures of a report of `strandline bench load`. A refusal's time counts from when it was due, and from when it was sent."""
+    figures = {"per_s": report["requests_per_second"], "mb_per_s": report["bytes_per_second"] / 1e6}
+    figures |= {outcome: report["requests"][outcome] for outcome in ("refused", "failed", "not_reached") if report["requests"][outcome]}
+    figures |= {f"{percentile}_ms": report["latency_ms"][percentile] for percentile in ("p50", "p99", "p999")}
+    for name, summary in {"refusal_due": report["refused_latency_ms"], "refusal_sent": report["refused_service_ms"]}.items():
+        if summary:
+            figures |= {f"{name}_p50_ms": summary["p50"], f"{name}_p99_ms": summary["p99"]}
+    if report["cpu"]["cluster_us_per_request"] is not None:
+        figures["nodes_us_per_request"] = report["cpu"]["cluster_us_per_request"]
+    return figures
+
+
 def client_seconds() -> float:
     """Processor time of all clients that have ended."""
     children = resource.getrusage(resource.RUSAGE_CHILDREN)

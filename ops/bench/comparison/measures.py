@@ -1,19 +1,18 @@
 """The measurements in each system's turn."""
 import itertools
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 from comparison import bulk, checkpoints, jvm, load, no_broker, readers, steady
+from comparison.bench import PORT_OFFSETS, Bench, say
 from comparison.install import home
 from comparison.load import PARTITIONS, REPLICAS, Figures
 from comparison.process import write_back
 from comparison.steady import SteadyPlan
-from comparison.systems import Kafka, Krabka, Nats, Strandline, System
+from comparison.systems import Nats, Strandline, System
 from harness.disk import await_quiet_disk, await_steady_syncs
 
 # By measure, then by system and its durability. A turn of Kafka that was repeated has its number in the name: `kafka#1`.
@@ -45,6 +44,7 @@ MEASURES = {
 THROUGH_LIBRDKAFKA = {"produce", "produce-100", "consume", "latency", "after-bulk", "old-reader", "sync"}
 THROUGH_KAFKA_PROTOCOL = THROUGH_LIBRDKAFKA | {"bulk", "beside-bulk"}
 AFTER_ROUNDS = {"steady", "crowd", "sick-node"}
+IN_ROUNDS = MEASURES.keys() - AFTER_ROUNDS
 
 
 @dataclass
@@ -89,22 +89,19 @@ def set_aside(found: Round, turn: int) -> None:
 class Turns:
     """Gives each system its turns. A measurement that fails is reported and left out."""
 
-    def __init__(self, plan: Plan, measures: set[str], directory: Path, binary: Path, port: int, say: Callable[[str], None],
-                 krabka_programs: Path | None, before: Path | None) -> None:
-        self.plan, self.measures, self.directory, self.binary, self.port, self.say = plan, measures, directory, binary, port, say
-        self.krabka_programs = krabka_programs
-        # The builds of Strandline, by their names as systems.
-        self.builds = {"strandline": binary} | ({"before": before} if before else {})
+    def __init__(self, bench: Bench, plan: Plan, measures: set[str]) -> None:
+        self.bench = bench
+        self.plan = plan
+        self.measures = measures
         self.found: Round = {}
-        self.failures: list[str] = []
-        self.compiled: Kafka | None = None
+        self.compiled: System | None = None
         self.warm_up_seconds = 0.0
 
     def round(self, systems: list[str]) -> Round:
         self.found = {}
         for system in systems:
-            self.say(f"turn of {system}")
-            with self.surviving(system):
+            say(f"turn of {system}")
+            with self.bench.surviving(system):
                 {"strandline": self.strandline, "before": self.before, "kafka": self.kafka, "krabka": self.krabka, "nats": self.nats}[system]()
         return self.found
 
@@ -113,23 +110,15 @@ class Turns:
             self.compiled.__exit__()
             self.compiled = None
 
-    @contextmanager
-    def surviving(self, what: str) -> Iterator[None]:
-        try:
-            yield
-        except Exception as error:
-            self.failures.append(f"{what}: {error}")
-            self.say(f"FAILED {self.failures[-1]}")
-
     def take(self, measure: str, system: str, work: Callable[[], Figures]) -> None:
-        with self.surviving(f"{system}: {measure}"):
-            await_quiet_disk(self.directory, self.plan.settle)
-            await_steady_syncs(self.directory, self.plan.settle)
+        with self.bench.surviving(f"{system}: {measure}"):
+            await_quiet_disk(self.bench.directory, self.plan.settle)
+            await_steady_syncs(self.bench.directory, self.plan.settle)
             figures = self.found.setdefault(measure, {})[system] = work()
-            self.say(f"{system}: {measure}: " + ", ".join(f"{name} {value:.4g}" for name, value in figures.items()))
+            say(f"{system}: {measure}: " + ", ".join(f"{name} {value:.4g}" for name, value in figures.items()))
 
     def strandline(self) -> None:
-        if self.measures - {"readers", "checkpoints", *AFTER_ROUNDS}:
+        if self.measures & (IN_ROUNDS - {"readers", "checkpoints"}):
             self.one_cluster()
         self.catch_up("strandline")
         self.during_checkpoints("strandline")
@@ -139,7 +128,7 @@ class Turns:
 
     def one_cluster(self) -> None:
         """The measures of Strandline that share their nodes."""
-        with Strandline(self.directory / "strandline", self.port, self.binary) as system:
+        with self.bench.strandline("strandline") as system:
             self.through_kafka_protocol(system, "strandline", ("strandline-os", "flush=os"))
             if "in-flight" in self.measures:
                 buffer = ("--buffer-bytes", IN_FLIGHT * SDK_RECORD)
@@ -152,7 +141,7 @@ class Turns:
 
     def before(self) -> None:
         if THROUGH_KAFKA_PROTOCOL & self.measures:
-            with self.new_system("before", "rounds") as system:
+            with self.bench.new_system("before") as system:
                 self.through_kafka_protocol(system, "before")
         self.catch_up("before")
         self.during_checkpoints("before")
@@ -160,7 +149,7 @@ class Turns:
     def catch_up(self, name: str) -> None:
         """With new nodes each time, since readers would reuse the memory that an earlier load has freed."""
         for count in self.plan.reader_counts if "readers" in self.measures else ():
-            with self.new_system(name, "readers") as system:
+            with self.bench.new_system(name) as system:
                 self.take(f"readers-{count}", name, partial(readers.measure, system, count))
 
     def during_checkpoints(self, name: str) -> None:
@@ -168,7 +157,7 @@ class Turns:
         if "checkpoints" not in self.measures:
             return
         logs = self.plan.checkpoint_logs
-        with Strandline(self.directory / f"{name}-checkpoints", self.port, self.builds[name]) as system, bulk.empty_topic(system, "logs", logs) as topic:
+        with self.bench.strandline(name) as system, bulk.empty_topic(system, "logs", logs) as topic:
             self.take("checkpoints", name, partial(checkpoints.measure, system, topic, logs, self.plan.checkpoint_count))
 
     def kafka(self) -> None:
@@ -177,11 +166,11 @@ class Turns:
             return
         try:
             if not self.compiled:
-                self.compiled = Kafka(self.directory / "kafka", self.port + 400)
+                self.compiled = self.bench.new_system("kafka")
                 self.compiled.__enter__()
                 load.await_ready(self.compiled)
                 began = time.monotonic()
-                jvm.warm_up(self.compiled.pids(), partial(self.compile, self.compiled), self.plan.compile, self.say)
+                jvm.warm_up(self.compiled.pids(), partial(self.compile, self.compiled), self.plan.compile, say)
                 self.warm_up_seconds += time.monotonic() - began
             for turn in itertools.count(1):
                 compilers, began = jvm.Compilers(self.compiled.pids()), time.monotonic()
@@ -192,20 +181,20 @@ class Turns:
                 self.found["jvm"]["kafka"] = {"compiling_share": share}
                 if share <= jvm.COLD_SHARE or self.warm_up_seconds >= self.plan.compile:
                     break
-                self.say(f"this turn is kept and repeated: the JVMs compiled with {share:.0%} of their processor time")
+                say(f"this turn is kept and repeated: the JVMs compiled with {share:.0%} of their processor time")
                 self.warm_up_seconds += time.monotonic() - began
                 set_aside(self.found, turn)
         except Exception:
             self.close()  # The next turn begins with new nodes.
             raise
 
-    def compile(self, system: Kafka) -> None:
+    def compile(self, system: System) -> None:
         """Loads each path through the broker that a turn will take."""
         if THROUGH_LIBRDKAFKA & self.measures:
             self.compile_with_librdkafka(system)
         self.through_thin_client(system, lambda _measure, work: work())
 
-    def compile_with_librdkafka(self, system: Kafka) -> None:
+    def compile_with_librdkafka(self, system: System) -> None:
         with load.topic(system, "compile") as topic:
             for size in (1024, 100):
                 load.produce(system, topic, size, self.plan.produce)
@@ -218,16 +207,16 @@ class Turns:
                 load.produce(system, topic, 1024, self.plan.produce)
 
     def krabka(self) -> None:
-        if self.krabka_programs and THROUGH_KAFKA_PROTOCOL & self.measures:
-            with Krabka(self.directory / "krabka", self.port + 450, self.krabka_programs) as system:
+        if self.bench.krabka_programs and THROUGH_KAFKA_PROTOCOL & self.measures:
+            with self.bench.new_system("krabka") as system:
                 self.through_kafka_protocol(system, "krabka")
 
     def nats(self) -> None:
         if "in-flight" in self.measures:
-            with Nats(self.directory / "nats", self.port + 500) as system:
+            with Nats(self.bench.directory / "nats", self.bench.port + PORT_OFFSETS["nats"]) as system:
                 self.take("in-flight", "nats", partial(self.jetstream, system))
             if "sync" in self.measures:
-                with Nats(self.directory / "nats-sync", self.port + 500, sync=True) as system:
+                with Nats(self.bench.directory / "nats-sync", self.bench.port + PORT_OFFSETS["nats"], sync=True) as system:
                     self.take("in-flight", "nats-sync", partial(self.jetstream, system))
 
     def through_kafka_protocol(self, system: System, name: str, other: tuple[str, str] | None = None) -> None:
@@ -280,23 +269,13 @@ class Turns:
     def steady(self, name: str, mb_per_s: int, plan: SteadyPlan) -> dict[str, Any]:
         """With new nodes for each rate, so that a run of one rate alone gives the same figures."""
         if name == steady.NO_BROKER:
-            return no_broker.measure(self.directory, mb_per_s, plan)
-        with self.new_system(name, "steady", steady.RETENTION_CHECK_MS) as system:
-            return steady.measure(system, self.binary, mb_per_s, plan, self.say)
-
-    def new_system(self, name: str, purpose: str, retention_check_ms: int | None = None, faults: bool = False) -> System:
-        """One of the systems that speak Kafka's protocol."""
-        directory = self.directory / f"{name}-{purpose}"
-        if name in self.builds:
-            return Strandline(directory, self.port, self.builds[name], retention_check_ms, faults)
-        if name == "kafka":
-            return Kafka(directory, self.port + 400, retention_check_ms)
-        assert self.krabka_programs
-        return Krabka(directory, self.port + 450, self.krabka_programs)
+            return no_broker.measure(self.bench.directory, mb_per_s, plan)
+        with self.bench.new_system(name, steady.RETENTION_CHECK_MS) as system:
+            return steady.measure(system, self.bench.binary, mb_per_s, plan, say)
 
     def sdk(self, system: Strandline, partitions: int, flags: tuple[object, ...] = ()) -> Figures:
         with load.topic(system, f"sdk-{partitions}", partitions) as topic:
-            command = [self.binary, "--json", "--bootstrap", system.grpc, "bench", "produce", "--topic", topic, "--size", 1024,
+            command = [self.bench.binary, "--json", "--bootstrap", system.grpc, "bench", "produce", "--topic", topic, "--size", 1024,
                        "--duration", f"{self.plan.produce}s", *flags]
             return load.throughput(system, command, self.plan.produce)
 
@@ -308,7 +287,7 @@ class Turns:
         return load.throughput(system, command(self.plan.produce), self.plan.produce)
 
     def roofline(self, *flags: str) -> Figures:
-        program = self.binary.with_name("strandline-roofline")
-        found = load.run([program, "--json", "--seconds", round(self.plan.produce), "--dir", self.directory / "roofline",
-                          "--port", self.port + 600, *flags], self.plan.produce)
+        program = self.bench.binary.with_name("strandline-roofline")
+        found = load.run([program, "--json", "--seconds", round(self.plan.produce), "--dir", self.bench.directory / "roofline",
+                          "--port", self.bench.port + PORT_OFFSETS["roofline"], *flags], self.plan.produce)
         return {"mb_per_s": found["megabytes_per_second"], "cpu_s_per_gb": found["cpu_seconds_per_gb"]}

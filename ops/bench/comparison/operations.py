@@ -16,6 +16,8 @@ NAME = "costs"
 PARTITIONS, REPLICAS, VALUE_BYTES = 6, 3, 300
 EMPTY_FETCH_WAIT_MS = 10
 TIMEOUT_MS, SESSION_TIMEOUT_MS = 8000, 300_000
+# After a start, the nodes create their internal topics and write their journal files in advance.
+SETTLE_SECONDS = 10
 
 
 def require_success(request: str, error: int) -> None:
@@ -89,11 +91,26 @@ class Consumer:
         return records
 
 
-class Member:
+class Committer:
+    """Commits offsets of a topic's first partition, over a connection to the group's coordinator. By default it is no member."""
+
+    def __init__(self, connection: wire.Connection, topic: str, group: str, generation: int = -1, member: str = "") -> None:
+        self.connection = connection
+        self.topic = topic
+        self.identity = text(group) + struct.pack(">i", generation) + text(member)
+        self.offset = 0
+
+    def commit(self) -> None:
+        self.offset += 1
+        response = self.connection.call(OFFSET_COMMIT, 5, self.identity + one_topic(self.topic, [struct.pack(">iq", 0, self.offset) + text("")]))
+        response.take("i")
+        require_success("OffsetCommit", first_partition(response).take("ih")[1])
+
+
+class Member(Committer):
     """The only member of a group with the classic protocol."""
 
     def __init__(self, connection: wire.Connection) -> None:
-        self.connection, self.offset = connection, 0
         subscription = struct.pack(">hi", 0, 1) + text(NAME) + struct.pack(">i", -1)
         protocols = struct.pack(">i", 1) + text("range") + sized(subscription)
         body = text(NAME) + struct.pack(">ii", SESSION_TIMEOUT_MS, TIMEOUT_MS) + text("") + text("consumer") + protocols
@@ -101,20 +118,13 @@ class Member:
         _throttle, error, generation = response.take("ihi")
         require_success("JoinGroup", error)
         _protocol, _leader, member = response.text(), response.text(), response.text()
-        self.identity = text(NAME) + struct.pack(">i", generation) + text(member)
+        super().__init__(connection, NAME, NAME, generation, member)
         assignment = struct.pack(">h", 0) + one_topic(NAME, [struct.pack(">i", each) for each in range(PARTITIONS)]) + struct.pack(">i", -1)
         response = connection.call(SYNC_GROUP, 1, self.identity + struct.pack(">i", 1) + text(member) + sized(assignment))
         require_success("SyncGroup", response.take("ih")[1])
 
     def heartbeat(self) -> None:
         require_success("Heartbeat", self.connection.call(HEARTBEAT, 1, self.identity).take("ih")[1])
-
-    def commit(self) -> None:
-        """Commits a new offset of one partition."""
-        self.offset += 1
-        response = self.connection.call(OFFSET_COMMIT, 5, self.identity + one_topic(NAME, [struct.pack(">iq", 0, self.offset) + text("")]))
-        response.take("i")
-        require_success("OffsetCommit", first_partition(response).take("ih")[1])
 
 
 class Service:

@@ -1,9 +1,11 @@
 """The figures of a run as Markdown, and their places in the manual and the README."""
+import statistics
 import textwrap
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from comparison import crowd, readers, sick
+from comparison.bench import Aim, Readings
 from comparison.crowd import CrowdRun
 from comparison.load import FROM_DISK_MAX
 from comparison.measures import turns_of
@@ -71,6 +73,33 @@ def table(head: list[str], rows: list[list[str]]) -> str:
     lines = [f"| {' | '.join(row[column] for column in shown)} |\n" for row in [head, *rows]]
     lines.insert(1, "|---" * len(shown) + "|\n")
     return "".join(lines) + "\n"
+
+
+def readings_table(readings: Readings, aims: Mapping[tuple[str, str], Aim]) -> str:
+    """A column for each system, and one for the ratio of the first system's median to that of each other one."""
+    systems = list(dict.fromkeys(system for figures in readings.values() for values in figures.values() for system in values))
+    rows = []
+    for title, figures in readings.items():
+        for figure, values in figures.items():
+            spreads = [Spread.of(values[system]) if system in values else None for system in systems]
+            first = spreads[0]
+            cells = [with_range(spread, "") if spread else "" for spread in spreads]
+            ratios = [number(first.median / other.median) if first and other and other.median else "" for other in spreads[1:]]
+            aim = aims.get((title, figure))
+            rows.append([title, figure, *cells, *ratios, aim_cell(aim, values) if aim else ""])
+    names = [NAMES.get(system, system) for system in systems]
+    return table(["Measure", "Figure", *names, *(f"{names[0]} / {name}" for name in names[1:]), "Aim"], rows)
+
+
+def aim_cell(aim: Aim, values: Mapping[str, list[float]]) -> str:
+    """Empty if one of the aim's systems was not measured."""
+    if "strandline" not in values or (aim.other and aim.other not in values):
+        return ""
+    limit = aim.limit * statistics.median(values[aim.other]) if aim.other else aim.limit
+    judged = values["strandline"] if aim.holds_in_every_round else [statistics.median(values["strandline"])]
+    is_met = min(judged) >= limit if aim.sign == "≥" else max(judged) <= limit
+    relation = f" × {NAMES[aim.other]}" if aim.other else ""
+    return f"{aim.sign} {aim.limit:g}{relation}: {'met' if is_met else 'MISSED'}"
 
 
 def tables(found: Results) -> str:

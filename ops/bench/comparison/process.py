@@ -1,9 +1,10 @@
 """The use of processor, memory and disk by the processes of a measurement."""
 import mmap
 import os
+import signal
 import stat
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Self
@@ -36,14 +37,37 @@ class Usage:
         return Usage(self.cpu_seconds - before.cpu_seconds, self.read - before.read, self.written - before.written)
 
 
+def thread_seconds(pid: int) -> float:
+    """The processor time of the threads that exist at present. `Usage` is too coarse for a node that is nearly idle."""
+    return sum(int(thread.read_text().split()[0]) for thread in Path(f"/proc/{pid}/task").glob("*/schedstat")) / 1e9
+
+
 def resident_mib(pid: int, peak: bool = False) -> float:
     """The resident memory of a process, or with `peak` its highest value since `reset_peak`."""
+    return status_mib(pid, "VmHWM" if peak else "VmRSS")
+
+
+def anonymous_mib(pid: int) -> float:
+    """The resident memory without the pages of the program, which the nodes share."""
+    return status_mib(pid, "RssAnon")
+
+
+def status_mib(pid: int, field: str) -> float:
     status = dict(line.split(":", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    return int(status["VmHWM" if peak else "VmRSS"].split()[0]) / 1024
+    return int(status[field].split()[0]) / 1024
 
 
 def reset_peak(pid: int) -> None:
     Path(f"/proc/{pid}/clear_refs").write_text("5")
+
+
+@contextmanager
+def frozen(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
 
 
 def compiler_seconds(pids: Sequence[int]) -> float:

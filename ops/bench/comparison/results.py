@@ -12,6 +12,7 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any, NamedTuple, Self, TypeVar
 
+from comparison.bench import Readings
 from comparison.crowd import CrowdRun
 from comparison.install import version
 from comparison.load import PARTITIONS
@@ -176,6 +177,8 @@ class Results:
     boot_id: str | None = None
     # `build_of` Strandline's program; None if it was not recorded.
     build: str | None = None
+    # Of the measures in `further`, by name. They are never written to the pages.
+    further: dict[str, Readings] = field(default_factory=dict)
 
     @classmethod
     def new(cls, binary: Path, krabka_programs: Path | None, before: Path | None) -> Self:

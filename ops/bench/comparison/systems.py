@@ -1,6 +1,7 @@
 """The systems, each as a cluster of three nodes on the loopback interface, with its defaults."""
 import shutil
 import subprocess
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Self
@@ -52,10 +53,18 @@ class System:
 class Strandline(System):
     """`strandline dev`. Every acknowledged record is on the disks of all replicas, unless a topic has another `flush`."""
 
-    def __init__(self, directory: Path, port: int, binary: Path, retention_check_ms: int | None = None, faults: bool = False) -> None:
+    def __init__(self, directory: Path, port: int, binary: Path, retention_check_ms: int | None = None, faults: bool = False,
+                 flags: Sequence[str] = (), size: int = len(NODES), dev: bool = True) -> None:
+        """The options are those of `Cluster`."""
         super().__init__(directory, port)
-        flags = ("--log-retention-check-interval-ms", str(retention_check_ms)) if retention_check_ms else ()
-        self.cluster = Cluster(binary, directory / "strandline", port + 1, flags, faults=faults)
+        if retention_check_ms:
+            flags = [*flags, f"--log-retention-check-interval-ms={retention_check_ms}"]
+        self.cluster = Cluster(binary, directory / "strandline", port + 1, flags, size=size, dev=dev, faults=faults)
+
+    @property
+    def data(self) -> Path:
+        """The data directory of `strandline dev`."""
+        return self.cluster.data(1).parent
 
     @property
     def grpc(self) -> str:
@@ -65,7 +74,7 @@ class Strandline(System):
         self.stack.enter_context(self.cluster)
 
     def pids(self) -> list[int]:
-        return [self.cluster.pid(node) for node in NODES]
+        return [self.cluster.pid(node) for node in self.cluster.nodes]
 
 
 class Kafka(System):

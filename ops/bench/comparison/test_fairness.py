@@ -1,11 +1,14 @@
 """The rules that keep the published comparison fair. From `ops/bench`: `PYTHONPATH=../tests python3 -m unittest comparison.test_fairness`."""
 import tempfile
 import unittest
+from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
 from comparison import page
+from comparison.bench import Aim, Bench, Reading
+from comparison.further.lifecycle import require_same_lines
 from comparison.measures import Plan, Round, Turns, compiling_share
 from comparison.results import OTHERS, Results, Spread, Verdict, build_of
 from comparison.sick import SickRun
@@ -28,7 +31,7 @@ def results(*rounds: Round, cold: tuple[Round, ...] = ()) -> Results:
 
 def round_with_turns(*turns: tuple[float, float, float]) -> Round:
     """Runs Kafka's part of a round without Kafka. A turn is its MB/s, its p99 and the share of its compilers."""
-    runner = Turns(Plan(), {"produce"}, Path("unused"), Path("unused"), 0, lambda _: None, None, None)
+    runner = Turns(Bench(Path("unused"), 0, {}), Plan(), {"produce"})
     runner.compiled = mock.Mock()
     remaining = iter(turns)
 
@@ -37,10 +40,11 @@ def round_with_turns(*turns: tuple[float, float, float]) -> Round:
         runner.found.setdefault("produce-1k", {})["kafka"] = {"mb_per_s": mb_per_s}
         runner.found.setdefault("latency", {})["kafka"] = {"p99_ms": p99_ms}
 
-    with mock.patch.object(runner, "through_kafka_protocol", measure), mock.patch("comparison.jvm.Compilers") as compilers:
+    with (mock.patch.object(runner, "through_kafka_protocol", measure), mock.patch("comparison.measures.say"),
+          mock.patch("comparison.jvm.Compilers") as compilers):
         compilers.return_value.share.side_effect = [share for _, _, share in turns]
         found = runner.round(["kafka"])
-    assert not runner.failures, runner.failures
+    assert not runner.bench.failures, runner.bench.failures
     found["produce-1k"]["strandline"] = {"mb_per_s": 185}
     found["latency"]["strandline"] = {"p99_ms": 10}
     return found
@@ -201,3 +205,37 @@ class Page(unittest.TestCase):
     def test_kafka_is_discussed_only_above_a_table_with_kafka(self) -> None:
         self.assertNotIn("Kafka", self.text(self.RUN).partition("## With one sick node")[2])
         self.assertIn("| Kafka |", self.text(self.RUN, replace(self.RUN, system="kafka", version="4.4.0")))
+
+
+class FurtherMeasures(unittest.TestCase):
+    def bench(self) -> Bench:
+        self.enterContext(mock.patch("comparison.bench.say"))
+        return Bench(Path("unused"), 0, {}, systems=["strandline", "kafka", "nats"])
+
+    def test_each_chosen_system_comes_first_in_some_round(self) -> None:
+        turns = [name for _, name in self.bench().turns(["strandline", "before", "kafka"], 2)]
+        self.assertEqual(turns, ["strandline", "kafka", "kafka", "strandline"])
+
+    def test_a_turn_that_fails_is_reported_and_keeps_its_earlier_readings(self) -> None:
+        def turn() -> Iterator[Reading]:
+            yield "row", {"ms": 1}
+            raise TimeoutError
+
+        bench = self.bench()
+        bench.take("kafka", "queues", turn())
+        self.assertEqual(bench.readings, {"row": {"ms": {"kafka": [1]}}})
+        self.assertEqual(bench.failures, ["kafka: queues: TimeoutError()"])
+
+    def test_an_aim_judges_the_median_or_every_round(self) -> None:
+        readings = {"row": {"ms": {"strandline": [1.0, 2.0, 9.0], "kafka": [4.0]}}}
+        verdicts = {Aim("≤", 3): "≤ 3: met", Aim("≤", 3, holds_in_every_round=True): "≤ 3: MISSED", Aim("≥", 1, "kafka"): "≥ 1 × Kafka: MISSED"}
+        for aim, verdict in verdicts.items():
+            self.assertIn(f"| 2.00 (1.00 to 9.00) | 4.00 | 0.50 | {verdict} |", page.readings_table(readings, {("row", "ms"): aim}))
+        self.assertNotIn("Aim", page.readings_table(readings, {("row", "ms"): Aim("≥", 1, "before")}))
+
+    def test_a_lost_duplicated_or_reordered_record_fails_the_kills(self) -> None:
+        first, second, other = lines = ["a:1 x", "a:2 ", "b:3 y"]
+        require_same_lines(lines, [other, first, second])
+        for read in ([first, other], [*lines, other], [second, first, other]):
+            with self.assertRaises(RuntimeError):
+                require_same_lines(lines, read)

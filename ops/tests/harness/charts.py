@@ -57,10 +57,8 @@ class Axis(NamedTuple):
     def position(self, value: float, begin: float, end: float) -> float:
         """The pixel of a value, if the axis runs from `begin` to `end`. A value beyond the axis is drawn at its edge."""
         value = min(max(value, self.low), self.high)
-        if self.is_logarithmic:
-            share = math.log(value / self.low) / math.log(self.high / self.low)
-        else:
-            share = (value - self.low) / (self.high - self.low)
+        scale = math.log if self.is_logarithmic else float
+        share = (scale(value) - scale(self.low)) / (scale(self.high) - scale(self.low))
         return begin + share * (end - begin)
 
 

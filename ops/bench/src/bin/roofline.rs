@@ -22,7 +22,6 @@ use std::process::{Child, Command, Stdio};
 use std::sync::{Arc, Condvar, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
-use strandline_bench::procs;
 
 const NODES: usize = 3;
 const JOURNAL_BYTES: u64 = 256 << 20;
@@ -70,6 +69,18 @@ fn main() -> std::io::Result<()> {
         Some(node) => serve(node, &args),
         None => drive(&args),
     }
+}
+
+/// User and system seconds of this process (`RUSAGE_SELF`) or of its reaped children (`RUSAGE_CHILDREN`).
+fn rusage_seconds(who: libc::c_int) -> f64 {
+    // SAFETY: `usage` is a plain structure that getrusage fills.
+    let usage = unsafe {
+        let mut usage = std::mem::zeroed::<libc::rusage>();
+        libc::getrusage(who, &mut usage);
+        usage
+    };
+    let seconds = |t: libc::timeval| t.tv_sec as f64 + t.tv_usec as f64 / 1e6;
+    seconds(usage.ru_utime) + seconds(usage.ru_stime)
 }
 
 // ---- a node ----
@@ -147,7 +158,7 @@ fn serve(node: usize, args: &Args) -> std::io::Result<()> {
         links.push(Arc::new(Mutex::new(link)));
     }
     // CPU time for preparing the journal, which the driver subtracts from the result.
-    println!("ready {}", procs::rusage_seconds(libc::RUSAGE_SELF));
+    println!("ready {}", rusage_seconds(libc::RUSAGE_SELF));
     for stream in listener.incoming() {
         let mut stream = stream?;
         stream.set_nodelay(true)?;
@@ -334,8 +345,7 @@ fn drive(args: &Args) -> std::io::Result<()> {
     for node in &mut nodes {
         node.wait()?;
     }
-    let cpu =
-        procs::rusage_seconds(libc::RUSAGE_SELF) + procs::rusage_seconds(libc::RUSAGE_CHILDREN) - preparing;
+    let cpu = rusage_seconds(libc::RUSAGE_SELF) + rusage_seconds(libc::RUSAGE_CHILDREN) - preparing;
     std::fs::remove_dir_all(&args.dir)?;
     report(args, latencies, seconds, cpu);
     Ok(())

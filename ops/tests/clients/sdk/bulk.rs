@@ -1,4 +1,4 @@
-//! Writes and reads as fast as possible, for `ops/bench/clients`.
+//! Writes and reads as fast as possible, for the measure `sdk`.
 
 use crate::{Result, number, ok, text};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-// The load of ops/bench/queues, through franz-go. Creates its topic, and prints its figures as JSON; any error ends it with 1.
+// The load of the measure `queues`, through franz-go. Creates its topic, and prints its figures as JSON; any error ends it with 1.
 //
 //	queueload [flags] fill|acks|latency|failover|delayed BOOTSTRAP TOPIC
 package main

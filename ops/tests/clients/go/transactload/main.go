@@ -1,4 +1,4 @@
-// The load of ops/bench/transactions, through franz-go. Prints its figures as JSON; any error ends it with 1.
+// The load of the measure `transactions`, through franz-go. Prints its figures as JSON; any error ends it with 1.
 //
 //	transactload [flags] loop|rate|bulk BOOTSTRAP TOPIC
 package main

@@ -1,4 +1,4 @@
-//! Writes and reads as fast as possible, for `ops/bench/clients`. The base clients cost less than those with futures.
+//! Writes and reads as fast as possible, for the measure `sdk`. The base clients cost less than those with futures.
 
 use std::time::Duration;
 

@@ -1,37 +1,28 @@
-#!/usr/bin/env python3
-"""Measures the requests behind the dashboard: a topic's first records, a search, and long lists of topics and groups.
-
-  ops/bench/dashboard target/release/strandline            three nodes; writes 1 GB below TMPDIR
-  ops/bench/dashboard target/release/strandline --quick    tiny sizes, to see that it runs
+"""The measure `dashboard`: a topic's first records, a search, and long lists of topics and groups.
 
 Times are those of the HTTP requests that the page sends, without a browser's rendering. Topics have one replica, because
-only leaders are read. The records have just been written, so they are usually in the page cache. Run it on a quiet machine.
+only leaders are read. The records have just been written, so they are usually in the page cache.
 """
 import json
-import re
-import statistics
-import struct
-import sys
 import time
 import urllib.request
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
-from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from comparison.bench import Bench, Reading
+from comparison.operations import Committer
+from comparison.process import reset_peak, resident_mib
 from harness import wire
 from harness.cluster import Cluster
-from harness.script import argument_parser, say
 
 TOPIC = "orders"
 RECORD_BYTES = 1000
 RECORDS_PER_COMMAND = 100_000
 # Entries of a page, and the budgets of a request with and without a filter, as in the dashboard's record_search.ts.
 PAGE, STEP_MS, MAX_STEP_MS = 50, 500, 5000
-OFFSET_COMMIT = 8
 LINES = json.dumps([{"sku": f"A{n}", "name": f"article number {n}", "quantity": n, "price": n + 0.5} for n in range(10)])
 
 
@@ -66,47 +57,37 @@ def first_page(cluster: Cluster, kind: str, count: int) -> None:
 
 
 def create_group(kafka: wire.Cluster, group: str) -> None:
-    """Commits one offset without a member (OffsetCommit 2)."""
-    body = wire.text(group) + struct.pack(">i", -1) + wire.text("") + struct.pack(">qi", -1, 1)
-    body += wire.text(TOPIC) + struct.pack(">iiq", 1, 0, 0) + wire.text("")
     with closing(wire.Connection(*kafka.coordinator(group))) as connection:
-        response = connection.call(OFFSET_COMMIT, 2, body)
-    response.take("i"), response.text(), response.take("ii")
-    if error := response.take("h"):
-        raise wire.Refused(f"OffsetCommit of {group}: error {error}")
+        Committer(connection, TOPIC, group).commit()
 
 
-def memory_mib(process: Path, field: str) -> int:
-    return int(re.findall(rf"{field}:\s*(\d+)", (process / "status").read_text())[0]) // 1024
-
-
-def measure(cluster: Cluster, runs: int, name: str, action: Callable[[], None]) -> None:
-    """Prints the times of `action`, and the resident memory of the node whose gateway serves it."""
-    process = Path(f"/proc/{cluster.pid(1)}")
-    (process / "clear_refs").write_text("5")  # resets VmHWM
-    before, times = memory_mib(process, "VmRSS"), []
+def repeat(cluster: Cluster, runs: int, row: str, action: Callable[[], None]) -> Iterator[Reading]:
+    """The times of `action`, and the resident memory of the node whose gateway serves it."""
+    pid = cluster.pid(1)
+    reset_peak(pid)
+    before_mib = resident_mib(pid)
+    times_ms = []
     for _ in range(runs):
         began = time.monotonic()
         action()
-        times.append((time.monotonic() - began) * 1000)
-    say(f"{name}: first {times[0]:.0f} ms, median {statistics.median(times):.0f} ms, max {max(times):.0f} ms; "
-        f"memory {before} MiB before, {memory_mib(process, 'VmHWM')} MiB at the peak")
+        times_ms.append(1000 * (time.monotonic() - began))
+    for ms in times_ms:
+        yield row, {"ms": ms}
+    yield row, {"first_ms": times_ms[0], "peak_growth_mib": resident_mib(pid, peak=True) - before_mib}
 
 
-def main() -> None:
-    parser = argument_parser(__doc__)
-    parser.add_argument("--quick", action="store_true", help="tiny sizes; the results do not count")
-    chosen = parser.parse_args()
-    partitions, records, listed, runs = (4, 500, 20, 2) if chosen.quick else (100, 1_000_000, 10_000, 3)
-    with Cluster(chosen.binary) as cluster:
-        kafka, timed = wire.Cluster(cluster.bootstrap), partial(measure, cluster, runs)
+def requests(bench: Bench, name: str) -> Iterator[Reading]:
+    partitions, records, listed, runs = (4, 500, 20, 2) if bench.is_quick else (100, 1_000_000, 10_000, 3)
+    with bench.strandline(name) as system:
+        cluster = system.cluster
+        kafka = wire.Cluster(cluster.bootstrap)
         kafka.create_topics([TOPIC], partitions, replicas=1)
         for first in range(0, records, RECORDS_PER_COMMAND):
             lines = map(order, range(first, min(first + RECORDS_PER_COMMAND, records)))
             cluster.cli("produce", TOPIC, "--key-separator", "|", stdin="".join(lines))
-        timed(f"first records of {partitions} partitions", partial(search, cluster, "", PAGE))
+        yield from repeat(cluster, runs, f"first records of {partitions} partitions", partial(search, cluster, "", PAGE))
         for terms in ("buyer-000000007", "value.customer.id=7", "value.customer.id<1"):
-            timed(f"search of {records} records for {terms}", partial(search, cluster, terms, 1, records))
+            yield from repeat(cluster, runs, f"search of {records} records for {terms}", partial(search, cluster, terms, 1, records))
 
         names = [f"listed-{number}" for number in range(listed)]
         with ThreadPoolExecutor(16) as pool:
@@ -115,8 +96,4 @@ def main() -> None:
         cluster.heal()
         # The first request also starts the gateway's collector, which both lists share.
         for kind in ("topics", "groups"):
-            timed(f"list of {listed} {kind}", partial(first_page, cluster, kind, listed))
-
-
-if __name__ == "__main__":
-    main()
+            yield from repeat(cluster, runs, f"list of {listed} {kind}", partial(first_page, cluster, kind, listed))

@@ -1,38 +1,26 @@
-#!/usr/bin/env python3
-"""Counts the work of three nodes for one record, one empty fetch, one heartbeat and one commit.
+"""The measure `costs`: the work of three nodes for one record, one empty fetch, one heartbeat and one commit.
 
 A client repeats one operation at a low rate, so that no two are batched. The counts of the idle cluster, taken before and
-afterwards, are subtracted. Debug builds work too, but wake-ups depend on timing: compare builds of one kind. A program takes a minute.
-
-  ops/bench/costs target/debug/strandline
-  ops/bench/costs before/strandline after/strandline
+afterwards, are subtracted. Debug builds work too, but wake-ups depend on timing: compare builds of one kind.
 
 Messages are TCP segments with data on the peer connections; one segment may hold several frames. A wake-up is a thread that
-went to sleep. Allocations are calls of mimalloc, which only a program with symbols shows. It needs root, perf and ss.
+went to sleep. Allocations are calls of mimalloc, which only a program with symbols shows.
 """
-import argparse
 import os
 import re
-import shutil
-import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).resolve().parent.parent / "tests"))
+from comparison.bench import Bench, Reading, say
 from comparison.load import Figures
-from comparison.operations import Service
+from comparison.operations import SETTLE_SECONDS, Service
 from comparison.samples import perf
-
 from harness.cluster import Cluster
-from harness.script import program
 
 OPERATIONS_PER_SECOND = 25
-# After a start, the nodes create their internal topics and write their journal files in advance.
-SETTLE_SECONDS = 10
 MESSAGES, ALLOCATIONS = "messages", "allocations"
 # The options of `perf stat` for each event of a column.
 Events = dict[str, list[list[str]]]
@@ -55,7 +43,7 @@ def allocation_events(binary: Path) -> Iterator[Events]:
     try:
         placed = subprocess.run(["perf", "probe", "--no-demangle", "--exec", binary, *probes], capture_output=True, text=True, timeout=120)
         if placed.returncode:
-            print(f"allocations are not counted: {placed.stderr.strip()}", file=sys.stderr)
+            say(f"allocations are not counted: {placed.stderr.strip()}")
         yield {} if placed.returncode else {ALLOCATIONS: [["--event", f"{group}:{name}"] for name in ALLOCATOR]}
     finally:
         subprocess.run(["perf", "probe", "--quiet", "--del", f"{group}:*"], timeout=60)
@@ -84,44 +72,22 @@ def count(cluster: Cluster, events: Events, operation: Callable[[], object], rep
     return {MESSAGES: segments} | {title: sum(counts[event[1]] for event in column) for title, column in events.items()}, seconds
 
 
-def measure(binary: Path, repeats: int) -> dict[str, Figures]:
-    """By the titles of the rows and the columns."""
-    with allocation_events(binary) as allocations, Cluster(binary, dev=False) as cluster, Service(cluster.bootstrap) as service:
+def per_operation(bench: Bench, name: str) -> Iterator[Reading]:
+    repeats = round(OPERATIONS_PER_SECOND * (bench.seconds or (1 if bench.is_quick else 5)))
+    with allocation_events(bench.builds[name]) as allocations, bench.strandline(name, dev=False) as system, Service(system.addresses) as service:
+        cluster = system.cluster
         events, operations = KERNEL_EVENTS | allocations, service.operations()
         for operation in operations.values():
             operation()
-        time.sleep(SETTLE_SECONDS)
+        time.sleep(1 if bench.is_quick else SETTLE_SECONDS)
         before, before_seconds = count(cluster, events, lambda: None, repeats)
         busy = {title: count(cluster, events, operation, repeats) for title, operation in operations.items()}
         time.sleep(2)
         after, after_seconds = count(cluster, events, lambda: None, repeats)
     idle = {column: (before[column] + after[column]) / (before_seconds + after_seconds) for column in before}
-    rows = {title: {column: (counts[column] - idle[column] * seconds) / repeats for column in idle} for title, (counts, seconds) in busy.items()}
+    for title, (counts, seconds) in busy.items():
+        yield title, {column: (counts[column] - idle[column] * seconds) / repeats for column in idle}
     # The difference between the two idle counts shows how far the other rows may be off.
     noise = {column: abs(before[column] / before_seconds - after[column] / after_seconds) / OPERATIONS_PER_SECOND for column in idle}
-    return rows | {"uncertainty of these": noise, "idle second": idle}
-
-
-def table(binary: Path, rows: dict[str, Figures]) -> str:
-    columns = list(rows["idle second"])
-    lines = [[str(binary), *columns], ["---", *["---:"] * len(columns)],
-             *([title, *(f"{value:z.{1 if value < 100 else 0}f}" for value in figures.values())] for title, figures in rows.items())]
-    return "".join(f"| {' | '.join(line)} |\n" for line in lines)
-
-
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("programs", nargs="+", type=program, metavar="PROGRAM", help="a build of strandline")
-    parser.add_argument("--repeats", type=int, default=125, help=f"of each operation, {OPERATIONS_PER_SECOND} a second (%(default)s)")
-    chosen = parser.parse_args()
-    if chosen.repeats < 1:
-        parser.error("--repeats must be 1 at least")
-    if not (shutil.which("perf") and shutil.which("ss")):
-        parser.error("perf or ss is not installed; Debian has them in the packages linux-perf and iproute2")
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
-    for binary in chosen.programs:
-        print(table(binary, measure(binary, chosen.repeats)), flush=True)
-
-
-if __name__ == "__main__":
-    main()
+    yield "uncertainty of these", noise
+    yield "idle second", idle

@@ -1,4 +1,4 @@
-"""The clients that disturb the bystander of `ops/bench/bystander`. Each runs in threads while its context is entered, and has
+"""The clients that disturb the bystander of the measure `bystander`. Each runs in threads while its context is entered, and has
 a bound on its load."""
 import http.client
 import json

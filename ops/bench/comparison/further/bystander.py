@@ -1,21 +1,39 @@
-"""The cases of `ops/bench/bystander`: the latency of a modest client, first alone and then beside a neighbour."""
+"""The measure `bystander`: the p99 of a modest client, first alone and then beside a neighbour.
+
+Latency counts from when a request was due, and a failed request takes forever. After an error or a timeout of 30 s in `backfill` or
+`flood`, all writes of that size count as failed. The p99 leaves out the first three seconds, which the longest request and the
+failures include. Both clients are anonymous and have one address. Kafka's short warm-up may leave it cold, which makes its ratio
+too low. The measure fails if Strandline fails a request of the bystander, but not for any ratio.
+
+  backfill   100 MB go to a partition whose only follower is frozen. The bystander writes 100 B 200 times a second, and 100 KB
+             25 times, to another topic with the same leader.
+  flood      Requests of 56 KB with `acks=0` go to eight partitions with one replica, and each sync takes 100 ms, also for the bystander
+             alone. The neighbour's load shows the journal's final backlog. Kafka syncs no records, so its flood fills the page cache.
+  churn      The neighbour makes 51 000 producers, for at most 45 s or until it is refused, and then about 100 a second. The
+             bystander makes 25 a second on the same partition, and its time includes InitProducerId.
+  keyless    Two callers post records without a key to a compacted topic. The bystander's four callers post two valid records 200
+             times a second.
+  bulk       The opposite: the rate of a writer at full speed, alone, twice with the bystander, and alone again.
+"""
 import http.client
 import math
 import multiprocessing
-import os
-import signal
 import statistics
 import struct
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
-from comparison import bulk, load, neighbours, sick
-from comparison.neighbours import Neighbour
+from comparison import bulk, jvm, load, sick
+from comparison.bench import BUILDS, Bench, Reading, say
+from comparison.further import neighbours
+from comparison.further.neighbours import Neighbour
+from comparison.load import Figures
 from comparison.operations import require_success
+from comparison.process import frozen
 from comparison.systems import NODES, Strandline, System
 from comparison.thin.connection import TIMEOUT_SECONDS, Connection
 from comparison.thin.producers import PacedProducer
@@ -32,6 +50,9 @@ HTTP_CALLERS = 4
 POSTS_PER_CALLER_AND_SECOND = 50
 # Makes the disk slower than the flood on any machine. A journal takes at most 4 MiB with each sync.
 SLOW_SYNC_MS = 100
+COMPILE_SECONDS = 40
+# A backfill's requests time out after 120 s.
+SECONDS_MAX = 100
 
 
 @dataclass(frozen=True)
@@ -69,12 +90,10 @@ class Row:
     beside: Latency
     neighbours_load: str
 
-
-@dataclass
-class BulkRates:
-    """Means of the turns, in MB/s."""
-    alone: float
-    beside: float
+    def figures(self) -> Figures:
+        ratio = self.beside.p99_ms / self.alone.p99_ms if math.isfinite(self.alone.p99_ms) else math.inf
+        return {"alone_p99_ms": self.alone.p99_ms, "beside_p99_ms": self.beside.p99_ms, "ratio": ratio,
+                "longest_ms": self.beside.longest_ms, "failed_percent": 100 * self.beside.failed / self.beside.requests}
 
 
 # Sends requests at a fixed rate for so many seconds, and returns their latencies in ms, in the order in which they were due.
@@ -84,11 +103,11 @@ Probe = Callable[[float], list[float]]
 def backfill(system: System, plan: Plan) -> list[Row]:
     # The frozen node does not lead the metadata, so that no election disturbs the bystander.
     controller = sick.metadata_leader(system)
-    leader, frozen = (node for node in NODES if node != controller)
-    with topic(system, "backfill", [[leader, frozen]], {"min.insync.replicas": "2"}) as leaders, \
+    leader, follower = (node for node in NODES if node != controller)
+    with topic(system, "backfill", [[leader, follower]], {"min.insync.replicas": "2"}) as leaders, \
          topic(system, "beside-backfill", [[leader, controller]], {"min.insync.replicas": "2"}):
         neighbour = neighbours.Backfill(leaders[0], "backfill")
-        rows = compare(system, plan, writes(system, "beside-backfill"), neighbour, freeze(system.pids()[frozen - 1]))
+        rows = compare(system, plan, writes(system, "beside-backfill"), neighbour, frozen(system.pids()[follower - 1]))
         load.await_ready(system)
     return rows
 
@@ -118,9 +137,45 @@ def keyless(system: System, plan: Plan) -> list[Row]:
 
 
 CASES = {"keyless": keyless, "churn": churn, "backfill": backfill, "flood": flood}
+NAMES = (*CASES, "bulk")
 
 
-def bulk_rates(system: System, plan: Plan) -> BulkRates:
+def measure(bench: Bench) -> None:
+    for _, name in bench.turns((*BUILDS, "kafka"), bench.round_count(1)):
+        bench.take(name, "bystander", turn(bench, name))
+
+
+def turn(bench: Bench, name: str) -> Iterator[Reading]:
+    plan = QUICK if bench.is_quick else Plan()
+    plan = replace(plan, seconds=bench.seconds or plan.seconds)
+    with sick.slowable_disks(bench.directory), bench.new_system(name) as system:
+        load.await_ready(system)
+        exercise(system)
+        if name == "kafka" and not bench.is_quick:
+            jvm.warm_up(system.pids(), partial(exercise, system), COMPILE_SECONDS if bench.compile_seconds is None else bench.compile_seconds, say)
+        for case in bench.chosen_cases(NAMES):
+            with bench.surviving(f"{name}: {case}"):
+                if case == "bulk":
+                    yield case, bulk_rates(system, plan)
+                    continue
+                rows = CASES[case](system, plan)
+                for row in rows:
+                    yield f"{case}: {row.request}", row.figures()
+                if rows:
+                    bench.notes.append(f"{name}, the neighbour's load in {case}: {rows[0].neighbours_load}")
+                if name != "kafka" and any(row.alone.failed or row.beside.failed for row in rows):
+                    raise RuntimeError("requests of the bystander have failed")
+
+
+def exercise(system: System) -> None:
+    """Runs the code of small, large and first writes. New nodes of Strandline also write their journal files in advance then."""
+    with bulk.empty_topic(system, "warm-up") as name:
+        bulk.produce(system, name, 1)
+        paced_writes(system.addresses, name, 100, 1000, 2)
+        first_writes(wire.Cluster(system.addresses).leaders(name)[0], name, 1)
+
+
+def bulk_rates(system: System, plan: Plan) -> Figures:
     """The rate of the measure `bulk`, without and with small writes. The order of the turns cancels a steady drift of the machine."""
     alone: list[float] = []
     beside: list[float] = []
@@ -132,7 +187,7 @@ def bulk_rates(system: System, plan: Plan) -> BulkRates:
                 beside.append(bulk.small_writes_beside(system, name, small, plan.bulk)["mb_per_s"])
             else:
                 alone.append(bulk.produce(system, name, bulk.RAMP_SECONDS + plan.bulk)["mb_per_s"])
-    return BulkRates(statistics.mean(alone), statistics.mean(beside))
+    return {"alone_mb_per_s": statistics.mean(alone), "beside_mb_per_s": statistics.mean(beside), "kept_percent": 100 * sum(beside) / sum(alone)}
 
 
 def compare(system: System, plan: Plan, probes: Mapping[str, Probe], neighbour: Neighbour,
@@ -140,15 +195,15 @@ def compare(system: System, plan: Plan, probes: Mapping[str, Probe], neighbour: 
     """Runs the probes alone, and then during the `fault` beside the neighbour."""
     # In their own processes, the probes share the interpreter's lock neither with the neighbour nor with each other.
     with multiprocessing.get_context("spawn").Pool(len(probes)) as pool:
-        def measure() -> list[Latency]:
+        def run_probes() -> list[Latency]:
             running = [pool.apply_async(probe, [plan.ramp + plan.seconds]) for probe in probes.values()]
             return [summarize(each.get(plan.ramp + plan.seconds + 3 * TIMEOUT_SECONDS), plan) for each in running]
 
         settle(system, plan)
-        alone = measure()
+        alone = run_probes()
         with fault or nullcontext(), neighbour:
             neighbour.await_effect()
-            beside = measure()
+            beside = run_probes()
             neighbours_load = neighbour.load()
     return [Row(request, alone[number], beside[number], neighbours_load) for number, request in enumerate(probes)]
 
@@ -258,12 +313,3 @@ def slow_syncs(system: System) -> Iterator[None]:
     finally:
         for order in orders:
             order.unlink()
-
-
-@contextmanager
-def freeze(pid: int) -> Iterator[None]:
-    os.kill(pid, signal.SIGSTOP)
-    try:
-        yield
-    finally:
-        os.kill(pid, signal.SIGCONT)
